@@ -46,6 +46,8 @@ class BrokerFeatures:
     """`Rewindable.kept_for` is a time to live: handled messages are deleted, duplicates are not."""
     external_routes: bool = False
     """It can be the broker of a route that Debezium publishes."""
+    counts_in_flight: bool = True
+    """`QueueStatus.out` includes the deliveries to other processes."""
 
 
 class Publisher(Protocol):
