@@ -36,6 +36,7 @@ async def test_only_a_post_reads_them(server, tmp_path, monkeypatch):
             queue = postroom.broker._names.dead(GROUP)
             assert not (await rabbit.get(sandbox.url, queue)).redelivered
             assert "Degraded Group billing: 3 dead letters" in pages[""].text
+            assert "billing * 0 unknown" in pages[""].text
             assert not pages["dead"].picks
 
             assert "Nothing in what was read" in pages["dead"].text

@@ -149,6 +149,7 @@ class KafkaBroker:
             max_message_bytes=self._limit,
             ordered_across_topics=False,
             read_only_ping=True,
+            counts_in_flight=False,
             external_routes=True,
         )
 

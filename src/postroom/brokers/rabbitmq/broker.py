@@ -170,6 +170,7 @@ class RabbitmqBroker:
             spreads_keys=(self._names.partitions or 1) > 1,
             retry_holds_key=False,
             counts_attempts=True,
+            counts_in_flight=False,
             delays_retry=True,
             dead_letters=True,
             reports_unroutable=True,

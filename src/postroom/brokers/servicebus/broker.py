@@ -159,6 +159,7 @@ class ServiceBusBroker:
             max_message_bytes=self._limit,
             ordered_across_topics=False,
             read_only_ping=True,
+            counts_in_flight=False,
             browses_dead_letters=True,
             connects_per_queue=True,
             retention_is_ttl=True,

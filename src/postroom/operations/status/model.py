@@ -81,6 +81,8 @@ class BrokerStatus:
     """Only for `Monitor`: by group, when the oldest dead letter became dead."""
     unlisted: str | None = None
     """Why this client may not list the queues, although it can use the broker."""
+    counts_in_flight: bool = True
+    """False if the `out` of its queues leaves out the deliveries to other processes."""
     stalled: Sequence[QueueStatus] = ()
     """The queues of unknown age that did not shrink, while their consumer committed nothing."""
 

@@ -304,7 +304,14 @@ class StatusReader:
         broker, url = self.host.brokers[name], redacted(self.host.settings.by_broker.get(name, ""))
         consumers = [consumer for consumer in consumers if consumer.broker == name]
         introduce_topics(broker, consumers)
-        status = BrokerStatus(name=name, url=url, reachable=True, error=None, queues=None)
+        status = BrokerStatus(
+            name=name,
+            url=url,
+            reachable=True,
+            error=None,
+            queues=None,
+            counts_in_flight=broker.features.counts_in_flight,
+        )
         try:
             async with asyncio.timeout(_BROKER_TIMEOUT if self.monitoring else None):
                 await ping(broker, probe=self.probe and self.probe_brokers, passive=self.passive)
