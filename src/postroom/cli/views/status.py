@@ -8,7 +8,6 @@ from typing import Any
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from postroom.broker import QueueStatus
 from postroom.cli.output import age, build_table, printable, reworded
 from postroom.lane import LANES
 from postroom.message import State
@@ -88,7 +87,7 @@ def tables(status: Status) -> list[RenderableType]:
     if status.consumers:
         parts += [_consumer_table(status), Text()]
     if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:
-        parts += [_queue_table(queues), Text()]
+        parts += [_queue_table(status.brokers), Text()]
     owners = {
         (queue.group, owner, ", ".join(map(str, partitions)))
         for queue in queues
@@ -175,19 +174,20 @@ def _consumer_table(status: Status) -> RenderableType:
     return build_table(("consumer", *states, "oldest", "running", "handled ids"), rows)
 
 
-def _queue_table(queues: Sequence[QueueStatus]) -> RenderableType:
+def _queue_table(brokers: Sequence[BrokerStatus]) -> RenderableType:
     rows = [
         (
             queue.group or "(none)",
             queue.topic,
             queue.ready,
-            queue.out,
+            queue.out if broker.counts_in_flight else "?",
             queue.delayed,
             queue.dead,
             age(queue.oldest_at),
             "?" if queue.consumers is None else queue.consumers,
         )
-        for queue in queues
+        for broker in brokers
+        for queue in broker.queues or ()
     ]
     columns = ("group", "topic", "ready", "in flight", "delayed", "dead", "oldest", "consumers")
     return build_table(columns, rows)
