@@ -18,6 +18,7 @@ from postroom.brokers.kafka.mapping import Record, record_of
 from postroom.brokers.kafka.producer import UNSENT, BatchProducer, Report
 from postroom.brokers.kafka.topics import Topic, TopicAdmin
 from postroom.brokers.mapping import too_large
+from postroom.brokers.results import BatchResults
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -116,12 +117,12 @@ class Publisher:
             for name, topic in topics.items()
             if isinstance(topic, Topic)
         }
-        results = _Results(len(records))
+        results = BatchResults(keys)
         todo = []
         for position, (record, key) in enumerate(zip(records, keys, strict=True)):
-            if key in results.blocked:
-                results.skip(position)
-            elif isinstance(record, Record) and (
+            if results.stopped and results.skip_if_stopped(position):
+                continue
+            if isinstance(record, Record) and (
                 record.bound <= limits.get(record.topic, -1) or not _precheck(record, topics)
             ):
                 todo.append(_Item(position, key, record))
@@ -134,11 +135,9 @@ class Publisher:
                 # The limit applies to the compressed size, which only the broker learns.
                 todo.append(_Item(position, key, record, oversized=True))
             else:
-                results.put(position, key, _precheck(record, topics))
-        # Messages that precede a refused one of their key are still sent.
-        results.blocked.clear()
+                results.record(position, _precheck(record, topics))
         if not todo:
-            return results.found
+            return results.as_list()
         found = await self._send_until(todo, results, deadline, min(limits.values()))
         for item in todo:
             if isinstance(found[item.position], OutcomeUnknown):
@@ -147,18 +146,18 @@ class Publisher:
         return found
 
     async def _send_until(
-        self, todo: Sequence[_Item], results: "_Results", deadline: Deadline, batch_bytes: int
+        self, todo: Sequence[_Item], results: BatchResults, deadline: Deadline, batch_bytes: int
     ) -> list[BrokerError | None]:
         """Send in a thread; return the results when it finishes or the deadline passes."""
         lifetime = max(math.ceil(deadline.span), 1)
         bounds = _Bounds(deadline.sending, lifetime, batch_bytes)
-        known = results.found.copy()
+        known = results.as_list()
         loop = asyncio.get_running_loop()
         sending = loop.run_in_executor(self._threads, self._deliver, todo, results, bounds)
         left = max(deadline.returning - time.monotonic(), 0)
         if (await asyncio.wait((sending,), timeout=left))[0]:
             sending.result()
-            return results.found
+            return results.as_list()
         # No thread was free, or librdkafka hangs. A job that starts this late sends nothing.
         sending.cancel()
         self._probe_first = True
@@ -177,23 +176,22 @@ class Publisher:
 
     # These run in the call's worker thread
 
-    def _deliver(self, todo: Sequence[_Item], results: "_Results", bounds: _Bounds) -> None:
+    def _deliver(self, todo: Sequence[_Item], results: BatchResults, bounds: _Bounds) -> None:
         for oversized, items in groupby(todo, key=lambda item: item.oversized):
             if oversized:
                 # In a batch, a refusal would leave the outcome of other records unknown.
                 self._one_by_one([(item, UNSENT) for item in items], results, bounds)
             else:
                 self._in_batches(list(items), results, bounds)
-        self._probe_first = results.unknown
+        self._probe_first = any(
+            isinstance(result, OutcomeUnknown) for result in results.known.values()
+        )
 
-    def _in_batches(self, todo: Sequence[_Item], results: "_Results", bounds: _Bounds) -> None:
+    def _in_batches(self, todo: Sequence[_Item], results: BatchResults, bounds: _Bounds) -> None:
         for part in _parts(todo):
             items = part
-            if results.blocked:
-                items = [item for item in part if item.key not in results.blocked]
-                for item in part:
-                    if item.key in results.blocked:
-                        results.skip(item.position)
+            if results.stopped:
+                items = [item for item in part if not results.skip_if_stopped(item.position)]
             reports = self._reports(items, bounds, unbatched=False)
             if not any(reports):
                 continue
@@ -204,40 +202,34 @@ class Publisher:
                     # Kafka refuses a whole batch, possibly because of another message.
                     left.append((item, report))
                 else:
-                    results.put(item.position, item.key, _result(report))
+                    results.record(item.position, _result(report))
             self._one_by_one(left, results, bounds)
 
     def _one_by_one(
-        self, left: list[tuple[_Item, Report]], results: "_Results", bounds: _Bounds
+        self, left: list[tuple[_Item, Report]], results: BatchResults, bounds: _Bounds
     ) -> None:
         """Send each record in its own batch, one per key at a time, to get individual results."""
-        while left:
+        while left := [pair for pair in left if not results.skip_if_stopped(pair[0].position)]:
             wave: list[_Item] = []
             later: list[tuple[_Item, Report]] = []
             seen = set()
             for item, report in left:
-                if item.key in results.blocked:
-                    results.skip(item.position)
-                elif item.key in seen:
+                if item.key in seen:
                     later.append((item, report))
                 else:
                     wave.append(item)
                     seen |= {item.key} - {None}
             if time.monotonic() >= bounds.until:
+                late = NotAttempted("the publish timeout expired before it was sent")
                 for item, report in left:
-                    refusal = isinstance(report, KafkaError) and item.key not in results.blocked
-                    results.put(
-                        item.position,
-                        item.key,
-                        _result(report)
-                        if refusal
-                        else NotAttempted("the publish timeout expired before it was sent"),
-                    )
+                    if not results.skip_if_stopped(item.position):
+                        refusal = isinstance(report, KafkaError)
+                        results.record(item.position, _result(report) if refusal else late)
                 return
             reports = self._reports(wave, bounds, unbatched=True)
             for item, report in zip(wave, reports, strict=True):
                 self._invalidate_if_refused(item, report)
-                results.put(item.position, item.key, _result(report, alone=True))
+                results.record(item.position, _result(report, alone=True))
             left = later
 
     def _invalidate_if_refused(self, item: _Item, report: Report) -> None:
@@ -306,24 +298,6 @@ class Publisher:
         self._threads.shutdown(wait=True)
         with self._lock:
             self._idle.clear()
-
-
-class _Results:
-    """The result of each message, and the keys that a failure has blocked."""
-
-    def __init__(self, count: int) -> None:
-        self.found: list[BrokerError | None] = [None] * count
-        self.blocked: set[str | None] = set()
-        self.unknown = False
-
-    def put(self, position: int, key: str | None, result: BrokerError | None) -> None:
-        self.found[position] = result
-        if result is not None and key is not None:
-            self.blocked.add(key)
-        self.unknown = self.unknown or isinstance(result, OutcomeUnknown)
-
-    def skip(self, position: int) -> None:
-        self.found[position] = NotAttempted("an earlier message of its key was not confirmed")
 
 
 def _precheck(

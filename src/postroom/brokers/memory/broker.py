@@ -13,7 +13,8 @@ from postroom.brokers.client import check_positive, oldest_first, selection
 from postroom.brokers.mapping import too_large
 from postroom.brokers.memory.group import Group, Pending
 from postroom.brokers.memory.subscription import Subscription
-from postroom.errors import BrokerError, BrokerUnavailable, NotAttempted
+from postroom.brokers.results import attempt_in_order
+from postroom.errors import BrokerError, BrokerUnavailable
 from postroom.message import Message
 
 
@@ -85,8 +86,7 @@ class MemoryBroker:
         del timeout  # nothing here blocks
         if self._closed:
             return [BrokerUnavailable("the memory broker is closed") for _ in messages]
-        stopped: set[str] = set()
-        results = [self._publish(message, stopped) for message in messages]
+        results = attempt_in_order(messages, self._publish)
         self._wake()
         return results
 
@@ -174,13 +174,9 @@ class MemoryBroker:
             for topic, times in sorted(found.items())
         ]
 
-    def _publish(self, message: Message, stopped: set[str]) -> BrokerError | None:
-        if message.key in stopped:
-            return NotAttempted("an earlier message of its key was refused")
+    def _publish(self, message: Message) -> BrokerError | None:
         size = len(message.payload)
         if self._limit is not None and size > self._limit:
-            if message.key is not None:
-                stopped.add(message.key)
             return too_large(size, self._limit)
         now = self._clock.now()
         position = next(self._positions)

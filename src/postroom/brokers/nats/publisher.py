@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from postroom.brokers.nats.connection import NO_RESPONDERS, Closed, Connection
 from postroom.brokers.nats.mapping import EncodedMessage
 from postroom.brokers.nats.transport import RawMessage
+from postroom.brokers.results import BatchResults
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -25,7 +26,6 @@ _BEGIN_UNTIL = 0.8
 
 A slow server then causes NotAttempted instead of OutcomeUnknown.
 """
-_PENDING = object()
 
 Outgoing = tuple[EncodedMessage | BrokerError, str | None]
 """An encoded message or its refusal, and its key."""
@@ -126,7 +126,6 @@ class _Call:
             "in_flight",
             "latest",
             "messages",
-            "missing",
             "on_duplicate",
             "results",
             "todo",
@@ -148,23 +147,20 @@ class _Call:
         self.done = done
         self.latest = latest
         self.messages: list[EncodedMessage | None] = []
-        self.results: list[BrokerError | object | None] = [_PENDING] * len(outgoing)
-        self.missing = len(outgoing)
+        self.results = BatchResults([key for _, key in outgoing])
         self.in_flight: set[int] = set()
         self.todo: deque[int] = deque()
         self._after = [_END] * len(outgoing)
         last: dict[str, int] = {}
-        stopped: set[str] = set()
         for position, (message, key) in enumerate(outgoing):
             if isinstance(message, BrokerError):
                 self.messages.append(None)
-                self._settle(position, message)
-                stopped |= set() if key is None else {key}
+                self.results.record(position, message)
                 continue
             self.messages.append(message)
-            if key is not None and key in stopped:
-                self._settle(position, _key_blocked())
-            elif key is not None and key in last:
+            if self.results.stopped and self.results.skip_if_stopped(position):
+                continue
+            if key is not None and key in last:
                 self._after[last[key]] = position
                 last[key] = position
             else:
@@ -176,38 +172,27 @@ class _Call:
     def answered(self, position: int, result: BrokerError | None, *, late: bool) -> None:
         """Record a result, and queue the key's next message unless this one failed or is `late`."""
         self.in_flight.discard(position)
-        self._settle(position, result)
+        self.results.record(position, result)
         after = self._after[position]
         if result is None and after != _END and not late:
             self.todo.append(after)
         else:
             while after != _END:
-                self._settle(after, _key_blocked() if result is not None else _too_late())
+                if not self.results.skip_if_stopped(after):
+                    self.results.known[after] = _too_late()
                 after = self._after[after]
         self._finish()
 
-    def outcome(self, position: int, unanswered: BrokerError, unsent: BrokerError) -> BrokerError:
-        """Return the error for a message that has no result."""
-        if position in self.in_flight:
-            return unanswered
-        return unsent if position in self.todo else _key_blocked()
-
     def all(self, unanswered: BrokerError, unsent: BrokerError) -> list[BrokerError | None]:
-        """Return one result for each message."""
-        return [
-            result
-            if result is None or isinstance(result, BrokerError)
-            else self.outcome(position, unanswered, unsent)
-            for position, result in enumerate(self.results)
-        ]
-
-    def _settle(self, position: int, result: BrokerError | None) -> None:
-        if self.results[position] is _PENDING:
-            self.results[position] = result
-            self.missing -= 1
+        """End the call, and return one result for each message."""
+        for position in self.todo:
+            self.answered(position, unsent, late=True)
+        for position in list(self.in_flight):
+            self.answered(position, unanswered, late=True)
+        return self.results.as_list(unanswered)
 
     def _finish(self) -> None:
-        if not self.missing and not self.done.done():
+        if len(self.results.known) == len(self.messages) and not self.done.done():
             self.done.set_result(None)
 
 
@@ -359,10 +344,6 @@ class Publisher:
         if not timed_out and self.connection.ended is not None:
             return BrokerUnavailable(self.connection.ended.reason)
         return BrokerUnavailable("JetStream confirms too slowly: max_in_flight is reached")
-
-
-def _key_blocked() -> NotAttempted:
-    return NotAttempted("an earlier message of its key was not confirmed")
 
 
 def _too_late() -> NotAttempted:

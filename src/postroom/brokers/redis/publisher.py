@@ -33,10 +33,10 @@ from postroom.brokers.redis.protocol import (
     is_message_error,
 )
 from postroom.brokers.redis.topology import Names
+from postroom.brokers.results import BatchResults
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
-    NotAttempted,
     OutcomeUnknown,
     RefusedForGood,
     RefusedForNow,
@@ -130,13 +130,13 @@ class Publisher:
 
     async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
         """Send the messages and return one result for each; nothing is sent after `until`."""
-        batch, layouts = Batch(len(messages)), {}
+        batch, layouts = Batch([message.key for message in messages]), {}
         try:
             await self._client.ready(until)
             async with respond_by(self._client.place, until):
                 layouts = await self._read_layouts({message.topic for message in messages})
         except BrokerUnavailable as error:
-            batch.fail(error)
+            batch.failure = error
         todo = self._encode_all(messages, batch, layouts)
         while todo:
             part, todo = batch.divide(todo, self._publish_options.window)
@@ -150,7 +150,7 @@ class Publisher:
                 self._partitions |= current
                 todo = self._repartition(messages, part, todo, batch, layouts)
             todo.sort(key=lambda one: one.position)
-        return batch.results()
+        return batch.as_list(batch.failure)
 
     async def probe(self) -> None:
         """Raise BrokerUnavailable unless the server would accept a message now.
@@ -232,13 +232,12 @@ class Publisher:
     ) -> list[Outgoing]:
         found = []
         for position, message in enumerate(messages):
-            if batch.stops(position, message.key):
-                batch.refuse(position, message.key, _KEY_BLOCKED)
+            if batch.skip_if_stopped(position):
                 continue
             try:
                 found.append(self._encode(position, message, layouts.get(message.topic)))
             except RefusedForGood as error:
-                batch.refuse(position, message.key, error)
+                batch.refuse(position, error)
         return found
 
     def _encode(self, position: int, message: Message, partitions: int | None) -> Outgoing:
@@ -285,7 +284,7 @@ class Publisher:
         try:
             replies = await self._client.exchange(b"".join(data), count + len(queries), until=until)
         except BrokerUnavailable as error:
-            batch.fail(error)
+            batch.failure = error
             return [], {}
         except ConnectionBroken as broken:
             return self._broken(part, broken, batch), {}
@@ -308,23 +307,21 @@ class Publisher:
                 part, [*replies[:done], ResponseError(broken.reason)], batch
             )
         if broken.refused:
-            batch.fail(BrokerUnavailable(f"{self._client.place}: {broken.reason}"))
+            batch.failure = BrokerUnavailable(f"{self._client.place}: {broken.reason}")
             return []
         for one, reply in zip(part, replies[1:], strict=False):
             if isinstance(reply, ResponseError) and "Protocol error" in str(reply):
                 # The server stopped reading here, so it never reached EXEC.
                 batch.refuse(
-                    one.position,
-                    one.key,
-                    RefusedForGood(f"the server refused it: {describe(reply)}"),
+                    one.position, RefusedForGood(f"the server refused it: {describe(reply)}")
                 )
                 return [other for other in part if other is not one]
-        batch.fail(
-            BrokerUnavailable(f"the connection ended before it was sent: {broken.reason}"),
-            unknown=part,
-            why=OutcomeUnknown(
-                f"{self._client.place}: {broken.reason}", timed_out=broken.timed_out
-            ),
+        unknown = OutcomeUnknown(
+            f"{self._client.place}: {broken.reason}", timed_out=broken.timed_out
+        )
+        batch.known |= {entry.position: unknown for entry in part}
+        batch.failure = BrokerUnavailable(
+            f"the connection ended before it was sent: {broken.reason}"
         )
         return []
 
@@ -338,10 +335,12 @@ class Publisher:
             for one, reply in zip(part, executed, strict=True):
                 self._record_result(one, reply, batch, missing)
             if missing:
-                batch.fail(BrokerUnavailable(f"{self._client.place} did not confirm: {missing}"))
+                batch.failure = BrokerUnavailable(
+                    f"{self._client.place} did not confirm: {missing}"
+                )
             return []
         if isinstance(replies[0], ResponseError):
-            batch.fail(self._unavailable(replies[0]))  # no transaction began
+            batch.failure = self._unavailable(replies[0])  # no transaction began
         return self._discarded(part, queued, executed, batch)
 
     def _record_result(self, one: Outgoing, reply: Reply, batch: "Batch", missing: str) -> None:
@@ -349,12 +348,11 @@ class Publisher:
             batch.sent(one, missing)
         elif reply is None and one.partition:
             reason = f"partition {one.partition} of its topic has no stream; {APPLY}"
-            batch.refuse(one.position, one.key, RefusedForNow(reason))
+            batch.refuse(one.position, RefusedForNow(reason))
         elif reply is None:
             stream = self._names.stream(one.topic).decode()
             batch.refuse(
                 one.position,
-                one.key,
                 RefusedForNow(
                     f"there is no stream {stream!r}: no group receives its topic; {APPLY}",
                     no_subscribers=True,
@@ -362,7 +360,7 @@ class Publisher:
             )
         else:
             text = describe(reply) if isinstance(reply, ResponseError) else f"{reply!r}"
-            batch.refuse(one.position, one.key, RefusedForNow(f"the server refused it: {text}"))
+            batch.refuse(one.position, RefusedForNow(f"the server refused it: {text}"))
 
     def _discarded(
         self, part: list[Outgoing], queued: Iterable[Reply], executed: Reply, batch: "Batch"
@@ -374,17 +372,15 @@ class Publisher:
                 resend.append(one)
             elif isinstance(reply, ResponseError) and is_message_error(reply):
                 batch.refuse(
-                    one.position,
-                    one.key,
-                    RefusedForNow(f"the server refused it: {describe(reply)}"),
+                    one.position, RefusedForNow(f"the server refused it: {describe(reply)}")
                 )
             elif isinstance(reply, bytes):
                 batch.sent(one, "")  # there was no transaction
             else:
-                batch.fail(self._unavailable(reply))
+                batch.failure = self._unavailable(reply)
                 return []
         if len(resend) == len(part):
-            batch.fail(self._unavailable(executed))
+            batch.failure = self._unavailable(executed)
             return []
         return resend
 
@@ -393,23 +389,11 @@ class Publisher:
         return BrokerUnavailable(f"{self._client.place}: {text}")
 
 
-_KEY_BLOCKED = NotAttempted("an earlier message of its key was not sent")
+class Batch(BatchResults):
+    """The results of one publish call, and its division into transactions."""
 
-
-class Batch:
-    """The results of one publish call, as far as they are known."""
-
-    def __init__(self, size: int) -> None:
-        """Start a batch of `size` messages with no results."""
-        self._size = size
-        self._results: dict[int, BrokerError | None] = {}
-        self._stopped: dict[str, int] = {}
-        """For each stopped key, the index of its first refused message."""
-        self._failure: BrokerError | None = None
-
-    def stops(self, position: int, key: str | None) -> bool:
-        """Return whether an earlier message of this key was refused."""
-        return key is not None and self._stopped.get(key, position) < position
+    failure: BrokerError | None = None
+    """What ended the call; the result of each message that has no other."""
 
     def divide(
         self, todo: Iterable[Outgoing], window: int
@@ -419,11 +403,10 @@ class Batch:
         rest: list[Outgoing] = []
         topics: dict[str, str] = {}
         waiting: set[str] = set()
-        if self._failure is not None:
+        if self.failure is not None:
             return [], []
         for one in todo:
-            if self.stops(one.position, one.key):
-                self.refuse(one.position, one.key, _KEY_BLOCKED)
+            if self.skip_if_stopped(one.position):
                 continue
             full = len(part) >= window
             if one.key is not None:
@@ -437,36 +420,19 @@ class Batch:
 
     def sent(self, one: Outgoing, missing: str) -> None:
         """Record a stored message; `missing` describes any missing confirmation."""
-        self._results[one.position] = (
+        self.known[one.position] = (
             OutcomeUnknown(f"it is stored, but {missing}", timed_out=True) if missing else None
         )
 
     def is_sent(self, entry: Outgoing) -> bool:
         """Return whether a message is recorded as stored and confirmed."""
-        return entry.position in self._results and self._results[entry.position] is None
+        return entry.position in self.known and self.known[entry.position] is None
 
     def unconfirm(self, entry: Outgoing) -> None:
         """Record that a stored message counts as sent only once it has been sent again."""
-        self._results[entry.position] = OutcomeUnknown("its topic's partitions changed meanwhile")
+        self.known[entry.position] = OutcomeUnknown("its topic's partitions changed meanwhile")
 
-    def refuse(self, position: int, key: str | None, error: BrokerError) -> None:
-        """Record a refused message, and stop its key."""
-        self._results[position] = _KEY_BLOCKED if self.stops(position, key) else error
-        if key is not None:
-            self._stopped[key] = min(position, self._stopped.get(key, position))
-
-    def fail(
-        self,
-        error: BrokerError,
-        *,
-        unknown: Iterable[Outgoing] = (),
-        why: BrokerError | None = None,
-    ) -> None:
-        """Set `why` as the result of `unknown`, and `error` for all others without a result."""
-        self._failure = error
-        for one in unknown:
-            self._results[one.position] = why
-
-    def results(self) -> list[BrokerError | None]:
-        """Return one result for each message."""
-        return [self._results.get(position, self._failure) for position in range(self._size)]
+    def refuse(self, position: int, error: BrokerError) -> None:
+        """Record a refused message; only the first refusal of a key counts as an attempt."""
+        if not self.skip_if_stopped(position):
+            self.record(position, error)

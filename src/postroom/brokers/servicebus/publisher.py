@@ -21,6 +21,7 @@ from azure.servicebus.exceptions import (
 from postroom._internal.tasks import task_group
 from postroom.broker import APPLY
 from postroom.brokers.client import retrieve_exception
+from postroom.brokers.results import BatchResults
 from postroom.brokers.servicebus import errors
 from postroom.brokers.servicebus.client import Link, Namespace
 from postroom.brokers.servicebus.layouts import Layouts
@@ -48,20 +49,17 @@ _ENTITY_ERRORS = (
     ServiceBusQuotaExceededError,
 )
 _TIMEOUTS = (TimeoutError, OperationTimeoutError)
-_NOT_ATTEMPTED = "an earlier message of its key was not confirmed"
 
 
 @dataclass(slots=True, eq=False)
 class Outgoing:
-    """A message, and its result once it is `done`."""
+    """An encoded message, or its refusal."""
 
     topic: str
     key: str | None
     encoded: ServiceBusMessage | RefusedForGood
     keeps_session: bool = False
     """Whether partitions do not apply, because another producer chose the session."""
-    done: bool = False
-    result: BrokerError | None = None
 
 
 class _Batching(IntEnum):
@@ -75,30 +73,29 @@ class _Batching(IntEnum):
 class _Call:
     """The state of one call of `publish`."""
 
-    def __init__(self, until: float) -> None:
+    def __init__(self, messages: Sequence[Outgoing], until: float) -> None:
         self.began, self.until = _now(), until
-        self._stopped: set[str] = set()
+        self.results = BatchResults([message.key for message in messages])
+        self._positions = {message: position for position, message in enumerate(messages)}
 
     @property
     def remaining(self) -> float:
         return self.until - _now()
 
     def finish(self, messages: Sequence[Outgoing], result: BrokerError | None) -> None:
-        for one in messages:
-            if not one.done:
-                one.done, one.result = True, result
-                if result is not None and one.key is not None:
-                    self._stopped.add(one.key)
+        for message in messages:
+            if (position := self._positions[message]) not in self.results.known:
+                self.results.record(position, result)
 
-    def sendable(self, one: Outgoing) -> ServiceBusMessage | None:
-        """Return the message to send; otherwise finish it with the reason."""
-        if one.key in self._stopped:
-            self.finish([one], NotAttempted(_NOT_ATTEMPTED))
-        elif isinstance(one.encoded, RefusedForGood):
-            self.finish([one], one.encoded)
-        else:
-            return one.encoded
-        return None
+    def sendable(self, message: Outgoing) -> ServiceBusMessage | None:
+        """Return the message to send; otherwise finish it with the reason, unless it has one."""
+        position = self._positions[message]
+        if position in self.results.known or self.results.skip_if_stopped(position):
+            return None
+        if isinstance(message.encoded, RefusedForGood):
+            self.results.record(position, message.encoded)
+            return None
+        return message.encoded
 
 
 class Publisher:
@@ -125,7 +122,7 @@ class Publisher:
 
     async def publish(self, messages: Sequence[Outgoing], until: float) -> list[BrokerError | None]:
         """Return one result per message by this event loop time."""
-        call = _Call(until)
+        call = _Call(messages, until)
         try:
             async with asyncio.timeout_at(until):
                 await self._lock.acquire()
@@ -139,7 +136,7 @@ class Publisher:
                 self._close_unused()
         finally:
             self._lock.release()
-        return [one.result for one in messages]
+        return call.results.as_list()
 
     async def ping(self) -> None:
         """Raise BrokerUnavailable unless a new sender can be attached."""
@@ -173,7 +170,7 @@ class Publisher:
         except BrokerError as error:
             if isinstance(error, RefusedForNow):
                 for one in messages:
-                    if not one.done and call.sendable(one) is not None:
+                    if call.sendable(one) is not None:
                         call.finish([one], error)
             else:
                 # Only the batch in flight has an unknown outcome, and it is already finished.

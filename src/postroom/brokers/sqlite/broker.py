@@ -16,6 +16,7 @@ from uuid import uuid4
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
 from postroom.brokers.client import check_positive, retrieve_exception
+from postroom.brokers.results import attempt_in_order
 from postroom.brokers.sqlite import admin, deliveries, publisher
 from postroom.brokers.sqlite.deliveries import Consumer
 from postroom.brokers.sqlite.file import SCHEMA_VERSION, check_library
@@ -25,7 +26,7 @@ from postroom.brokers.sqlite.publisher import PruneCutoffs
 from postroom.brokers.sqlite.subscription import Subscription
 from postroom.brokers.sqlite.watcher import Watcher
 from postroom.brokers.sqlite.worker import Work, Worker
-from postroom.errors import BrokerError, BrokerUnavailable, NotAttempted, OutcomeUnknown
+from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown
 from postroom.message import Message
 
 T = TypeVar("T")
@@ -147,7 +148,7 @@ class EmbeddedBroker:
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
         """Commit the messages in one transaction; the result is None for each one on disk."""
-        refused = self._refusals(messages)
+        refused = attempt_in_order(messages, lambda message: refusal(message, self._limit))
         good = [message for message, error in zip(messages, refused, strict=True) if error is None]
         if not good:
             return refused
@@ -214,19 +215,6 @@ class EmbeddedBroker:
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Unsubscribe a group from all or these topics; return the number of deleted messages."""
         return await self._change(partial(admin.drop_group, group=group, topics=topics))
-
-    def _refusals(self, messages: Sequence[Message]) -> list[BrokerError | None]:
-        results: list[BrokerError | None] = []
-        stopped: set[str] = set()
-        for message in messages:
-            if message.key in stopped:
-                results.append(NotAttempted("an earlier message of its key was refused"))
-                continue
-            error = refusal(message, self._limit)
-            if error is not None and message.key is not None:
-                stopped.add(message.key)
-            results.append(error)
-        return results
 
     async def _publish(self, messages: Sequence[Message], seconds: float) -> BrokerError | None:
         work = partial(publisher.publish, messages=messages, now=self._now())
