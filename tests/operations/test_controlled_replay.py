@@ -389,3 +389,14 @@ async def test_a_failure_of_the_next_version_stops_the_replay(billing):
         end = await billing.replay(consumer, canary=1)
 
     assert (counts(end), end.failed_id) == (("failed", 1, 0, 0, 1), second.id)
+
+
+@on("sqlite-embedded")
+async def test_a_dead_letter_that_fails_again_in_the_inbox_fails_the_canary(billing):
+    await billing.reject(billing.orders(3))
+    consumer = billing.consumer()
+
+    async with billing.postroom.running_consumer(consumer):
+        end = await billing.replay(consumer, canary=1)
+
+    assert counts(end) == ("failed", 0, 1, 0, 2)

@@ -51,6 +51,20 @@ async def unsent_rows(store: Store, route: str, ids: Collection[str]) -> dict[st
     }
 
 
+async def arrivals(
+    inbox: Store, consumer: str, ids: Collection[str]
+) -> tuple[dict[str, Entry | None], bool]:
+    """Return the replayed dead letters that have reached their consumer, and whether that is all.
+
+    Each id has its stored row, or None if it was handled.
+    """
+    rows: dict[str, Entry | None] = {**await unsent_rows(inbox, inbox_route(consumer), ids)}
+    others = [message_id for message_id in ids if message_id not in rows]
+    if not isinstance(inbox, InboxLookup) or len(others) > _MAX_LOOKUPS:
+        return rows, False
+    return rows | {other: None for other in others if consumer in await inbox.handled(other)}, True
+
+
 def row_outcome(row: Entry | None) -> Literal["dead", "waiting", "pending", "finished"]:
     """Return the field of `Outcome` that counts a result of `unsent_rows`."""
     if row is None:
@@ -96,14 +110,9 @@ async def _replayed(
     unread: bool,
 ) -> Counter[str]:
     after = await source.queues()
-    rows = await unsent_rows(inbox, inbox_route(source.consumer), ids)
+    rows, looked_up = await arrivals(inbox, source.consumer, ids)
     counts = Counter[str](row_outcome(rows[stored]) for stored in ids if stored in rows)
-    ids = [message_id for message_id in ids if message_id not in rows]
-    left, looked_up = len(ids), False
-    if isinstance(inbox, InboxLookup) and left <= _MAX_LOOKUPS:
-        looked_up = True
-        left = sum([source.consumer not in await inbox.handled(message_id) for message_id in ids])
-    counts["finished"] += len(ids) - left
+    left = len(ids) - counts.total()
     if unread:
         return counts
     queued = max(sum(queue.ready + queue.out for queue in queues) for queues in (before, after))

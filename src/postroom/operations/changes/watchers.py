@@ -8,10 +8,10 @@ from postroom.consumer.backlog import STILL_RUNNING
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.changes.refs import MessageRef, make_ref
-from postroom.operations.changes.track import unsent_rows
+from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
 from postroom.operations.selection import ALL, live_relays, quick_stats, scan_rows
-from postroom.store import InboxLookup, Query, Store, consumer_of
+from postroom.store import Query, Store, consumer_of, inbox_route
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,10 +49,16 @@ class RowWatcher:
     async def outcomes(self, refs: Sequence[MessageRef]) -> Mapping[MessageRef, ReplayResult]:
         """Return the results of those of these replayed messages that have one."""
         rows = await unsent_rows(self.store, self.route, [ref.id for ref in refs])
-        held = {one.message.key for one in rows.values() if one.state is State.HELD}
+        return await self.judge({ref: rows.get(ref.id) for ref in refs})
+
+    async def judge(
+        self, rows: Mapping[MessageRef, Entry | None]
+    ) -> dict[MessageRef, ReplayResult]:
+        """Return the results that these rows show; None stands for a finished message."""
+        held = {row.message.key for row in rows.values() if row and row.state is State.HELD}
         blocked = {key for key in held if key is not None and await self._is_blocked(key)}
-        found = {ref: _outcome(rows.get(ref.id), blocked=ref.key in blocked) for ref in refs}
-        return {ref: outcome for ref, outcome in found.items() if outcome is not None}
+        results = {ref: _outcome(row, blocked=ref.key in blocked) for ref, row in rows.items()}
+        return {ref: result for ref, result in results.items() if result is not None}
 
     async def waiting_behind(self, refs: Sequence[MessageRef]) -> list[MessageRef]:
         """Return the untried messages that the success of these dead ones may unblock."""
@@ -91,10 +97,10 @@ def _outcome(row: Entry | None, *, blocked: bool) -> ReplayResult | None:
 class LetterWatcher:
     """Watches a broker's dead letters, which are in their consumer's inbox when they succeed."""
 
-    def __init__(self, source: BrokerSource, inbox: InboxLookup, positions: Sequence[int]) -> None:
+    def __init__(self, source: BrokerSource, inbox: Store, positions: Sequence[int]) -> None:
         """Take the positions of all the group's dead letters before the replay."""
         self._source = source
-        self._inbox = inbox
+        self._inbox = RowWatcher(inbox, inbox_route(source.consumer))
         self._untouched = set(positions)
         self._expected = len(positions)
         """How many dead letters the group has unless a new one has arrived."""
@@ -105,7 +111,7 @@ class LetterWatcher:
         return f"consumer {self._source.consumer} is not running" if waiting == {0} else None
 
     async def outcomes(self, refs: Sequence[MessageRef]) -> Mapping[MessageRef, ReplayResult]:
-        """Look in the dead letters, the queue and the inbox, where a success overrides the rest."""
+        """Look in the dead letters, the queue and the inbox, which overrides the rest."""
         taken = self._untouched.intersection(one.position for one in refs)
         self._untouched -= taken
         self._expected -= len(taken)
@@ -121,10 +127,10 @@ class LetterWatcher:
             self._expected = len(letters)
             dead = {one.message.id: one for one in letters if one.position not in self._untouched}
             found |= {r: ReplayResult("failed", dead[r.id].reason) for r in refs if r.id in dead}
-        for ref in refs:
-            if self._source.consumer in await self._inbox.handled(ref.id):
-                found[ref] = _SUCCEEDED
-        return found
+        rows, _ = await arrivals(self._inbox.store, self._source.consumer, [ref.id for ref in refs])
+        return found | await self._inbox.judge(
+            {ref: rows[ref.id] for ref in refs if ref.id in rows}
+        )
 
 
 Watcher = RowWatcher | LetterWatcher
