@@ -30,7 +30,6 @@ from postroom.outcome import Dead, Retry
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
 from postroom.route import Route
-from postroom.store import consumer_of
 from postroom.tracing import tracer
 
 Answer = BrokerError | Retry | Dead | None
@@ -162,8 +161,6 @@ class BatchPublisher:
         self._options = options
         self._clock = clock
         self._observers = observers
-        # A consumer's stored messages are not sent anywhere; it traces their handling itself.
-        self._traced = consumer_of(route.name) is None
         self._system = carrier.name if isinstance(carrier, BrokerCarrier) else ""
 
     async def send(self, entries: Sequence[Entry], lanes: Mapping[int, Lane]) -> list[EntryResult]:
@@ -236,8 +233,7 @@ class BatchPublisher:
             )
         )
         results = list(zip(ours, answers, strict=True))
-        if self._traced:
-            tracer().sent(results, self._system, began_ns)
+        tracer().sent(results, self._system, began_ns)
         return results
 
     async def _carry(
