@@ -249,3 +249,27 @@ async def test_the_report_of_a_killed_process_expires_and_is_deleted_by_the_next
     await site.paused()
     await site.stack.aclose()
     assert not directory.exists()
+
+
+@pytest.mark.parametrize(
+    ("cause", "link"),
+    [
+        ("dead_letter", "dead?route=inbox:billing"),
+        ("blocked_inbox", "held"),
+        ("paused", None),
+    ],
+)
+async def test_the_console_links_a_finding_and_redacts_the_error_that_it_quotes(site, cause, link):
+    await getattr(site, cause)()
+    console = console_of(site.postroom, site.consumer(), redact_error=lambda *_: "hidden")
+
+    async with visiting(console) as visitor:
+        pages = [await visitor.get(name) for name in ("", "doctor")]
+    await console._targets.close()
+
+    for page in pages:
+        if link is None:
+            assert "paused, because hidden" in page.text
+            assert "the bank is closed" not in page.text
+        else:
+            assert any("billing:" in label and str(url).endswith(link) for label, url in page.links)

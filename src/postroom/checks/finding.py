@@ -32,6 +32,10 @@ class Finding:
     """The name of the consumer that `MODULE:CONSUMER` stands for."""
     store: str | None = None
     """The URL of the database that the command must run on, if it is not the configured one."""
+    route: str | None = None
+    """The route of the dead or waiting messages that it is about; `inbox:NAME` for a consumer."""
+    quoted: str = ""
+    """The end of `problem` that quotes an error, which may contain a message's data."""
 
     def with_path(self, paths: Mapping[str, str]) -> Self:
         """Return it with its consumer's import path, if that is among these by name."""

@@ -49,6 +49,8 @@ class CheckReport:
     """Worth fixing, but delivery does not depend on them."""
     notes: Sequence[Finding] = ()
     """Advice that may have been followed already."""
+    health: Sequence[Finding] = ()
+    """The `findings` about `status`, as in `Status.findings`."""
 
 
 def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
@@ -120,22 +122,30 @@ class Checker:
             finding.with_path(paths).rendered(outbox) for finding in dict.fromkeys(self._findings)
         ]
         covered = [finding.problem for finding in findings if finding.severity == "problem"]
+        uncovered = tuple(
+            health.with_path(paths)
+            for health in self._health
+            if not any(problem and problem in health.problem for problem in covered)
+        )
         findings += [
             Finding(
                 about="status",
-                problem=health.with_path(paths).sentence(outbox),
+                problem=health.sentence(outbox),
                 fix=_SEE_STATUS.format(" ".join(["postroom status", *paths.values()])),
                 consumer=health.consumer,
             )
-            for health in self._health
-            if not any(problem and problem in health.problem for problem in covered)
+            for health in uncovered
         ]
         problems, warnings, notes = (
             tuple(finding for finding in findings if finding.severity == severity)
             for severity in ("problem", "warning", "note")
         )
         return CheckReport(
-            checked=tuple(self._checked), findings=problems, warnings=warnings, notes=notes
+            checked=tuple(self._checked),
+            findings=problems,
+            warnings=warnings,
+            notes=notes,
+            health=uncovered,
         )
 
     def store_failed(self, url: str, error: StoreUnavailable) -> None:

@@ -34,6 +34,7 @@ from postroom.operations.status.model import (
 from postroom.outboxes import Outboxes
 from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
+from postroom.store import inbox_route
 
 
 def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> Iterator[Finding]:
@@ -101,8 +102,12 @@ def unserved_problems(unsent: Mapping[str, int]) -> Iterator[Finding]:
             yield Finding(about="", problem=problem, fix="is it in the settings of the relays?")
 
 
-def _problem(about: str, problem: str, *command: str) -> Finding:
-    return Finding(about=about, problem=problem, command=command)
+def _problem(about: str, problem: str, *command: str, route: str | None = None) -> Finding:
+    return Finding(about=about, problem=problem, command=command, route=route)
+
+
+def _because(about: str, effect: str, error: str, route: str | None = None) -> Finding:
+    return Finding(about=about, problem=f"{effect}, because {error}", quoted=error, route=route)
 
 
 def _outbox_problems(
@@ -111,9 +116,11 @@ def _outbox_problems(
     for route in status.routes:
         about = f"route {route.name}"
         if dead := route.counts[State.DEAD]:
-            yield _problem(about, f"{dead} dead", "dead", "list", "--route", route.name)
+            yield _problem(
+                about, f"{dead} dead", "dead", "list", "--route", route.name, route=route.name
+            )
         for error in route.errors:
-            yield _problem(about, f"messages wait, because {error}")
+            yield _because(about, "messages wait", error, route.name)
         if route.oldest_at and (age := status.at - route.oldest_at) > limits.max_age:
             yield _problem(about, f"the oldest unsent message has waited for {span(age)}")
     alive = [relay for relay in status.relays if relay.alive]
@@ -134,13 +141,15 @@ def _outbox_problems(
 def _consumer_problems(
     inbox: ConsumerStatus, now: datetime, sources: Sources, limits: HealthOptions
 ) -> Iterator[Finding]:
-    about = f"consumer {inbox.name}"
+    about, route = f"consumer {inbox.name}", inbox_route(inbox.name)
     if dead := inbox.counts[State.DEAD]:
         is_local = sources.inbox(inbox.name) is sources.main
         option = (
             () if is_local or inbox.name in sources.discovered else ("--consumer", CONSUMER_PATH)
         )
-        yield _problem(about, f"{dead} dead", "dead", "list", "--from", inbox.name, *option)
+        yield _problem(
+            about, f"{dead} dead", "dead", "list", "--from", inbox.name, *option, route=route
+        )
         if inbox.blocked_keys and not is_local:
             yield _problem(
                 about,
@@ -153,12 +162,12 @@ def _consumer_problems(
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
         yield _problem("", f"{are} stored for {about}, which is not running")
     for error in inbox.errors:
-        yield _problem(about, f"messages wait, because {error}")
+        yield _because(about, "messages wait", error, route)
     if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
         yield _problem(about, f"the oldest stored message has waited for {span(age)}")
     if inbox.paused:
         reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
-        yield _problem(about, f"paused, because {reason}")
+        yield _because(about, "paused", reason)
     if inbox.handling_since and (age := now - inbox.handling_since) > limits.max_queue_age:
         problem = f"a handler has been running for {span(age)}"
         yield Finding(about=about, problem=problem, fix="set `timeout` on it if it can hang")
@@ -172,8 +181,9 @@ def _queue_problems(
     outbox, driver = sources.postroom.name, sources.postroom.brokers[broker.name]
     for group in sorted({queue.group for queue in broker.queues if queue.dead}):
         dead = sum(queue.dead for queue in broker.queues if queue.group == group)
-        command = "dead", "list", "--from", consumer_of_group(outbox, group)
-        finding = _problem(f"group {group}", counted(dead, "dead letter"), *command)
+        name, letters = consumer_of_group(outbox, group), counted(dead, "dead letter")
+        command = "dead", "list", "--from", name
+        finding = _problem(f"group {group}", letters, *command, route=inbox_route(name))
         fix = f"read and then delete them with the tools of {driver.name}"
         yield finding if isinstance(driver, Keeper) else replace(finding, command=(), fix=fix)
     groups = [consumer.group for consumer in sources.consumers if consumer.broker == broker.name]

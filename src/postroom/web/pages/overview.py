@@ -1,21 +1,22 @@
 """The overview and the doctor."""
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from starlette.responses import JSONResponse, Response
 
+from postroom._internal.redact import redacted
 from postroom.app import Postroom
+from postroom.checks.finding import Finding
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.operations import RouteStatus, Status
 from postroom.operations.notices import broker_title
 from postroom.operations.status.history import History, sample_of
 from postroom.operations.status.model import Overview
-from postroom.store import consumer_of, inbox_route
+from postroom.store import consumer_of
 from postroom.web.charts import Chart, chart, round_count, round_seconds, time_axis
 from postroom.web.context import Context
 from postroom.web.figures import consumer_rows, figures_of
@@ -24,13 +25,6 @@ from postroom.web.rendering import HEADERS, number, seconds
 _STAGES = {"unsent": "Outbox", "queued": "Broker", "stored": "Inbox"}
 _RATES = {"sent": "Sent", "handled": "Handled", "failed": "Failed"}
 _COUNTED_PAGES = {"dead": "dead", "held": "blocked_keys", "scheduled": "scheduled"}
-_COMMAND = re.compile(
-    r" \(postroom (?P<page>dead|held) list"
-    r"(?: --(?P<option>route|from) (?P<name>.+?))?(?: --consumer MODULE:CONSUMER)?\)$"
-)
-_WAITING = re.compile(r"(?:outbox \S+ )?(?P<kind>route|consumer) (?P<name>.+?): messages wait, ")
-_BEFORE_ERROR = r"messages wait, because |consumer .*?\bpaused\b.*?(?=\b[A-Z]\w*: )"
-_BLOCKED_KEYS = re.compile(r"blocked keys? in its database$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +50,7 @@ async def overview(context: Context) -> Response:
         charts = _charts(history)
     if isinstance(status, str):
         return context.render(
-            "overview.html", health="unhealthy", reasons=[_reason(context, status)], charts=charts
+            "overview.html", health="unhealthy", reasons=[Reason(redacted(status))], charts=charts
         )
     parts = status if isinstance(status, Status) else status.shared
     postroom = (await context.target()).postroom if isinstance(status, Status) else None
@@ -79,12 +73,11 @@ async def doctor(context: Context) -> Response:
     """Show the findings of all checks that change nothing."""
     target = await context.target()
     report = await context.operations(target).checks(*target.consumers)
-    current = [one for one in report.findings if one.about == "status"]
     return context.render(
         "doctor.html",
         report=report,
-        findings=[one for one in report.findings if one not in current],
-        reasons=[_reason(context, one.problem) for one in current],
+        findings=[finding for finding in report.findings if finding.about != "status"],
+        reasons=[_reason(context, finding) for finding in report.health],
     )
 
 
@@ -164,23 +157,21 @@ def _outbox_rows(status: Overview) -> Iterator[dict[str, object]]:
 
 def _reasons(context: Context, status: Status | Overview) -> Iterator[Reason]:
     if isinstance(status, Status):
-        yield from (_reason(context, one) for one in status.problems)
+        yield from (_reason(context, finding) for finding in status.findings)
         return
-    yield from (_reason(context, one) for one in (*status.discovery, *status.shared.problems))
+    yield from (Reason(redacted(problem)) for problem in status.discovery)
+    yield from _reasons(context, status.shared)
     for name in _worst_first(status):
-        for one in status.problems_of(name):
-            yield _reason(context, f"outbox {name}: {one}", name)
+        yield from (_reason(context, finding, name) for finding in status.findings_of(name))
 
 
-def _reason(context: Context, problem: str, outbox: str | None = None) -> Reason:
-    """Replace the command that a problem suggests with a link."""
-    text, outbox = context.quoting_error(problem, _BEFORE_ERROR), outbox or context.outbox
-    if _BLOCKED_KEYS.search(text):
-        return Reason(text, context.url("held", outbox=outbox))
-    if found := _WAITING.match(text):
-        route = inbox_route(found["name"]) if found["kind"] == "consumer" else found["name"]
-        return Reason(text, context.url("search", route=route, state="waiting", outbox=outbox))
-    if (found := _COMMAND.search(text)) is None:
-        return Reason(text)
-    route = inbox_route(found["name"]) if found["option"] == "from" else found["name"]
-    return Reason(text[: found.start()], context.url(found["page"], route=route, outbox=outbox))
+def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Reason:
+    """Replace the command that a finding suggests with a link, if a page shows the same."""
+    link, url = partial(context.url, route=finding.route, outbox=outbox or context.outbox), None
+    if finding.route and finding.quoted:
+        url = link("search", state="waiting")
+    elif finding.store is None and finding.command[1:2] == ("list",):
+        url, finding = link(finding.command[0]), replace(finding, command=())
+    problem = finding.problem.removesuffix(finding.quoted) + context.error_text(finding.quoted)
+    text = redacted(replace(finding, problem=problem).sentence(outbox))
+    return Reason(text if outbox is None else f"outbox {outbox}: {text}", url)
