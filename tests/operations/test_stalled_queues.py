@@ -174,7 +174,7 @@ async def test_a_handler_that_hangs_with_the_sqlite_write_lock(broker, tmp_path,
 
 @pytest.mark.parametrize("broker", only("kafka"), indirect=True)
 @pytest.mark.parametrize("group", [GROUP, f"{GROUP}@bolt"])
-async def test_an_unnamed_consumer_of_one_of_many_outboxes(broker, tmp_path, group):
+async def test_an_unnamed_consumer_of_one_of_many_outboxes(broker, tmp_path, group, monkeypatch):
     urls = {name: f"sqlite:///{tmp_path}/{name}.db" for name in ("acme", "bolt")}
     settings = Settings(broker=f"{broker.url}&declare=true")
     async with Outboxes(settings, discover=lambda: urls) as outboxes:
@@ -187,6 +187,24 @@ async def test_an_unnamed_consumer_of_one_of_many_outboxes(broker, tmp_path, gro
 
         async with aclosing(StatusReader(outboxes, (), max_age=timedelta(0))) as reader:
             (problem,) = (await reader.overview()).problems
+        # A monitor does not wait for the search, and uses its result in a later reading.
+        monkeypatch.setattr("postroom.operations.status.reader._BROKER_TIMEOUT", 0.5)
+        backlog, release = bolt.broker.backlog, asyncio.Event()
+
+        async def slow_backlog(groups):
+            if groups:
+                await release.wait()
+            return await backlog(groups)
+
+        async def is_listed():
+            return (await reader.overview()).problems_of("bolt")
+
+        monkeypatch.setattr(bolt.broker, "backlog", slow_backlog)
+        reader = StatusReader(outboxes, (), monitoring=True, max_age=timedelta(0))
+        async with aclosing(reader):
+            assert not await is_listed()
+            release.set()
+            await until(is_listed)
 
     assert problem.startswith(f"outbox bolt: group {group}: the oldest message")
 

@@ -152,7 +152,7 @@ class StatusReader:
             self._read_outboxes_and_brokers(root, tenants, reading), reading
         )
         status = _with_databases(status, root, dict(zip(others, readings, strict=True)))
-        self._unnamed = _unnamed_groups(sources, {None: status, **outboxes})
+        self._unnamed = _unnamed_groups(sources, [(None, status), *outboxes.items()])
         brokers = await asyncio.gather(*map(self._with_unnamed, brokers))
         parts = _divide(brokers, sources, outboxes)
         shared = tuple(brokers) if self._root is self.host else parts(None)
@@ -371,11 +371,11 @@ class StatusReader:
 
 
 def _unnamed_groups(
-    sources: Mapping[str | None, Sources], statuses: Mapping[str | None, Status | str]
+    sources: Mapping[str | None, Sources], statuses: Iterable[tuple[str | None, Status | str]]
 ) -> list[str]:
     """Return `NAME` and `NAME@TENANT` for each inbox whose consumer was not given."""
     groups: set[str] = set()
-    for outbox, status in statuses.items():
+    for outbox, status in statuses:
         names = set() if isinstance(status, str) else {inbox.name for inbox in status.consumers}
         names -= {consumer.name for consumer in sources[outbox].consumers}
         tenant = sources[outbox].postroom.name
