@@ -1,6 +1,7 @@
 """The operator commands cover all tenants and the consumers' own databases at once."""
 
 import asyncio
+import signal
 import sqlite3
 from contextlib import closing
 from datetime import timedelta
@@ -9,6 +10,8 @@ import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom.connections import run, sqlite3_transactions
+from postroom.operations.changes.execute import Executor
+from postroom.operations.changes.watchers import RowWatcher
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 from postroom.stores.sqlite import SqliteStore
@@ -189,3 +192,52 @@ def test_a_consumers_own_database_belongs_to_no_outbox(shop):
     (dead,) = [finding for finding in findings if "1 dead" in finding["problem"]]
     assert dead["outboxes"] == []
     assert "`postroom status tenants:audit`" in dead["cure"]
+
+
+def test_a_consumers_database_that_is_down_is_unhealthy_with_one_outbox_or_many(shop):
+    (shop.path / "audit.db").write_text("not a database" * 100)
+
+    for option in ((), ("--outbox", "acme")):
+        assert shop.cli("status", "tenants:audit", *option, "--json").json["health"] == "unhealthy"
+
+
+def test_status_shows_an_unnamed_consumer_in_a_named_consumers_database(shop):
+    keep("audit", consumer="mail")
+
+    status = shop.cli("status", "tenants:audit", "--outbox", "acme", "--json").json
+
+    assert status["consumers"]["mail"]["dead"] == 1
+    suggested = [text for text in status["problems"] if text.startswith("consumer mail: ")]
+    assert len(suggested) == 2
+    for problem in suggested:
+        variable, _, *command = problem.partition("(")[2].removesuffix(")").split()
+        assert shop.cli(*command, "--json", **dict([variable.split("=")])).json["count"] == 1
+
+
+@pytest.mark.parametrize("control", [(), ("--rate", "1000")])
+def test_an_interrupted_replay_counts_the_outboxes_that_are_done(shop, monkeypatch, control):
+    keep("acme"), keep("bolt")
+
+    async def replay(self, refs):
+        if sql("acme") == ["dead"]:
+            count = await change(self, refs)
+            sql("acme", "delete from postroom_outbox")  # as its consumer would
+            return count
+        signal.raise_signal(signal.SIGINT)
+        return await change(self, refs)
+
+    async def is_running(_watcher):
+        return None
+
+    change = Executor.change
+    monkeypatch.setattr(Executor, "change", replay)
+    monkeypatch.setattr(RowWatcher, "not_running", is_running)
+
+    ended = shop.cli("dead", "replay", *control, "--yes", "--json")
+
+    assert (ended.code, ended.json["outboxes"]["acme"]["count"]) == (130, 1)
+    if control:
+        assert [ended.json[name] for name in ("count", "total", "succeeded")] == [2, 2, 1]
+        assert ended.json["stopped"] == "cancelled"
+    else:
+        assert "outbox bolt may be partly changed" in ended.err

@@ -1,5 +1,6 @@
 """The shared flow of commands that change messages: preview, confirm, apply and report."""
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import NamedTuple
@@ -9,16 +10,21 @@ import typer
 from postroom.app import Postroom
 from postroom.cli.confirmation import actor, confirm
 from postroom.cli.exit_codes import Exit
-from postroom.cli.outboxes import Results
 from postroom.cli.output import echo, eprint, err, out, print_json
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
-from postroom.cli.views.replay import print_forecast, progress_counts, progress_document
+from postroom.cli.views.replay import (
+    ProgressPrinter,
+    print_forecast,
+    progress_counts,
+    progress_document,
+)
 from postroom.errors import StoreError
 from postroom.operations import Change, ChangeResult, ConsumerForecast, ReplayProgress, Selection
 from postroom.operations.notices import counted
 from postroom.operations.selection import ALL
 
 _ChangeFactory = Callable[[Target], Callable[..., Change]]
+_UNCOUNTED = "outbox {} may be partly changed, which the count leaves out"
 
 
 class _Previewed(NamedTuple):
@@ -53,6 +59,8 @@ class Dialog:
     forecasts: bool = False
     """Whether a dry run and the prompt show what each consumer would do."""
     limit: int | None
+    printer: ProgressPrinter = field(default_factory=ProgressPrinter)
+    """Receives the progress of a controlled replay."""
 
     def run(
         self,
@@ -102,40 +110,59 @@ class Dialog:
         }
         targets.print_notices(notices, self.hints)
         extra = self._show(previews)
-        progress = None
-        if count and not self.dry_run:
-            confirm(self.question.format(what=self._counted(count)), yes=self.yes)
-            results = await self._apply(targets, previews)
-            progress = _total_progress(results, previews)
-        if targets.many:
-            counts = Results({name: results[name].count for name in results}, targets.failed)
-            extra["outboxes"] = counts.document(lambda count: {"count": count})
-        self.report(sum(result.count for result in results.values()), progress, extra)
+        if not count or self.dry_run:
+            self._report(targets, results, None, extra)
+            return
+        confirm(self.question.format(what=self._counted(count)), yes=self.yes)
+        results = {}
+        try:
+            await self._apply(targets, previews, results)
+        except asyncio.CancelledError:
+            if results:
+                progress = _total_progress(results, previews)
+                progress = progress and replace(progress, stopped="cancelled")
+                self._report(targets, results, progress, extra)
+            raise
+        self._report(targets, results, _total_progress(results, previews), extra)
+
+    def _report(
+        self,
+        targets: Targets,
+        results: Mapping[str, ChangeResult],
+        progress: ReplayProgress | None,
+        extra: Mapping[str, object],
+    ) -> None:
+        """Write the result to standard output, and set the exit code."""
+        count = sum(result.count for result in results.values())
         if progress and (progress.stopped or progress.succeeded < progress.total):
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
-
-    def report(
-        self, count: int, progress: ReplayProgress | None, extra: Mapping[str, object] | None = None
-    ) -> None:
-        """Write the result to standard output."""
         if self.as_json:
             document = {"action": self.action, "count": count, "dry_run": self.dry_run}
-            print_json({**document, **(extra or {}), **progress_document(progress)})
+            outboxes = targets.document(results, lambda result: {"count": result.count})
+            print_json({**document, **extra, **outboxes, **progress_document(progress)})
             return
         were = "would be" if self.dry_run else "was" if count == 1 else "were"
         line = f"{self._counted(count)} {were} {self.outcome}"
         echo(line if progress is None else f"{line}: {progress_counts(progress)}")
 
     async def _apply(
-        self, targets: Targets, previews: Mapping[str, _Previewed]
-    ) -> dict[str, ChangeResult]:
-        """Change one outbox after another, until a controlled replay stops."""
-        results: dict[str, ChangeResult] = {}
+        self, targets: Targets, previews: Mapping[str, _Previewed], results: dict[str, ChangeResult]
+    ) -> None:
+        """Change one outbox after another and add to `results`, until a controlled replay stops."""
         for name, previewed in previews.items():
-            if previewed.result.count:
+            if not previewed.result.count:
+                continue
+            self.printer.reset()
+            try:
                 results |= await targets.on([name], previewed.apply)
+            except asyncio.CancelledError:
+                if (last := self.printer.last) is not None:
+                    results[name] = replace(previewed.result, count=last.replayed, progress=last)
+                elif targets.many:
+                    eprint(_UNCOUNTED.format(name))
+                raise
             if name in targets.failed:
-                eprint(f"outbox {name} may be partly changed, which the count leaves out")
+                eprint(_UNCOUNTED.format(name))
             if (result := results.get(name)) is not None:
                 new = [
                     notice for notice in result.warnings if notice not in previewed.result.warnings
@@ -145,7 +172,6 @@ class Dialog:
                     eprint(f"outbox {name}: {self._counted(result.count)} {self.outcome}")
                 if result.progress and result.progress.stopped:
                     break
-        return results
 
     async def _forecast(self, change: Change) -> Sequence[ConsumerForecast] | None:
         """Return the forecast if somebody decides by it."""

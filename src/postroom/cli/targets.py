@@ -8,7 +8,7 @@ import typer
 
 from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.outboxes import about, discovery_failures, on_each, outboxes_by_item
+from postroom.cli.outboxes import Results, about, discovery_failures, on_each, outboxes_by_item
 from postroom.cli.output import eprint
 from postroom.cli.runtime import (
     chosen_consumers,
@@ -124,6 +124,13 @@ class Targets:
         for name, failure in results.failed.items():
             self.warn(about([name], failure.reason), failure.code)
         return results.done
+
+    def document(
+        self, results: Mapping[str, T], convert: Callable[[T], Mapping[str, object]]
+    ) -> dict[str, object]:
+        """Return the JSON key `outboxes`, which only the results of many outboxes have."""
+        outboxes = Results(dict(results), self.failed)
+        return {"outboxes": outboxes.document(convert)} if self.many else {}
 
     def warn(self, text: str, code: Exit) -> None:
         """Report something that the results leave out."""

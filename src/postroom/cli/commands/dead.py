@@ -47,7 +47,7 @@ from postroom.cli.views.dead_groups import (
     print_groups,
     print_next_commands,
 )
-from postroom.cli.views.replay import ProgressPrinter, after_error
+from postroom.cli.views.replay import after_error
 from postroom.errors import (
     AmbiguousPosition,
     BrokerError,
@@ -290,7 +290,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         yes=yes,
         as_json=as_json,
     )
-    printer = ProgressPrinter()
+    printer = dialog.printer
     control = None
     if (canary, rate, max_failures, timeout) != (None, None, None, None):
         control = ReplayControl(
@@ -311,10 +311,6 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         raise CommandFailed(
             exit_code_for(error), error.reason, fix=after_error(printer.last)
         ) from error
-    except typer.Exit:
-        if printer.last is not None and printer.last.stopped == "cancelled":
-            dialog.report(printer.last.replayed, printer.last)
-        raise
 
 
 @app.command(

@@ -10,7 +10,6 @@ from postroom.cli.confirmation import actor
 from postroom.cli.exit_codes import suggesting
 from postroom.cli.filters import NamedConsumers, parse_duration
 from postroom.cli.loader import Consumers
-from postroom.cli.outboxes import Results
 from postroom.cli.output import echo, print_json
 from postroom.cli.runtime import (
     DryRun,
@@ -79,11 +78,8 @@ def prune(
             sent=sum(result.sent for result in results.values()),
             inbox=sum(result.inbox for result in results.values()),
         )
-        extra = (
-            {"outboxes": Results(results, targets.failed).document(_counts)} if targets.many else {}
-        )
         if as_json:
-            print_json({**_counts(total), "dry_run": dry_run, **extra})
+            print_json({**_counts(total), "dry_run": dry_run, **targets.document(results, _counts)})
         elif sent is None and inbox is None:
             _print_counts(total, retention.sent, retention.inbox, dry_run=dry_run)
         else:
