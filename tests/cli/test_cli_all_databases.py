@@ -241,3 +241,13 @@ def test_an_interrupted_replay_counts_the_outboxes_that_are_done(shop, monkeypat
         assert ended.json["stopped"] == "cancelled"
     else:
         assert "outbox bolt may be partly changed" in ended.err
+
+
+def test_find_covers_all_outboxes_and_a_consumers_own_database(shop):
+    ids = keep("bolt"), keep("audit", consumer="audit")
+
+    messages = shop.cli("find", "tenants:audit", "--json").json["messages"]
+    suggested = shop.cli("find", "tenants:audit").err.partition("timeline: postroom ")[2]
+
+    assert sorted(message["id"] for message in messages) == sorted(ids)
+    assert shop.cli(*suggested.split(), "--json").json["id"] == messages[0]["id"]

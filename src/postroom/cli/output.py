@@ -17,7 +17,6 @@ from postroom._internal.external import error_of
 from postroom._internal.payloads import MAX_INDENTED, Payload
 from postroom._internal.redact import redacted
 from postroom.message import Entry, Message
-from postroom.operations import Notice
 from postroom.operations.notices import with_outbox_option
 from postroom.operations.timeline.steps import place_of as place_of  # noqa: PLC0414 - re-exported
 
@@ -115,13 +114,6 @@ def eprint(text: str, style: str = "", *, wrap: bool = True) -> None:
         text = reworded(with_outbox_option(text, _OUTBOX.get()))
     with suppress(OSError):
         err().print(Text(printable(text), style=style), soft_wrap=not wrap)
-
-
-def print_notices(notices: Iterable[Notice], hints: Mapping[str, str] | None = None) -> None:
-    """Write warnings and notes to standard error, each with the hint for its code."""
-    for one in notices:
-        hint = (hints or {}).get(one.code)
-        eprint(f"{one.level}: {one.message}" + (f"; {hint}" if hint else ""))
 
 
 def echo(text: str, style: str = "") -> None:

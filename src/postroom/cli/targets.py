@@ -189,6 +189,7 @@ def run_on_targets(
     command: Callable[[Targets], Awaitable[None]],
     *,
     all_by_default: bool = False,
+    only_one: bool = False,
 ) -> None:
     """Run the command with the consumers in `paths`, and exit with the code of what it left out.
 
@@ -199,7 +200,7 @@ def run_on_targets(
     wants_all = all_by_default or options.all_outboxes or options.settings().store_is_implicit
 
     async def work() -> Exit:
-        opening = opened_all if wants_all and covers_all(context) else opened
+        opening = opened_all if wants_all and not only_one and covers_all(context) else opened
         async with opening(context) as application:
             targets = Targets(application, consumers)
             if isinstance(application, Outboxes):

@@ -1,17 +1,16 @@
 """The `find` command: list messages by key, type, state, time or correlation id."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Annotated
 
 import typer
 
 from postroom._internal.external import error_of
-from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.filters import Key, Limit, Type, parse_selection
 from postroom.cli.loader import Consumers
-from postroom.cli.outboxes import about, on_each, outboxes_by_item
+from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import (
     echo,
     entry_document,
@@ -19,23 +18,14 @@ from postroom.cli.output import (
     format_time,
     place_of,
     print_json,
-    print_notices,
     print_table,
 )
-from postroom.cli.runtime import (
-    Json,
-    chosen_consumers,
-    covers_all,
-    examples,
-    opened,
-    opened_all,
-    run,
-)
+from postroom.cli.runtime import Json, examples
 from postroom.cli.suggestions import command_line
+from postroom.cli.targets import Targets, outbox_field, run_on_targets
 from postroom.message import Entry, State
-from postroom.operations import Operations, Search, SearchResult
+from postroom.operations import Search, SearchResult
 from postroom.operations.dead.sources import NEVER
-from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.notices import Notice, first_line
 
 app = typer.Typer()
@@ -106,95 +96,71 @@ def find(  # noqa: PLR0913 - its parameters are its options
     if (word := next((one for one in paths or () if ":" not in one), None)) is not None:
         fix = f"to search for a key: {command_line(context, ['find'], (), [('--key', word)])}"
         raise CommandFailed(Exit.USAGE, f"{word!r} is not MODULE:CONSUMER", fix=fix)
-    consumers = chosen_consumers(context, paths)
-    if cursor is None and covers_all(context):
-        run(_find_in_all(context, search, consumers, limit=limit, as_json=as_json))
-        return
 
-    async def work() -> SearchResult:
-        async with opened(context) as postroom:
-            return await Operations(postroom).find(
-                search,
-                *for_outbox(postroom, consumers),
-                limit=limit,
-                cursor=cursor,
-                quick=not (complete or as_json),
+    async def command(targets: Targets) -> None:
+        quick = not (complete or as_json or targets.many)
+        pages = await targets.each(
+            lambda target: target.operations.find(
+                search, *target.consumers, limit=limit, cursor=cursor, quick=quick
             )
-
-    found = run(work())
-    print_search_notices(found.warnings)
-    following = None
-    if found.next_cursor is not None:
-        options = [*_options(search, limit), ("--cursor", found.next_cursor)]
-        command = (
-            ["find", "--json"] if as_json else ["find", "--complete"] if complete else ["find"]
         )
-        following = command_line(context, command, paths or (), options)
-    if as_json:
-        messages = [{"where": place_of(one.route), **entry_document(one)} for one in found.entries]
-        page = {"next_cursor": found.next_cursor, "next_command": following}
-        warnings = [one.message for one in found.warnings]
-        print_json({"count": len(messages), "messages": messages, **page, "warnings": warnings})
-        return
-    if not found.entries and following:
-        echo("no messages found so far")
-    elif not found.entries:
-        echo("no messages found")
-        eprint(_NOT_FOUND)
-    else:
-        print_table(_COLUMNS, map(_row, found.entries))
-        stuck = min(found.entries, key=lambda one: one.state is State.SENT)
-        first = [stuck.message.id, *(paths or ())]
-        eprint(f"timeline: {command_line(context, ['show'], first)}", wrap=False)
-    if following is not None:
-        eprint(f"next page: {following}", wrap=False)
+        warnings = _warn(targets, pages, limit)
+        rows = [(outbox_field(name), entry) for name in pages for entry in pages[name].entries]
+        next_cursor = following = None
+        if targets.many:
+            rows = sorted(rows, key=lambda row: row[1].created_at or NEVER, reverse=True)[:limit]
+        elif (next_cursor := pages[""].next_cursor) is not None:
+            options = [*_options(search, limit), ("--cursor", next_cursor)]
+            flags = ["--json"] if as_json else ["--complete"] if complete else []
+            following = command_line(context, ["find", *flags], paths or (), options)
+        if as_json:
+            messages = [
+                {**outbox, "where": place_of(entry.route), **entry_document(entry)}
+                for outbox, entry in rows
+            ]
+            page = {"next_cursor": next_cursor, "next_command": following}
+            print_json({"count": len(messages), "messages": messages, **page, "warnings": warnings})
+            return
+        if rows:
+            cells = ((*outbox.values(), *_row(entry)) for outbox, entry in rows)
+            print_table((*rows[0][0], *_COLUMNS), cells)
+            outbox, stuck = min(rows, key=lambda row: row[1].state is State.SENT)
+            arguments = [stuck.message.id, *(paths or ())]
+            options = [("--outbox", outbox.get("outbox"))]
+            line = command_line(context, ["show"], arguments, options, same_outbox=not outbox)
+            eprint(f"timeline: {line}", wrap=False)
+        elif following:
+            echo("no messages found so far")
+        else:
+            echo("no messages found")
+            eprint(_NOT_FOUND)
+        if following is not None:
+            eprint(f"next page: {following}", wrap=False)
+
+    run_on_targets(context, paths, command, all_by_default=True, only_one=cursor is not None)
 
 
 def print_search_notices(notices: Sequence[Notice]) -> None:
     """Print the notices, and how to search the rows that were left out."""
-    print_notices(notices)
+    for notice in notices:
+        eprint(f"{notice.level}: {notice.message}")
     if any(notice.code in {"search_bounded", "search_paused"} for notice in notices):
         eprint("add --complete to search all rows")
 
 
-async def _find_in_all(
-    context: typer.Context,
-    search: Search,
-    consumers: Sequence[AnyConsumer],
-    *,
-    limit: int,
-    as_json: bool,
-) -> None:
-    """Print the newest matches of all outboxes; only one outbox has further pages."""
-    async with opened_all(context) as outboxes:
-        if loose := belonging_to(outboxes, None, consumers):
-            reason = f"the database of consumer {loose[0].name!r} is none of the outboxes"
-            raise CommandFailed(Exit.USAGE, reason, fix="pass --outbox NAME to search it too")
-
-        async def search_one(postroom: Postroom) -> SearchResult:
-            return await Operations(postroom).find(search, limit=limit)
-
-        results = await on_each(outboxes, search_one)
-    notices = outboxes_by_item({name: one.warnings for name, one in results.done.items()})
-    warnings = [about(names, one.message) for one, names in notices.items()]
-    found = [(name, entry) for name, one in results.done.items() for entry in one.entries]
-    found.sort(key=lambda one: one[1].created_at or NEVER, reverse=True)
-    if len(found) > limit or any(one.next_cursor for one in results.done.values()):
+def _warn(targets: Targets, pages: Mapping[str, SearchResult], limit: int) -> list[str]:
+    """Print and return the warnings; only a single outbox has further pages."""
+    notices = {name: page.warnings for name, page in pages.items()}
+    if not targets.many:
+        print_search_notices(notices[""])
+        return [notice.message for notice in notices[""]]
+    targets.print_notices(notices)
+    warnings = [about(names, notice.message) for notice, names in outboxes_by_item(notices).items()]
+    count = sum(len(page.entries) for page in pages.values())
+    if count > limit or any(page.next_cursor for page in pages.values()):
         warnings.append(f"only the newest {limit}; raise --limit, or page with --outbox NAME")
-    for text in warnings:
-        eprint(f"warning: {text}")
-    if as_json:
-        messages = [
-            {"outbox": name, "where": place_of(one.route), **entry_document(one)}
-            for name, one in found[:limit]
-        ]
-        page = {"next_cursor": None, "next_command": None}
-        print_json({"count": len(messages), "messages": messages, **page, "warnings": warnings})
-    elif found:
-        print_table(("outbox", *_COLUMNS), ((name, *_row(one)) for name, one in found[:limit]))
-    else:
-        echo("no messages found")
-    results.exit_if_failed()
+        eprint(f"warning: {warnings[-1]}")
+    return warnings
 
 
 def _options(search: Search, limit: int) -> list[tuple[str, str | None]]:
