@@ -94,6 +94,7 @@ def find(  # noqa: PLR0913 - its parameters are its options
         until=period.until,
     )
     if (word := next((one for one in paths or () if ":" not in one), None)) is not None:
+        context.params["paths"] = ()  # or building the suggestion would import the word
         fix = f"to search for a key: {command_line(context, ['find'], (), [('--key', word)])}"
         raise CommandFailed(Exit.USAGE, f"{word!r} is not MODULE:CONSUMER", fix=fix)
 
