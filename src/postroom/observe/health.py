@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from threading import Lock
 from typing import Any
@@ -47,6 +47,8 @@ class Report:
     """False if only a restart can help, because a component has failed or hangs."""
     warnings: tuple[str, ...] = ()
     """Problems that delay some messages while the process stays ready, such as a slow handler."""
+    outbox_problems: tuple[str, ...] = ()
+    """With many outboxes, why some are not ready; the process is ready while any works."""
 
     @property
     def reasons(self) -> tuple[str, ...]:
@@ -70,6 +72,17 @@ class Report:
             "warnings": list(self.warnings),
             "parts": {name: list(reasons) for name, reasons in self.parts.items()},
         }
+
+
+def _merged(report: Report, name: str, worker: Report) -> Report:
+    parts = {f"{name}: {part}": tuple(reasons) for part, reasons in worker.parts.items()}
+    return replace(
+        report,
+        parts={**report.parts, **parts},
+        live=report.live and worker.live,
+        warnings=(*report.warnings, *(f"{name}: {warning}" for warning in worker.warnings)),
+        outbox_problems=tuple(dict.fromkeys((*report.outbox_problems, *worker.outbox_problems))),
+    )
 
 
 @dataclass(slots=True)
@@ -164,6 +177,7 @@ class Health:
         self._lock = Lock()
         self._parts: dict[str, _Component] = {}
         self._stopping = False
+        self._workers: Callable[[], Mapping[str, Report]] = dict
         self._notes: dict[type[events.Event], Callable[[Any], None]] = {
             **dict.fromkeys(_OF_RELAYS, self._note_relay),
             **dict.fromkeys(_OF_OUTAGES, self._note_outage),
@@ -199,7 +213,7 @@ class Health:
         longest = self.longest_handler.total_seconds()
         with self._lock:
             now = self._elapsed()
-            return Report(
+            report = Report(
                 parts={
                     name: tuple(map(redacted, part.reasons(now, longest)))
                     for name, part in self._parts.items()
@@ -212,6 +226,18 @@ class Health:
                     for note in part.notes(now)
                 ),
             )
+        for name, worker in self._workers().items():
+            report = _merged(report, name, worker)
+        return report
+
+    @contextmanager
+    def including(self, workers: Callable[[], Mapping[str, Report]]) -> Iterator[None]:
+        """Include the reports of worker processes, by name, during the block."""
+        self._workers = workers
+        try:
+            yield
+        finally:
+            self._workers = dict
 
     def stall(self, consumer: str) -> Stall:
         """Return what holds up a consumer of this process."""
@@ -236,10 +262,10 @@ class Health:
         return {"/ready": self._ready, "/live": self._live}
 
     @contextmanager
-    def part(self, name: str) -> Iterator[None]:
-        """List a healthy part during the block, so that a process with only that one is ready."""
+    def part(self, name: str, problem: str = "") -> Iterator[None]:
+        """List a part during the block; without a `problem`, a process with only it is ready."""
         with self._lock:
-            self._parts[name] = _Component()
+            self._parts[name] = _Component({name: problem} if problem else {})
         try:
             yield
         finally:

@@ -36,7 +36,14 @@ class CombinedHealth(Health):
                 warnings += (f"outbox {member.name}: {note}" for note in report.warnings)
         if not outboxes and (problems := tuple(self._problems())):
             parts["discovery"] = tuple(f"has failed: {why}" for why in problems)
+        failing = [f"{name}: {why}" for name in sorted(outboxes) for why in outboxes[name]]
         if not all(outboxes.values()):
-            warnings += (f"{name}: {why}" for name, reasons in outboxes.items() for why in reasons)
+            warnings += failing
             outboxes = {name: () for name, reasons in outboxes.items() if not reasons}
-        return replace(own, parts=parts | outboxes, live=live, warnings=tuple(warnings))
+        return replace(
+            own,
+            parts=parts | outboxes,
+            live=live,
+            warnings=tuple(warnings),
+            outbox_problems=(*own.outbox_problems, *failing),
+        )

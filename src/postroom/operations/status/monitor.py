@@ -16,7 +16,7 @@ from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, SettingsError
 from postroom.observe.metrics import EventMetrics, Gauges
 from postroom.observe.probe_server import Response, json_response, served
-from postroom.operations.members import AnyConsumer, members_of
+from postroom.operations.members import AnyConsumer
 from postroom.operations.status.gauges import database_down, gauges_of
 from postroom.operations.status.model import HealthStatus, Overview, Status
 from postroom.operations.status.reader import StatusReader
@@ -149,7 +149,7 @@ class Monitor:
         reasons = (*own, *problems)
         if isinstance(self._postroom, Outboxes):
             others = (one for one in own if not one.startswith("outbox "))
-            reasons = (*others, *_process_problems(self._postroom), *problems)
+            reasons = (*others, *process.outbox_problems, *problems)
             health = "degraded" if health == "healthy" and reasons else health
         elif self._outbox is not None:
             if isinstance(status, Status):
@@ -240,14 +240,6 @@ def configured_meter_provider() -> "MeterProvider | None":
         return None
     provider: MeterProvider = api.get_meter_provider()
     return None if type(provider).__module__.startswith(api.__name__) else provider
-
-
-def _process_problems(outboxes: Outboxes) -> list[str]:
-    """Return why relays and consumers of outboxes are not ready, which `/ready` may tolerate."""
-    reports = {name: member.report() for name, member in members_of(outboxes).items()}
-    return [
-        f"outbox {name}: {why}" for name, one in reports.items() if one.parts for why in one.reasons
-    ]
 
 
 async def _cancel(task: asyncio.Task[object]) -> None:
