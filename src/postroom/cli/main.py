@@ -14,6 +14,7 @@ from postroom.cli.commands import (
     console,
     dead,
     debezium,
+    dev,
     doctor,
     find,
     held,
@@ -56,7 +57,7 @@ app = typer.Typer(
     epilog=_EPILOG,
     help="A transactional outbox and inbox: committed messages are sent and take effect once.",
 )
-for part in (setup.app, topology.app, workers.app, monitor.app, status.app, doctor.app):
+for part in (setup.app, topology.app, workers.app, dev.app, monitor.app, status.app, doctor.app):
     app.add_typer(part)
 for part in (console.app, find.app, show.app):
     app.add_typer(part)

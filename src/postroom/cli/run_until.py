@@ -27,6 +27,12 @@ class RunUntil:
         self._limit = None if timeout is None else parse_duration(timeout, "--timeout")
         self._deadline: float | None = None
 
+    @property
+    def is_over(self) -> bool:
+        """Whether a stop was requested or the time is up."""
+        now = asyncio.get_running_loop().time()
+        return self.stop.is_set() or (self._deadline is not None and now >= self._deadline)
+
     async def run(self, runner: Runner, empty: Empty | None, counter: EventCounter) -> None:
         """Run until `stop` is set or, if `empty` is given, until nothing is left."""
         if empty is None:

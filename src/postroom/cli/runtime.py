@@ -60,7 +60,7 @@ _TICK = 1.0
 _TERMINATING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP"}]
 _DUPLICATE_WINDOW = 1.0
 """Seconds in which a second signal is ignored: `timeout` signals the process and its group."""
-_SERVICES = frozenset({"relay", "consume", "monitor"})
+_SERVICES = frozenset({"run", "dev", "relay", "consume", "monitor"})
 """Commands that are not cancelled by a signal: they stop through `stopped_by_signals`."""
 _NEW_BROKER = (
     "warning: no broker is configured, so a new and empty one is used, {}: if another is meant, "

@@ -11,7 +11,7 @@ from typing import cast
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Histogram, generate_latest
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.core import Metric as Family
-from prometheus_client.multiprocess import MultiProcessCollector
+from prometheus_client.multiprocess import MultiProcessCollector, mark_process_dead
 from prometheus_client.registry import Collector
 
 from postroom.errors import SettingsError
@@ -62,6 +62,12 @@ class PrometheusExporter:
         workers(registry)
         registry.register(self._gauges)
         return generate_latest(registry)
+
+
+def forget_process(pid: int) -> None:
+    """In multiprocess mode, drop the application's live gauges of a process that has ended."""
+    mark_dead: Callable[[int], object] = mark_process_dead  # it has no types
+    mark_dead(pid)
 
 
 def _observe_all(histogram: Histogram, values: Sequence[float]) -> None:

@@ -79,7 +79,7 @@ def console(
     ] = None,
 ) -> None:
     """Serve the web console until SIGTERM or Ctrl-C, and print its URL with a secret token."""
-    if not all(map(find_spec, ("starlette", "jinja2", "uvicorn"))):
+    if not has_web_extra():
         fix = "pip install 'postroom[web]'"
         raise CommandFailed(Exit.USAGE, "the console needs the extra `web`", fix=fix)
     from postroom.web import Console, User, access, server  # noqa: PLC0415 - an extra
@@ -120,6 +120,11 @@ def console(
 
     with listener:
         run(work())
+
+
+def has_web_extra() -> bool:
+    """Return whether the libraries of the console are installed."""
+    return all(map(find_spec, ("starlette", "jinja2", "uvicorn")))
 
 
 @asynccontextmanager

@@ -1,7 +1,7 @@
 """The `init` and `schema` commands: create the settings file and the tables."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -24,13 +24,16 @@ from postroom.cli.runtime import (
     run,
 )
 from postroom.cli.views.template import SECRETS_OMITTED, template
+from postroom.consumer import Consumer
 from postroom.drivers import broker_of, store_of
 from postroom.errors import BrokerError, TopologyMissing
+from postroom.operations.members import AnyConsumer
 from postroom.operations.status.doctor import fix_for
 from postroom.outboxes import Outboxes
+from postroom.outboxes.member import location_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
-from postroom.store import Upgradable
+from postroom.store import Store, Upgradable
 
 app = typer.Typer()
 
@@ -101,6 +104,21 @@ def schema(context: typer.Context, *, as_json: Json = False) -> None:
         print_json({"store": store.name, "sql": store.schema()})
     else:
         typer.echo(store.schema(), nl=False)
+
+
+async def create_tables(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+    """Create or upgrade the tables of all outboxes, and of the consumers' own databases."""
+    outboxes = [host] if isinstance(host, Postroom) else [await host.open(name) for name in host]
+    for postroom in outboxes:
+        await _migrate(postroom, eprint)
+    migrated = {location_of(postroom.store) for postroom in outboxes}
+    for store in (consumer.store for consumer in consumers if isinstance(consumer, Consumer)):
+        if isinstance(store, Store) and location_of(store) not in migrated:
+            await store.open()
+            try:
+                await store.migrate()
+            finally:
+                await store.close()
 
 
 def _has_many_outboxes(context: typer.Context) -> bool:

@@ -113,6 +113,17 @@ def topology(
     tenants.exit_if_failed()
 
 
+async def create_topology(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+    """Do what `topology --apply` does, on brokers that are open."""
+    settings = host.settings
+    tenants = [*host] if isinstance(host, Outboxes) else [*filter(None, [host.name])]
+    runs = [(given.name, own) for given in consumers for own in _for_each(given, tenants)]
+    for needed in _topologies(settings, _groups(settings, runs, (), DEFAULT_BROKER), host):
+        for move in await _apply_open(settings, needed, force=False):
+            eprint(f"moved {move}")
+        eprint(f"{needed.url}: all resources exist")
+
+
 async def _tenants(context: typer.Context) -> Results[None]:
     """List the outboxes that the command covers, without connecting to anything."""
     if not covers_all(context):
@@ -133,7 +144,7 @@ def _for_each(consumer: AnyConsumer, tenants: Iterable[str]) -> list[Consumer]:
 
 
 def _topologies(
-    settings: Settings, wanted: Mapping[str, Groups], application: Postroom | None
+    settings: Settings, wanted: Mapping[str, Groups], application: Postroom | Outboxes | None
 ) -> Sequence[_BrokerTopology]:
     """Return the brokers that need a topology, each with its parts."""
     topologies = []
@@ -158,20 +169,27 @@ async def _apply(
         broker = needed.broker
         await broker.open()
         try:
-            moves = await broker.moves(needed.groups) if isinstance(broker, Moving) else ()
-            if moves and not force:
-                await require_stopped(settings, needed.name, broker, moves)
-            try:
-                if isinstance(broker, Builder):
-                    await broker.apply_topology(needed.groups)
-            except SettingsError as error:
-                if not moves:
-                    raise
-                raise CommandFailed(Exit.USAGE, error.reason) from error  # it names its own fix
-            made += moves
+            made += await _apply_open(settings, needed, force=force)
         finally:
             await broker.close()
     return made
+
+
+async def _apply_open(
+    settings: Settings, needed: _BrokerTopology, *, force: bool
+) -> Sequence[Move]:
+    broker = needed.broker
+    moves = await broker.moves(needed.groups) if isinstance(broker, Moving) else ()
+    if moves and not force:
+        await require_stopped(settings, needed.name, broker, moves)
+    try:
+        if isinstance(broker, Builder):
+            await broker.apply_topology(needed.groups)
+    except SettingsError as error:
+        if not moves:
+            raise
+        raise CommandFailed(Exit.USAGE, error.reason) from error  # it names its own fix
+    return moves
 
 
 def _groups(

@@ -1,14 +1,14 @@
-"""The long-running commands `relay` and `consume`."""
+"""The long-running commands `run`, `relay` and `consume`."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import partial
 from typing import Annotated, Any
 
 import typer
 
 from postroom import events
-from postroom._internal.tasks import task_group
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
@@ -16,7 +16,7 @@ from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.gc_tuning import raised_gc_threshold
 from postroom.cli.outboxes import Results, on_each, on_member
 from postroom.cli.output import eprint, print_json
-from postroom.cli.run_until import Runner, RunUntil
+from postroom.cli.run_until import RunUntil
 from postroom.cli.runtime import (
     Json,
     chosen_consumers,
@@ -31,6 +31,9 @@ from postroom.cli.runtime import (
     stopped_by_signals,
     warn_of_new_broker,
 )
+from postroom.cli.serving import run_consumers, run_together
+from postroom.cli.supervisor import Supervisor, require_shareable, sharing_metrics, worker_metrics
+from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer import Consumer
 from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.status.draining import (
@@ -51,7 +54,16 @@ _NOTHING_TO_SEND = (
     "note: all routes lead to consumers of this database, so there is nothing to send: "
     "`postroom consume MODULE:CONSUMER` is enough"
 )
+_ONLY_RELAY = (
+    "note: there are no consumers, so only the relay runs: name them as MODULE:CONSUMER, "
+    "or import their modules in the module that --app names"
+)
 
+RunConsumers = Annotated[
+    list[str] | None,
+    typer.Argument(metavar="MODULE:CONSUMER", help="The consumers to run; default: all of --app."),
+]
+EventLoop = Annotated[Loop, typer.Option("--loop", help="The event loop; auto prefers uvloop.")]
 UntilEmpty = Annotated[
     bool, typer.Option("--until-empty", help="Stop when nothing is left to do now.")
 ]
@@ -66,6 +78,61 @@ HealthAddress = Annotated[
     ),
 ]
 Summary = dict[str, Any]
+
+
+@app.command(
+    "run",
+    epilog=examples(
+        "postroom --app shop:app run",
+        "postroom --app shop:app run --workers 3 --health 127.0.0.1:8080",
+        "postroom run shop.billing:consumer --until-empty --timeout 1m --json",
+    ),
+)
+def run_command(
+    context: typer.Context,
+    paths: RunConsumers = None,
+    *,
+    workers: Annotated[
+        int | None,
+        typer.Option("--workers", metavar="N", min=1, help="Run and supervise N processes."),
+    ] = None,
+    unordered: Annotated[
+        bool, typer.Option("--unordered", help="With --workers: let the broker reorder a key.")
+    ] = False,
+    until_empty: UntilEmpty = False,
+    timeout: Timeout = None,
+    health: HealthAddress = None,
+    loop: EventLoop = Loop.AUTO,
+    as_json: Json = False,
+) -> None:
+    """Run the relay and all consumers until SIGTERM or Ctrl-C; then exit with 0.
+
+    --until-empty also waits for the messages that handlers put.
+    --workers restarts processes that crash, and --health covers all of them.
+    """
+    if parent := Parent.of_this_process():
+        serve(context, consumers_to_run(context, paths), loop=loop, parent=parent)
+        return
+    if workers and until_empty:
+        raise CommandFailed(Exit.USAGE, "--workers and --until-empty exclude each other")
+    if unordered and not workers:
+        raise CommandFailed(Exit.USAGE, "--unordered needs --workers")
+    until, results = RunUntil(timeout, until_empty=until_empty), Results[Summary]()
+    launcher = Launcher("--workers") if workers else None
+    consumers = consumers_to_run(context, paths)
+    if launcher and workers:
+        done = run(
+            _supervise(
+                context, consumers, launcher, workers=workers, health=health, unordered=unordered
+            )
+        )
+    elif until_empty:
+        factory = loop_factory(loop)
+        done, results = run(_run_until_empty(context, consumers, until, health), factory)
+    else:
+        done = serve(context, consumers, loop=loop, health=health)
+    names = [consumer.name for consumer in consumers]
+    _finish({"consumers": names, **done}, results, as_json=as_json)
 
 
 @app.command(
@@ -123,13 +190,7 @@ def relay(
 
     with raised_gc_threshold():
         done, results = run(work())
-    _print_summary(done, as_json=as_json)
-    for outbox, one in results.done.items():
-        if failure := _unserved(one):
-            results.failed[outbox] = failure
-    results.exit_if_failed()
-    if failure := _unserved(done):
-        raise failure
+    _finish(done, results, as_json=as_json)
 
 
 @app.command(
@@ -141,19 +202,12 @@ def relay(
 )
 def consume(
     context: typer.Context,
-    paths: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="MODULE:CONSUMER", help="The consumers to run; default: all of --app."
-        ),
-    ] = None,
+    paths: RunConsumers = None,
     *,
     until_empty: UntilEmpty = False,
     timeout: Timeout = None,
     health: HealthAddress = None,
-    loop: Annotated[
-        Loop, typer.Option("--loop", help="The event loop; auto prefers uvloop.")
-    ] = Loop.AUTO,
+    loop: EventLoop = Loop.AUTO,
     as_json: Json = False,
 ) -> None:
     """Run consumers until SIGTERM or Ctrl-C; then exit with 0.
@@ -161,40 +215,181 @@ def consume(
     Each is a Consumer or TenantConsumer in an importable module, also in the working directory.
     Running handlers finish first, and other messages return to the broker.
     """
-    settings = global_options(context).settings()
-    consumers = chosen_consumers(context, paths)
+    global_options(context).settings()  # an error in them comes first
+    consumers = consumers_to_run(context, paths)
     if not consumers:
         fix = "name MODULE:CONSUMER, or give --app a module that imports your consumers"
         raise CommandFailed(Exit.USAGE, "there is no consumer to run", fix=fix)
-    require_unique_names(map(sample_of, consumers))
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
-    _require_in_outbox(context, consumers)
     factory = loop_factory(loop)
 
     async def work() -> tuple[Summary, Results[Summary]]:
-        many = covers_all(context)
-        opening = opened_all if many else partial(opened, patient=not until_empty)
-        with logging_to_stderr(settings) as logs:
-            async with (
-                logging_summaries(logs),
-                opening(context, [logs, counter], health=health, consumers=consumers) as host,
-            ):
-                warn_of_new_broker(host, {consumer.broker for consumer in consumers})
-                with stopped_by_signals(until.stop, host):
-                    if isinstance(host, Postroom):
-                        return await _consume(
-                            host, consumers, until, until_empty=until_empty
-                        ), Results()
-                    if until_empty:
-                        return await _drain_all(host, consumers, until, logs, counter)
-                    async with task_group() as group:
-                        for consumer in consumers:
-                            group.create_task(host.run_consumer(consumer, until.stop))
+        hosting = _hosting(context, consumers, [counter], health, patient=not until_empty)
+        async with hosting as (host, logs):
+            warn_of_new_broker(host, {consumer.broker for consumer in consumers})
+            with stopped_by_signals(until.stop, host):
+                if isinstance(host, Postroom):
+                    done = await _consume(host, consumers, until, until_empty=until_empty)
+                    return done, Results()
+                if until_empty:
+                    return await _drain_all(host, consumers, until, logs, counter)
+                await run_consumers(host, consumers, until.stop)
         return _consumer_counts(consumers, counter), Results()
 
-    done, results = run(work(), factory)
-    _print_summary(done, as_json=as_json)
-    results.exit_if_failed()
+    _finish(*run(work(), factory), as_json=as_json)
+
+
+def consumers_to_run(context: typer.Context, paths: list[str] | None) -> Sequence[AnyConsumer]:
+    """Return the command's consumers; refuse those that cannot run together."""
+    consumers = chosen_consumers(context, paths)
+    require_unique_names(map(sample_of, consumers))
+    _require_in_outbox(context, consumers)
+    return consumers
+
+
+def serve(
+    context: typer.Context,
+    consumers: Sequence[AnyConsumer],
+    *,
+    loop: Loop,
+    health: str | None = None,
+    parent: Parent | None = None,
+    setup: Callable[[Postroom | Outboxes], AbstractAsyncContextManager[object]] = nullcontext,
+) -> Summary:
+    """Run the relay and the consumers in this process, inside `setup`, until a signal arrives."""
+    counter, stop = EventCounter(), asyncio.Event()
+    counts, factory = partial(_run_counts, counter), loop_factory(loop)
+    observers = [counter, *(worker_metrics() if parent else ())]
+
+    async def work() -> None:
+        async with (
+            _hosting(context, consumers, observers, health) as (host, _),
+            parent.reporting(host.health, counts) if parent else nullcontext(),
+            setup(host),
+        ):
+            _check_run(host, consumers)
+            with stopped_by_signals(stop, host):
+                await run_together(host, consumers, stop)
+
+    with nullcontext() if consumers else raised_gc_threshold():
+        run(work(), factory)
+    return counts()
+
+
+@asynccontextmanager
+async def _hosting(
+    context: typer.Context,
+    consumers: Sequence[AnyConsumer],
+    observers: Sequence[events.Observer],
+    health: str | None,
+    *,
+    patient: bool = True,
+) -> AsyncIterator[tuple[Postroom | Outboxes, events.Observer]]:
+    """Open the outbox or all outboxes, with the log; yield them and the log's observer."""
+    opening = opened_all if covers_all(context) else partial(opened, patient=patient)
+    with logging_to_stderr(global_options(context).settings()) as logs:
+        async with (
+            logging_summaries(logs),
+            opening(context, [logs, *observers], health=health, consumers=consumers) as host,
+        ):
+            yield host, logs
+
+
+async def _supervise(
+    context: typer.Context,
+    consumers: Sequence[AnyConsumer],
+    launcher: Launcher,
+    *,
+    workers: int,
+    health: str | None,
+    unordered: bool,
+) -> Summary:
+    """Run workers; this process only reads the status, for `/health` and `/metrics`."""
+    with sharing_metrics(launcher) if health else nullcontext():
+        async with _hosting(context, consumers, (), health) as (host, _):
+            if workers > 1:
+                require_shareable(host, consumers, unordered=unordered)
+            stop = asyncio.Event()
+            supervisor = Supervisor(launcher, stop, host.settings.grace)
+            with stopped_by_signals(stop, host), host.health.including(supervisor.reports):
+                await supervisor.run(workers)
+    return {**_run_counts(EventCounter()), **supervisor.counts}
+
+
+async def _run_until_empty(
+    context: typer.Context, consumers: Sequence[AnyConsumer], until: RunUntil, health: str | None
+) -> tuple[Summary, Results[Summary]]:
+    counter = EventCounter()
+    async with _hosting(context, consumers, [counter], health, patient=False) as (host, logs):
+        _check_run(host, consumers)
+        with stopped_by_signals(until.stop, host):
+            if isinstance(host, Postroom):
+                left, results = (
+                    await _empty_one(host, consumers, until, counter),
+                    Results[Summary](),
+                )
+            else:
+                left, results = await _empty_all(host, consumers, until, logs, counter)
+    return {**_run_counts(counter), **left}, results
+
+
+async def _empty_one(
+    postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, counter: EventCounter
+) -> Summary:
+    """Run until the outbox and the queues are empty at the same time; return what is left."""
+    prepared = [await postroom.prepare(consumer) for consumer in for_outbox(postroom, consumers)]
+    all_sent, all_handled = outbox_empty(postroom), queues_empty(postroom, prepared)
+
+    async def empty() -> bool:
+        # A handler's message can pass through the outbox between two of the checks.
+        before = _progress(counter)
+        idle = await all_sent() and await all_handled() and await all_sent()
+        return idle and _progress(counter) == before
+
+    await until.run(partial(run_together, postroom, prepared), empty, counter)
+    waiting, unserved = await remaining(postroom)
+    return {"stored": await count_stored(prepared), "waiting": waiting, "unserved": unserved}
+
+
+async def _empty_all(
+    outboxes: Outboxes,
+    consumers: Sequence[AnyConsumer],
+    until: RunUntil,
+    logs: events.Observer,
+    counter: EventCounter,
+) -> tuple[Summary, Results[Summary]]:
+    """Consume and relay in turn until nothing moves: any outbox may send to any other."""
+
+    async def send(postroom: Postroom) -> Summary:
+        done = await _relay(postroom, until, None, once=False, until_empty=True)
+        return {key: done[key] for key in ("waiting", "unserved")}
+
+    while True:
+        before, is_last = _progress(counter), until.is_over
+        consumed, inboxes = await _drain_all(outboxes, consumers, until, logs, counter)
+        results = await on_each(outboxes, send)
+        if is_last or _progress(counter) == before:
+            break
+    results.failed |= inboxes.failed
+    results.others = inboxes.others  # includes the failures of the discovery
+    return _with_outboxes({"stored": consumed["stored"], "waiting": 0}, results, "waiting"), results
+
+
+def _progress(counter: EventCounter) -> int:
+    return counter.count(events.Sent) + counter.count(events.Committed)
+
+
+def _run_counts(counter: EventCounter) -> Summary:
+    relayed, consumed = _relay_counts(counter), _consumer_counts((), counter)
+    del consumed["consumers"]
+    return {**relayed, **consumed, "dead": relayed["dead"] + consumed["dead"]}
+
+
+def _check_run(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+    if not consumers:
+        eprint(_ONLY_RELAY)
+    used = {sample_of(consumer).within(host.routes).broker for consumer in consumers}
+    warn_of_new_broker(host, used | {route.broker for route in host.routes if route.uses_broker})
 
 
 async def _relay(
@@ -235,7 +430,7 @@ async def _consume(
         prepared = [await postroom.prepare(consumer) for consumer in prepared]
     empty = queues_empty(postroom, prepared) if until_empty else None
     with postroom.observing(counter):
-        await until.run(_consumers_runner(postroom, prepared), empty, counter)
+        await until.run(partial(run_consumers, postroom, prepared), empty, counter)
     stored = {"stored": await count_stored(prepared)} if until_empty else {}
     return {**_consumer_counts(consumers, counter), **stored}
 
@@ -319,13 +514,15 @@ async def _once(relay: Relay, counter: EventCounter) -> None:
         raise CommandFailed(Exit.UNREACHABLE, reason)
 
 
-def _consumers_runner(postroom: Postroom, consumers: Sequence[Consumer]) -> Runner:
-    async def runner(stop: asyncio.Event) -> None:
-        async with task_group() as group:
-            for consumer in consumers:
-                group.create_task(postroom.run_consumer(consumer, stop))
-
-    return runner
+def _finish(done: Summary, results: Results[Summary], *, as_json: bool) -> None:
+    """Print the summary; fail if an outbox has failed, or has messages that no relay serves."""
+    _print_summary(done, as_json=as_json)
+    for outbox, summary in results.done.items():
+        if failure := _unserved(summary):
+            results.failed[outbox] = failure
+    results.exit_if_failed()
+    if failure := _unserved(done):
+        raise failure
 
 
 def _print_summary(done: Summary, *, as_json: bool) -> None:

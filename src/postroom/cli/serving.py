@@ -1,0 +1,84 @@
+"""Run the relay and consumers in one process: the relay starts last and stops last."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from postroom import events
+from postroom._internal.tasks import task_group, unless_stopped
+from postroom.app import Postroom
+from postroom.consumer import Consumer
+from postroom.operations.members import AnyConsumer, for_outbox
+from postroom.outboxes import Outboxes
+from postroom.outboxes.member import consumer_part
+
+_SUBSCRIBE_TIMEOUT = 15.0
+"""Seconds for which the relay waits for the consumers; one may be waiting for its database."""
+
+
+async def run_consumers(
+    host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], stop: asyncio.Event
+) -> None:
+    """Run the consumers until `stop` is set or one of them fails."""
+    async with task_group() as group:
+        if isinstance(host, Postroom):
+            for own in for_outbox(host, consumers):
+                group.create_task(host.run_consumer(own, stop))
+        else:
+            for consumer in consumers:
+                group.create_task(host.run_consumer(consumer, stop))
+
+
+async def run_together(
+    host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], stop: asyncio.Event
+) -> None:
+    """Run the consumers and the relay until `stop` is set or one of them fails.
+
+    The relay starts last, because a subscription may create the queue that it publishes to. It
+    stops last, to send what the last handlers have put.
+    """
+    subscribed, stop_relay = _Subscribed(host, consumers), asyncio.Event()
+    async with task_group() as group:
+        consuming = group.create_task(run_consumers(host, consumers, stop))
+        with host.observing(subscribed), host.health.part("relay", "waits for the consumers"):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_SUBSCRIBE_TIMEOUT):
+                    await unless_stopped(subscribed.wait(), stop)
+            group.create_task(host.run_relay(stop_relay))
+            await asyncio.sleep(0)  # the relay now reports its own health
+        await stop.wait()
+        await asyncio.wait((consuming,))
+        stop_relay.set()
+
+
+class _Subscribed(asyncio.Event):
+    """An observer that is set once every consumer has subscribed, or has failed to."""
+
+    def __init__(self, host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+        super().__init__()
+        self._pending = [
+            (outbox, consumer_part(consumer.name))
+            for consumer in consumers
+            for outbox in _outboxes_of(host, consumer)
+        ]
+        if not self._pending:
+            self.set()
+
+    def __call__(self, event: events.Event) -> None:
+        match event:
+            case events.Subscribed(consumer=name) | events.ConsumerPaused(consumer=name):
+                part = consumer_part(name)
+            case events.OutboxFailed():
+                part = event.part
+            case _:
+                return
+        with suppress(ValueError):
+            self._pending.remove((event.outbox, part))
+        if not self._pending:
+            self.set()
+
+
+def _outboxes_of(host: Postroom | Outboxes, consumer: AnyConsumer) -> list[str | None]:
+    if isinstance(host, Postroom):
+        return [host.name]
+    return [host.name_of(consumer.store)] if isinstance(consumer, Consumer) else [*host]

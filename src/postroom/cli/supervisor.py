@@ -1,0 +1,172 @@
+"""Keep the workers of `postroom run --workers N` running, and merge their health and metrics."""
+
+import asyncio
+import logging
+import os
+import signal
+import time
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from importlib.util import find_spec
+from tempfile import TemporaryDirectory
+
+from postroom._internal.tasks import task_group, unless_stopped
+from postroom.app import Postroom
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.worker_process import Launcher, Worker
+from postroom.consumer import Consumer
+from postroom.drivers import MEMORY
+from postroom.events import Observer
+from postroom.observe.health import Report
+from postroom.observe.metrics import EventMetrics
+from postroom.operations.members import AnyConsumer
+from postroom.operations.status.monitor import configured_meter_provider
+from postroom.outboxes import Outboxes
+from postroom.outboxes.outboxes import sample_of
+from postroom.retry import Backoff
+
+_LOG = logging.getLogger("postroom.supervisor")
+_METRICS_DIRECTORY = "PROMETHEUS_MULTIPROC_DIR"
+_RESTART = Backoff(initial=timedelta(seconds=0.25), maximum=timedelta(seconds=30))
+_STABLE = 30.0
+"""Seconds for which a worker must run to reset its backoff."""
+_SHUTDOWN = 20.0
+"""Seconds beyond `grace` in which a worker must stop its relay and exit."""
+_START_ERRORS = (Exit.USAGE, Exit.UNREACHABLE, Exit.BUG)
+_STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
+"""The exit codes after a stop request, also of a worker that was still starting."""
+_PARTITIONS = "add partitions=12 to the broker's URL and run `postroom topology --apply`"
+_ORDER_FIXES = {
+    "nats": _PARTITIONS,
+    "redis": _PARTITIONS,
+    "amqp": "use queues without single_active_consumer=false",
+    "servicebus": "use subscriptions without sessions=false",
+}
+
+
+class Supervisor:
+    """Restarts every worker that exits, until `stop` is set."""
+
+    def __init__(self, launcher: Launcher, stop: asyncio.Event, grace: timedelta | None) -> None:
+        self.counts = Counter[str]()
+        """The sums of what the ended workers last reported, and `restarts`."""
+        self._launcher = launcher
+        self._stop = stop
+        self._timeout = None if grace is None else grace.total_seconds() + _SHUTDOWN
+        self._workers: dict[int, Worker] = {}
+        self._was_ready = False
+        self._failures: list[CommandFailed] = []
+
+    async def run(self, count: int) -> None:
+        """Run that many workers; raises CommandFailed if they cannot start or stop."""
+        async with task_group() as group:
+            for number in range(1, count + 1):
+                group.create_task(self._keep_running(number))
+        if self._failures:
+            raise self._failures[0]
+
+    def reports(self) -> Mapping[str, Report]:
+        """Return the health of the workers, by name."""
+        return {self._name(number): self._workers[number].report() for number in [*self._workers]}
+
+    def _name(self, number: int) -> str:
+        return f"worker {number} (pid {self._workers[number].process.pid})"
+
+    async def _keep_running(self, number: int) -> None:
+        crashes = 0
+        while not self._stop.is_set():
+            started_at = time.monotonic()
+            self.counts["restarts"] += number in self._workers
+            worker = await self._run_once(number)
+            code, ending = worker.process.returncode, f"{self._name(number)} {worker.outcome()}"
+            if self._stop.is_set():
+                if code not in _STOPPED:
+                    self._failures.append(CommandFailed(Exit.PROBLEM, f"while stopping, {ending}"))
+            elif self._cannot_start(worker):
+                exit_code = Exit(code) if code in _START_ERRORS else Exit.BUG
+                reason = f"the workers cannot start: {ending}"
+                self._failures.append(CommandFailed(exit_code, reason, fix="see its error above"))
+                self._stop.set()
+            else:
+                crashes = crashes + 1 if time.monotonic() - started_at < _STABLE else 1
+                delay = _RESTART.delay(crashes).total_seconds()
+                _LOG.warning("%s; restarting it in %.1f s", ending, delay)
+                await unless_stopped(asyncio.sleep(delay), self._stop)
+
+    async def _run_once(self, number: int) -> Worker:
+        async with self._launcher.started() as worker:
+            self._workers[number] = worker
+            _LOG.info("%s started", self._name(number))
+            await unless_stopped(worker.process.wait(), self._stop)
+            await worker.stop(self._timeout)
+        self.counts.update(worker.counts)
+        self._was_ready |= any(other.was_ready for other in self._workers.values())
+        if _shares_metrics():
+            from postroom.observe.prometheus import forget_process  # noqa: PLC0415 - an extra
+
+            with suppress(OSError):
+                forget_process(worker.process.pid)
+        return worker
+
+    def _cannot_start(self, worker: Worker) -> bool:
+        """Tell an error in the setup from a crash, which a waiting message may cause at once."""
+        code = worker.process.returncode or 0
+        failed_early = worker.last_report is None and code > 0 and code not in _STOPPED
+        return not self._was_ready and (code in _START_ERRORS or failed_early)
+
+
+def require_shareable(
+    host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], *, unordered: bool
+) -> None:
+    """Refuse drivers with which several processes would lose, repeat or reorder messages."""
+    samples = [sample_of(consumer).within(host.routes) for consumer in consumers]
+    used = {route.broker for route in host.routes if route.uses_broker}
+    used |= {sample.broker for sample in samples if sample.broker}
+    drivers = [
+        *([host.store] if isinstance(host, Postroom) else (host[name].store for name in host)),
+        *(consumer.store for consumer in consumers if isinstance(consumer, Consumer)),
+        *(broker for name, broker in host.brokers.items() if name in used),
+    ]
+    if any(getattr(driver, "name", None) == MEMORY for driver in drivers):
+        reason = f"workers cannot share a {MEMORY}: store or broker: each would have its own"
+        raise CommandFailed(Exit.USAGE, reason, fix="use sqlite:///FILE, or leave out --workers")
+    for sample in () if unordered else samples:
+        broker = host.brokers.get(sample.broker or "")
+        if broker is not None and not broker.features.ordered_by_key:
+            fix = _ORDER_FIXES.get(broker.name, "leave out --workers")
+            raise CommandFailed(
+                Exit.USAGE,
+                f"several workers would reorder the messages of consumer {sample.name!r}: "
+                f"with this URL, {broker.name} delivers a key to several processes at once",
+                fix=f"{fix}, or pass --unordered if the order does not matter",
+            )
+
+
+@contextmanager
+def sharing_metrics(launcher: Launcher) -> Iterator[None]:
+    """Let the workers count in files, which outlive them and which `/metrics` adds up."""
+    if _METRICS_DIRECTORY in os.environ:
+        launcher.environ[_METRICS_DIRECTORY] = os.environ[_METRICS_DIRECTORY]
+        yield
+        return
+    with TemporaryDirectory(prefix="postroom-metrics-") as directory:
+        launcher.environ[_METRICS_DIRECTORY] = os.environ[_METRICS_DIRECTORY] = directory
+        try:
+            yield
+        finally:
+            del os.environ[_METRICS_DIRECTORY]
+
+
+def worker_metrics() -> list[Observer]:
+    """Return the observer that counts a worker's events in the shared files, if one is needed."""
+    if not _shares_metrics() or configured_meter_provider():  # then its own Monitor counts them
+        return []
+    from postroom.observe.prometheus import PrometheusExporter  # noqa: PLC0415 - an extra
+
+    return [EventMetrics(PrometheusExporter(dict, None, private=True))]
+
+
+def _shares_metrics() -> bool:
+    return _METRICS_DIRECTORY in os.environ and find_spec("prometheus_client") is not None
