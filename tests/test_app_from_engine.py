@@ -1,5 +1,6 @@
 """What an application derives from an engine or a URL."""
 
+import asyncio
 import os
 import ssl
 import subprocess
@@ -15,7 +16,10 @@ from sqlalchemy.orm import sessionmaker
 
 from postroom import Backoff, Consumer, ParkGaps, Postroom, RelayOptions, Settings
 from postroom.consumer.options import ConsumerArguments
+from postroom.drivers import open_store
 from postroom.errors import SettingsError
+from postroom.integrations.asgi import Lifespan
+from postroom.operations import Lists, Monitor, Operations
 from postroom.settings import Retention
 from tests.cli.conftest import empty_shop, postgresql  # noqa: F401
 
@@ -155,3 +159,33 @@ def test_a_forked_child_uses_its_own_connections(postgresql):  # noqa: F811
     backends, counts = zip(*map(str.split, printed.splitlines()), strict=True)
     assert backends[0] == backends[2] != backends[1]
     assert counts == ("0", "1", "2")
+
+
+async def test_operator_views_know_consumers_that_are_added_later():
+    app = Postroom.from_url("sqlite:///shop.db", broker="memory:")
+    monitor, lists = Monitor(app), Lists(app)
+    store = open_store("sqlite:///missing/billing.db")
+    app.consumer("billing", store=store).on("shop.order-placed")(print)
+
+    async with app:
+        await app.store.migrate()
+        assert "billing" in str((await monitor.health()).reasons)
+        assert "billing" in str((await Operations(app).status()).problems)
+        assert "billing" in str((await Operations(app).checks()).findings)
+        assert "billing" in str((await lists.audit()).warnings)
+
+
+async def test_the_lifespan_runs_consumers_that_are_added_later():
+    app, handled = (
+        Postroom.from_url("sqlite+aiosqlite:///shop.db", broker="memory:"),
+        asyncio.Queue(),
+    )
+    lifespan = Lifespan(app)
+    app.consumer("billing").on("shop.order-placed")(handled.put)
+    async with app:
+        await app.store.migrate()
+
+    async with lifespan():
+        async with app.begin() as session:
+            app.put(session, {}, type="shop.order-placed", key="42")
+        assert (await handled.get()).key == "42"

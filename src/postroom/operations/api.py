@@ -338,7 +338,7 @@ class Operations:
         """Delete what `dead_letters` lists, permanently."""
         scope = Scope(selection=selection, broker=broker, causes=causes)
         _check_consumers(consumers)
-        require_owner(scope, consumers)
+        require_owner(scope, consumers or self._postroom.consumers)
         plan = partial(plan_unsent, action="discard", scope=scope)
         return self._change(plan, selection, consumers, limit)
 

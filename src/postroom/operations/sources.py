@@ -69,6 +69,7 @@ class Sources:
     ) -> None:
         """Assign the consumers to their databases; `groups` tells which groups to read."""
         check_arguments(Sources.__init__, InvalidOperation, consumers=consumers)
+        consumers = consumers or postroom.consumers
         self.postroom = postroom
         self.consumers = [consumer.within(postroom.routes) for consumer in consumers]
         self.passive = passive

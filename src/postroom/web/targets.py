@@ -56,7 +56,7 @@ class Targets:
                 one if isinstance(one, Consumer) else for_reading(postroom, one)
                 for one in consumers
             ]
-            self._targets[None] = _target(postroom, own)
+            self._targets[None] = _target(postroom, own or postroom.consumers)
             self.history = self._targets[None].history
 
     @property

@@ -97,7 +97,7 @@ class Monitor:
         """
         check_arguments(_arguments, InvalidOperation, postroom=postroom, consumers=consumers)
         self._postroom = postroom
-        self._consumers = consumers
+        self._consumers = consumers or postroom.consumers
         self._registry = registry
         self._meter_provider = meter_provider
         self._prometheus: PrometheusExporter | None = None

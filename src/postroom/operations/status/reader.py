@@ -192,7 +192,7 @@ class StatusReader:
     def _given(self, postroom: Postroom) -> Sequence[AnyConsumer]:
         if isinstance(self.host, Outboxes):
             return belonging_to(self.host, postroom.name, self.consumers)
-        return self.consumers
+        return self.consumers or self.host.consumers
 
     async def _judge(self, status: Status, sources: Sources, *shared: Finding) -> Status:
         status = await self._ages.complete(status, sources, self._limits.max_queue_age)

@@ -73,6 +73,7 @@ class PutTests(TransactionTestCase):
 
         assert placed() == ["3"]
 
+    @override_settings(POSTROOM_ALLOW_TEST_TRANSACTION=True)  # it concerns only TestCase
     def test_put_is_refused_outside_an_atomic_block(self):
         with pytest.raises(NoTransaction, match=r"with transaction.atomic\(\):"):
             put(Placed("1"))
