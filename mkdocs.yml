@@ -69,6 +69,7 @@ nav:
       - guides/foreign-messages.md
       - guides/own-loop.md
   - Operating:
+      - guides/run.md
       - guides/deploy.md
       - guides/monitoring.md
       - guides/tracing.md
