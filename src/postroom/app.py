@@ -208,7 +208,7 @@ class Postroom:
         elif store_options:
             raise SettingsError("store_options cannot be combined with store: add them to its URL")
         else:
-            url = _url_of(store) if isinstance(store, Store) else url_text(store)
+            url = driver_url(store) if isinstance(store, Store) else url_text(store)
         base = settings or Settings.load()
         if settings is None and store is None and not base.store_is_implicit:
             _log.warning(
@@ -334,43 +334,6 @@ class Postroom:
         """Add a middleware to all its consumers, outside their own; see `Consumer.middleware`."""
         self._middleware.append(as_middleware(function))
         return function
-
-    def _command_settings(self) -> Settings:
-        """Return settings that name the drivers that were passed as instances, not the defaults."""
-        drivers = {
-            "store": self._given_store,
-            "broker": self.broker if self._broker_given else None,
-        }
-        urls: dict[str, Any] = {key: _url_of(given) for key, given in drivers.items() if given}
-        if not self.settings.store_is_implicit:
-            urls.setdefault("store", self.settings.store)
-        if not self.settings.broker_is_implicit:
-            urls.setdefault("broker", self.settings.broker)
-        extra = self.brokers.keys() - self.settings.by_broker.keys()
-        return replace(
-            self.settings,
-            brokers={
-                **self.settings.brokers,
-                **{name: _url_of(self.brokers[name]) for name in extra},
-            },
-            origins={**{key: key for key in urls}, **self.settings.origins},
-            **urls,
-        )
-
-    def _for_command(self, observers: Iterable[Observer], *, patient: bool) -> "Postroom":
-        """Return a copy with the same drivers and no consumers, which logs as a command does."""
-        own = [given for given in self._given_observers if not isinstance(given, LogObserver)]
-        copy = Postroom(
-            self._command_settings(),
-            store=self.store,
-            broker=self.brokers[DEFAULT_BROKER],
-            brokers=self.brokers,
-            observers=(*observers, *own, self._subscribers),
-            patient=patient,
-        )
-        copy._database, copy._broker_given = self._database, self._broker_given
-        applications.discard(copy)
-        return copy
 
     async def __aenter__(self) -> Self:
         """Open the store and the brokers, and take ownership of them."""
@@ -684,7 +647,7 @@ def _sessions(name: str) -> Any:
         raise SettingsError(f"{error}: install the extra `sqlalchemy` of postroom") from error
 
 
-def _url_of(driver: Store | Broker) -> str:
+def driver_url(driver: Store | Broker) -> str:
     """Return a URL that names a driver in messages; it may lack the password."""
     path = f"///{file}" if (file := file_of(driver)) else ""
     return str(getattr(driver, "url", None) or f"{driver.name}:{path}")

@@ -187,3 +187,15 @@ def test_an_application_from_settings_puts_too(engine, place):
         session.commit()
 
     assert place.keys() == ["1"]
+
+
+@pytest.mark.parametrize("binding", ["bind", "binds"])
+def test_the_owner_of_a_sessions_connection_may_commit(app, engine, place, binding):
+    with engine.begin() as connection:
+        binds = {Order: connection} if binding == "binds" else None
+        with Session(connection, binds=binds) as session:
+            session.add(Order("1"))
+            app.put(session, OrderPlaced("1"))
+            session.flush()
+
+    assert place.keys() == place.orders() == ["1"]

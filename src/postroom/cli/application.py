@@ -1,16 +1,21 @@
-"""Find the application of a command: in `--app`, the environment or `pyproject.toml`."""
+"""Find the user's application, and adapt it to a command."""
 
 import os
 import sys
 import tomllib
 from collections.abc import Iterable
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
-from postroom.app import Postroom, applications
+from postroom.app import Postroom, applications, driver_url
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.loader import load_application
 from postroom.consumer import Consumer
+from postroom.events import Observer
+from postroom.observe.logs import LogObserver
 from postroom.operations.members import AnyConsumer
+from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings
 
 
@@ -44,6 +49,45 @@ def application_of(consumers: Iterable[AnyConsumer]) -> Postroom | None:
             if app.name is None and any(consumer.store is app.store for consumer in plain)
         ]
     return owners[0] if len(owners) == 1 else None
+
+
+def command_settings(app: Postroom) -> Settings:
+    """Return settings that name the drivers that were passed as instances, not the defaults."""
+    drivers = {
+        "store": app._given_store,
+        "broker": app.broker if app._broker_given else None,
+    }
+    urls: dict[str, Any] = {key: driver_url(given) for key, given in drivers.items() if given}
+    if not app.settings.store_is_implicit:
+        urls.setdefault("store", app.settings.store)
+    if not app.settings.broker_is_implicit:
+        urls.setdefault("broker", app.settings.broker)
+    extra = app.brokers.keys() - app.settings.by_broker.keys()
+    return replace(
+        app.settings,
+        brokers={
+            **app.settings.brokers,
+            **{name: driver_url(app.brokers[name]) for name in extra},
+        },
+        origins={**{key: key for key in urls}, **app.settings.origins},
+        **urls,
+    )
+
+
+def copy_for_command(app: Postroom, observers: Iterable[Observer], *, patient: bool) -> Postroom:
+    """Return a copy with the same drivers and no consumers, which logs as a command does."""
+    own = [given for given in app._given_observers if not isinstance(given, LogObserver)]
+    copy = Postroom(
+        command_settings(app),
+        store=app.store,
+        broker=app.brokers[DEFAULT_BROKER],
+        brokers=app.brokers,
+        observers=(*observers, *own, app._subscribers),
+        patient=patient,
+    )
+    copy._database, copy._broker_given = app._database, app._broker_given
+    applications.discard(copy)
+    return copy
 
 
 def _from_pyproject() -> str | None:

@@ -30,7 +30,12 @@ from postroom._internal import signals
 from postroom._internal.tasks import unless_stopped
 from postroom.app import Postroom
 from postroom.checks.store import file_of
-from postroom.cli.application import application_of, named_application
+from postroom.cli.application import (
+    application_of,
+    command_settings,
+    copy_for_command,
+    named_application,
+)
 from postroom.cli.confirmation import confirm
 from postroom.cli.event_loop import LoopFactory
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
@@ -87,7 +92,7 @@ class GlobalOptions:
     def settings(self) -> Settings:
         """Read the settings."""
         if self.app is not None:
-            return self.app._command_settings()  # noqa: SLF001
+            return command_settings(self.app)
         if self.given is not None and self.config is None:
             return self.given
         return Settings.load(self.config)
@@ -184,7 +189,7 @@ async def opened(
         if (app := global_options(context).app) is None or app.settings.has_many_outboxes:
             application = Postroom(settings, observers=observers, patient=patient)
         else:
-            application = app._for_command(observers, patient=patient)  # noqa: SLF001
+            application = copy_for_command(app, observers, patient=patient)
         monitoring = (
             _monitoring(context, application, health, consumers) if service else nullcontext()
         )

@@ -176,10 +176,18 @@ def _database(connection: Connection) -> str:
     return f"{url.get_backend_name()}://{url.host or ''}{port}/{url.database or ''}"
 
 
+def joins_connection(session: Session) -> bool:
+    """Return whether it is bound to a connection, whose owner may commit without the session."""
+    return any(isinstance(bind, Connection) for bind in (session.bind, *_binds(session).values()))
+
+
 def _may_span(session: Session) -> bool:
+    return bool(_binds(session)) or _overrides_get_bind(session) or len(connections_of(session)) > 1
+
+
+def _binds(session: Session) -> Mapping[object, object]:
     # The attribute is private before SQLAlchemy 2.1.
-    binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", None)
-    return bool(binds) or _overrides_get_bind(session) or len(connections_of(session)) > 1
+    return getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
 
 
 def _overrides_get_bind(session: Session) -> bool:

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom.codecs import PutOptions
-from postroom.connections.sqlalchemy_sessions import connections_of, queued_writes
+from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection, queued_writes
 from postroom.message import Message
 from postroom.sessions.outbox import TRANSACTION_LISTENERS, SessionOutbox
 from postroom.sessions.pending import PendingMessages
@@ -37,16 +37,16 @@ class AppSessionOutbox(SessionOutbox):
             inner.begin()
         if (root := inner.get_transaction()) is not None and self not in inner.info.get(_USED, ()):
             self._follow(inner, root)
-        keeper = self._keeper(inner)
-        pending, owner = keeper._open(inner)
+        writer = self._writer(inner)
+        pending, owner = writer._open(inner)
         pending.add(messages, owner, outbox=self._outbox)
-        if pending.writing:
-            if not inner._flushing:
+        if pending.writing or joins_connection(inner):
+            if (inner.autoflush or pending.writing) and not inner._flushing:
                 inner.flush()
-            keeper._write(inner, pending)
+            writer._insert(inner, pending)
         return messages
 
-    def _keeper(self, session: Session) -> SessionOutbox:
+    def _writer(self, session: Session) -> SessionOutbox:
         """Return the outbox with the session's queue: two queues would reorder a key."""
         url = getattr(self._store, "url", None)
         for key in session.info:
@@ -56,7 +56,7 @@ class AppSessionOutbox(SessionOutbox):
 
     def _follow(self, session: Session, root: SessionTransaction) -> None:
         session.info.setdefault(_USED, []).append(self)
-        if self._keeper(session) is self:
+        if self._writer(session) is self:
             pending = session.info[self] = _ExpectingCommit(self)
             # In a commit's own listeners and flush, it is too late to wait for the commit.
             running = getattr(getattr(root, "_current_fn", None), "__name__", "")
@@ -97,8 +97,8 @@ def _warn_if_unwritten(pending: PendingMessages) -> None:
 def _write_queued(reference: ref[Session]) -> None:
     if (session := reference()) is not None:
         for outbox in session.info.get(_USED, ()):
-            keeper = outbox._keeper(session)
-            keeper._insert(session, keeper._pending(session))
+            writer = outbox._writer(session)
+            writer._insert(session, writer._pending(session))
 
 
 def _on_begin(session: Session, _transaction: object, connection: Connection) -> None:
