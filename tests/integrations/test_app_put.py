@@ -189,13 +189,32 @@ def test_an_application_from_settings_puts_too(engine, place):
     assert place.keys() == ["1"]
 
 
-@pytest.mark.parametrize("binding", ["bind", "binds"])
-def test_the_owner_of_a_sessions_connection_may_commit(app, engine, place, binding):
-    with engine.begin() as connection:
-        binds = {Order: connection} if binding == "binds" else None
-        with Session(connection, binds=binds) as session:
-            session.add(Order("1"))
-            app.put(session, OrderPlaced("1"))
-            session.flush()
+def test_the_owner_of_a_sessions_connection_may_commit(app, engine, place):
+    with engine.begin() as connection, Session(connection) as session:
+        session.add(Order("1"))
+        app.put(session, OrderPlaced("1"))
+        session.flush()
 
     assert place.keys() == place.orders() == ["1"]
+
+
+@pytest.mark.parametrize("collected", [False, True])
+@pytest.mark.parametrize("ending", ["close", "flush"])
+def test_an_outer_commit_cannot_pass_a_bound_outbox(engine, place, collected, ending):
+    outbox = SessionOutbox(place.store)
+    if collected:
+        outbox.collect(Order, Order.pull_events)
+
+    def place_order(name, ending):
+        with engine.begin() as connection:
+            session = outbox.bind(Session(connection))
+            session.add(Order(name))
+            outbox.put(session, *[] if collected else [OrderPlaced(name)])
+            session.flush()
+            getattr(session, ending)()
+
+    with pytest.raises(PutRefused, match=r"Call session\.commit"):
+        place_order("1", ending)
+    place_order("2", "commit")
+
+    assert place.keys() == place.orders() == ["2"]

@@ -53,6 +53,7 @@ class _Usage:
 _joined: WeakKeyDictionary[SessionTransaction, dict[Connection, _Usage]] = WeakKeyDictionary()
 queued_writes: WeakKeyDictionary[Connection, Callable[[], None]] = WeakKeyDictionary()
 """By a session's connection: writes the messages that wait for the commit, ahead of a later put."""
+_outer_checks: WeakKeyDictionary[Connection, list[Callable[[], bool]]] = WeakKeyDictionary()
 _guarded: WeakSet[Session] = WeakSet()
 
 
@@ -174,6 +175,27 @@ def _database(connection: Connection) -> str:
     url = connection.engine.url
     port = f":{url.port}" if url.port else ""
     return f"{url.get_backend_name()}://{url.host or ''}{port}/{url.database or ''}"
+
+
+def check_outer_commit(
+    transaction: SessionTransaction, connection: Connection, has_unwritten: Callable[[], bool]
+) -> None:
+    """If a session has joined another's transaction, refuse its commit without the messages."""
+    _, _, owns_transaction, _ = transaction._connections[connection]  # noqa: SLF001
+    if not owns_transaction:
+        _outer_checks.setdefault(connection, []).append(has_unwritten)
+        if not event.contains(connection, "commit", _check_outer):
+            event.listen(connection, "commit", _check_outer)
+            event.listen(connection, "rollback", lambda ended: _outer_checks.pop(ended, None))
+
+
+def _check_outer(connection: Connection) -> None:
+    if any(has_unwritten() for has_unwritten in _outer_checks.pop(connection, ())):
+        connection.connection.rollback()  # SQLAlchemy assumes that a failed commit has done this
+        raise PutRefused(
+            "a session on this connection has messages that only its own commit writes; nothing "
+            "was committed. Call session.commit() before the connection commits"
+        )
 
 
 def joins_connection(session: Session) -> bool:

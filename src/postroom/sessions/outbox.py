@@ -12,7 +12,7 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
-from postroom.connections.sqlalchemy_sessions import UNBOUND, join, write_bind
+from postroom.connections.sqlalchemy_sessions import UNBOUND, check_outer_commit, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
 from postroom.message import Limits, Message
 from postroom.outbox import OutboxPort, SyncOutbox, SyncOutboxPort
@@ -179,6 +179,7 @@ class SessionOutbox:
         if transaction.nested:
             return
         pending = self._pending(session)
+        check_outer_commit(transaction, connection, lambda: self._has_unwritten(pending))
         try:
             require_transaction(connection, self._driver)
         except PutRefused as refusal:
@@ -188,6 +189,16 @@ class SessionOutbox:
             pending.refusal = refusal
             if pending.unwritten():
                 raise
+
+    def _has_unwritten(self, pending: PendingMessages) -> bool:
+        if pending.writing:
+            return False
+        recorded = (
+            list(pull(instance))
+            for instance in pending.instances()
+            for _, pull in self._collectors_of(instance)
+        )
+        return pending.dropped or bool(pending.unwritten()) or any(recorded)
 
     def _committing(self, session: Session) -> None:
         pending = self._pending(session)
@@ -232,6 +243,7 @@ class SessionOutbox:
         if transaction.parent is not None and not transaction.nested:
             return
         pending = self._pending(session)
+        pending.dropped = not transaction.nested and bool(pending.unwritten())
         pending.undo(transaction)
         if transaction.nested:
             if pending.committing and session.get_nested_transaction() is None:

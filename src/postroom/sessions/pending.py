@@ -44,6 +44,8 @@ class PendingMessages:
         """Whether a rollback has happened and the objects are not yet restored."""
         self.writing = False
         """Whether writing has begun; messages put from now on are written immediately."""
+        self.dropped = False
+        """Whether the session was closed with unwritten messages."""
         self.inserting = False
         """Whether a statement with its rows is running."""
 
@@ -117,6 +119,10 @@ class PendingMessages:
                 yield instance
             else:
                 del self._tracked[state]
+
+    def instances(self) -> list[object]:
+        """Return the tracked objects, also after the session was closed."""
+        return list(self._tracked.values())
 
     def retrack(self, instances: Iterable[object]) -> None:
         """Replace the tracked objects with these."""
