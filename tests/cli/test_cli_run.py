@@ -97,6 +97,18 @@ def test_without_consumers_it_is_a_relay(shop):
     assert "only the relay runs" in ended.err
 
 
+def test_local_routes_need_no_broker(shop):
+    route = '[[routes]]\nname = "local"\ntypes = ["*"]\nconsumers = ["count"]'
+    (shop.path / "postroom.toml").write_text(f'store = "sqlite:///shop.db"\n{route}')
+    shop.put(counted(1))
+
+    ended = shop.cli(*RUN, "--until-empty", "--json")
+
+    assert (ended.code, ended.json["handled"]) == (0, 2)
+    assert "no broker is configured" not in ended.err
+    assert not (shop.path / "postroom-broker.db").exists()
+
+
 def test_until_empty_follows_messages_between_outboxes_and_names_a_broken_one(tenants):
     (tenants.path / "tenants.py").write_text(TENANTS + SIGN_UP)
     del sys.modules["tenants"]

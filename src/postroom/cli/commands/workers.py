@@ -388,8 +388,11 @@ def _run_counts(counter: EventCounter) -> Summary:
 def _check_run(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
     if not consumers:
         eprint(_ONLY_RELAY)
-    used = {sample_of(consumer).within(host.routes).broker for consumer in consumers}
-    warn_of_new_broker(host, used | {route.broker for route in host.routes if route.uses_broker})
+    samples = (sample_of(consumer).within(host.routes) for consumer in consumers)
+    used = {sample.broker for sample in samples if not sample.is_local}
+    # With only local consumers, the implicit route `default` is no sign that a broker is meant.
+    routes = host.settings.routes if consumers and not used else host.routes
+    warn_of_new_broker(host, used | {route.broker for route in routes if route.uses_broker})
 
 
 async def _relay(
