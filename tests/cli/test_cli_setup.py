@@ -338,10 +338,13 @@ def test_an_unsupported_address_exits_with_2(shop: Shop) -> None:
 def test_no_output_holds_a_password(shop: Shop, command: tuple[str, ...], variable: str) -> None:
     if command == ("lab",):
         pytest.skip("works on places of its own")
+    if command == ("dev",):
+        pytest.skip("runs until it is stopped, with the output of `run`")
     extra = {
         ("relay",): ["--once"],
         ("show",): ["x"],
         ("dead", "show"): ["x"],
+        ("run",): ["x:y"],
         ("consume",): ["x:y"],
         ("monitor",): ["x:y"],
     }
