@@ -5,7 +5,7 @@ from collections import Counter
 from dataclasses import dataclass
 from datetime import timedelta
 
-from postroom import Desk, Query, Relay, RetryPolicy, Route, Routes, State, SyncOutbox, message
+from postroom import Postroom, Query, Relay, RetryPolicy, Route, Settings, State, message
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
@@ -23,9 +23,9 @@ class Changed:
 clock = ManualClock()
 store = MemoryStore(clock=clock)
 broker = ScriptedBroker(clock=clock)
-routes = Routes([Route(retry=RetryPolicy(max_attempts=2), on_dead="park")])
-relay = Relay(store, broker, routes=routes, clock=clock)
-desk = Desk(store, actor="ann")
+settings = Settings(routes=[Route(retry=RetryPolicy(max_attempts=2), on_dead="park")])
+app = Postroom(settings, store=store, broker=broker, actor="ann")
+relay = Relay(store, broker, routes=app.routes, clock=clock)  # app.relay() uses the real time
 
 
 async def work(seconds: int) -> None:
@@ -38,7 +38,7 @@ async def work(seconds: int) -> None:
 
 async def show(moment: str) -> None:
     """Print what rests in the outbox."""
-    entries = await desk.find(Query())
+    entries = await app.desk.find(Query())
     states = Counter(entry.state.value for entry in entries)
     print(f"{moment}: {', '.join(f'{n} {state}' for state, n in sorted(states.items()))}")
 
@@ -47,9 +47,8 @@ async def main() -> None:
     """Have the first message of one account refused."""
     broker.refuse(lambda sent: b'"red","step":1' in sent.payload, times=2)
     with store.begin() as transaction:
-        outbox = SyncOutbox(store, routes=routes)
-        outbox.put(transaction, *(Changed(account="red", step=n) for n in (1, 2, 3)))
-        outbox.put(transaction, *(Changed(account="blue", step=n) for n in (1, 2, 3)))
+        app.put(transaction, *(Changed(account="red", step=n) for n in (1, 2, 3)))
+        app.put(transaction, *(Changed(account="blue", step=n) for n in (1, 2, 3)))
 
     await work(seconds=1)
     await show("refused once")
@@ -57,10 +56,10 @@ async def main() -> None:
     await show("refused twice")
 
     dead = Query(states=[State.DEAD])
-    for entry in await desk.find(dead):
+    for entry in await app.desk.find(dead):
         print(f"dead after {entry.attempts} attempts: {entry.error}")
-    print(f"a replay would send {await desk.replay(dead, dry_run=True)}")
-    await desk.replay(dead)
+    print(f"a replay would send {await app.desk.replay(dead, dry_run=True)}")
+    await app.desk.replay(dead)
     await work(seconds=5)
     await show("replayed")
 

@@ -5,9 +5,8 @@ import sqlite3
 from collections import deque
 from dataclasses import dataclass
 
-from postroom import Inbox
+from postroom import Inbox, Postroom, Settings
 from postroom.connections import sqlite3_transactions
-from postroom.stores.sqlite import SqliteStore
 
 
 @dataclass(frozen=True)
@@ -18,9 +17,9 @@ class Delivery:
     item: str
 
 
-store = SqliteStore("warehouse.db")
+app = Postroom(Settings(store="sqlite:///warehouse.db"))
 transaction = sqlite3_transactions("warehouse.db")
-inbox = Inbox(store, "shipping")
+inbox = Inbox(app.store, "shipping")
 broken = {"a kettle"}
 
 
@@ -48,9 +47,8 @@ def handle(delivery: Delivery) -> bool:
 
 async def prepare() -> None:
     """Create the tables."""
-    await store.open()
-    await store.migrate()
-    await store.close()
+    async with app:
+        await app.store.migrate()
     with transaction() as connection:
         connection.execute("CREATE TABLE parcels (item TEXT NOT NULL)")
         connection.execute("CREATE TABLE doorbell AS SELECT 0 AS rang")

@@ -6,27 +6,14 @@ import signal
 import sqlite3
 import sys
 from dataclasses import dataclass
-from datetime import timedelta
 from http import HTTPStatus
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
-from postroom import (
-    Consumer,
-    Context,
-    Desk,
-    Query,
-    Relay,
-    RetryPolicy,
-    State,
-    SyncOutbox,
-    message,
-)
-from postroom.brokers.sqlite import EmbeddedBroker
+from postroom import Context, Postroom, Query, RetryPolicy, Settings, State, message
 from postroom.connections import sqlite3_transactions
 from postroom.events import Committed, DeadLettered, Event
-from postroom.stores.sqlite import SqliteStore
 
 
 @message("shop.order-placed", key="order_id")
@@ -74,7 +61,8 @@ def charge(port: int, cents: int, key: str) -> None:
         raise RuntimeError(f"the payment service says {status}")
 
 
-store = SqliteStore("shop.db")
+settings = Settings(store="sqlite:///shop.db", broker="sqlite:///broker.db?lease=1s")
+app = Postroom(settings, observers=[])  # no log, because the failures are intended
 transaction = sqlite3_transactions("shop.db")
 
 
@@ -86,12 +74,11 @@ def work(port: int, fate: str) -> None:
         if isinstance(event, Committed | DeadLettered):
             stop.set()
 
-    billing = Consumer(
+    billing = app.consumer(
         "billing",
         begin=transaction,
-        store=store,
         retry=RetryPolicy(max_attempts=1),
-        lease=timedelta(seconds=1),  # after so long another worker may take what one left
+        lease="1s",  # after this time, another worker takes over a killed worker's messages
         observers=[stop_after_one],
     )
 
@@ -105,12 +92,8 @@ def work(port: int, fate: str) -> None:
         context.connection.execute("INSERT INTO bills VALUES (?)", (order.order_id,))
 
     async def consume() -> None:
-        broker = EmbeddedBroker("broker.db", lease=timedelta(seconds=1))
-        await broker.open()
-        await store.open()
-        await billing.run(broker, stop)
-        await store.close()
-        await broker.close()
+        async with app:
+            await app.run_consumer(billing, stop)
 
     asyncio.run(consume())
 
@@ -128,27 +111,21 @@ async def start(service: PaymentService, fate: str) -> None:
 
 async def main() -> None:
     """Place an order, and have it billed by workers of little luck."""
-    broker = EmbeddedBroker("broker.db")
-    await store.open()
-    await store.migrate()
-    await broker.open()
-    with transaction() as connection:
-        connection.execute("CREATE TABLE bills (order_id TEXT)")
-        SyncOutbox(store).put(connection, OrderPlaced(order_id="7", cents=1990))
-    relay = Relay(store, broker)
-    while not (await relay.step()).idle:
-        pass
+    async with app:
+        await app.store.migrate()
+        with transaction() as connection:
+            connection.execute("CREATE TABLE bills (order_id TEXT)")
+            app.put(connection, OrderPlaced(order_id="7", cents=1990))
 
-    with PaymentService() as service:
-        Thread(target=service.serve_forever).start()
-        await start(service, "killed")
-        await start(service, "out of paper")
-        await Desk(store).replay(Query(states=[State.DEAD]))
-        await start(service, "well")
-        service.shutdown()
-        print(f"keys: {len(set(service.keys))}; charged: {sum(service.charged.values())} cents")
-    await broker.close()
-    await store.close()
+        with PaymentService() as service:
+            Thread(target=service.serve_forever).start()
+            async with app.running_relay():
+                await start(service, "killed")
+            await start(service, "out of paper")
+            await app.desk.replay(Query(states=[State.DEAD]))
+            await start(service, "well")
+            service.shutdown()
+    print(f"keys: {len(set(service.keys))}; charged: {sum(service.charged.values())} cents")
 
 
 if __name__ == "__main__":

@@ -4,13 +4,11 @@ import asyncio
 from dataclasses import dataclass
 
 from sqlalchemy import create_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from postroom import Consumer, Context, Relay, SyncOutbox, message
-from postroom.brokers.sqlite import EmbeddedBroker
+from postroom import Context, Postroom, message
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.events import Acknowledged, Event
-from postroom.stores.sqlite import SqliteStore
 
 
 class Base(DeclarativeBase):
@@ -51,9 +49,7 @@ class BillSent:
 
 
 engine = begin_immediately(create_engine("sqlite:///shop.db"))
-transaction = sessionmaker(engine).begin
-store = SqliteStore("shop.db")
-outbox = SyncOutbox(store)
+app = Postroom.from_engine(engine, broker="sqlite:///broker.db")
 stop = asyncio.Event()
 
 
@@ -63,8 +59,8 @@ def stop_after_the_last(event: Event) -> None:
         stop.set()
 
 
-billing = Consumer("billing", begin=transaction, store=store)
-mail = Consumer("mail", begin=transaction, store=store, observers=[stop_after_the_last])
+billing = app.consumer("billing", timeout="30s")
+mail = app.consumer("mail", observers=[stop_after_the_last])
 
 
 @billing.on(OrderPlaced)
@@ -86,23 +82,15 @@ def write(sent: BillSent, context: Context[Session]) -> None:
 
 async def main() -> None:
     """Place an order, then relay and handle until the mail is out."""
-    broker = EmbeddedBroker("broker.db")
-    await store.open()
-    await store.migrate()
-    await broker.open()
     Base.metadata.create_all(engine)
+    async with app:
+        await app.store.migrate()
+        with app.begin() as session:
+            session.add(Order(id="7", cents=1990))
+            app.put(session, OrderPlaced(order_id="7", cents=1990))
 
-    with transaction() as session:
-        session.add(Order(id="7", cents=1990))
-        outbox.put(session, OrderPlaced(order_id="7", cents=1990))
-
-    async with asyncio.TaskGroup() as group:
-        for consumer in (billing, mail):
-            group.create_task(consumer.run(broker, stop))
-        group.create_task(Relay(store, broker).run(stop))
-
-    await broker.close()
-    await store.close()
+        async with app.running_relay(), app.running_consumer(billing), app.running_consumer(mail):
+            await stop.wait()
     engine.dispose()
 
 

@@ -1,6 +1,5 @@
 """Write an invoice for each order."""
 
-from postroom import Context
 from postroom.integrations.django import DjangoConsumer
 from shop.events import OrderPlaced
 from shop.models import Invoice
@@ -9,6 +8,6 @@ billing = DjangoConsumer("billing")
 
 
 @billing.on(OrderPlaced)
-def write_invoice(event: OrderPlaced, _context: Context) -> None:
+def write_invoice(event: OrderPlaced) -> None:
     """The invoice commits together with the inbox row, so a duplicate writes no second one."""
     Invoice.objects.create(order_id=event.order_id, cents=event.cents)
