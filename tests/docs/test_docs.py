@@ -110,9 +110,13 @@ def test_tutorial(page: str, tmp_path: Path) -> None:
 
 @pytest.mark.soak
 def test_domain_events_with_the_program_of_one_database(tmp_path):
-    program = [block for block in blocks("docs/guides/one-database.md") if block.title == "shop.py"]
+    program, commands = blocks("docs/guides/one-database.md")
+    (changed,) = blocks("docs/guides/domain-events.md")
+    (tmp_path / "shop.py").write_text(re.sub(r"route = .+\napp = .+\n", changed.text, program.text))
 
-    follow([*program, *blocks("docs/guides/domain-events.md")], tmp_path)
+    follow([commands], tmp_path)
+
+    assert '"state": "sent"' in run("postroom --app shop:app find --route orders --json", tmp_path)
 
 
 @pytest.mark.slow
@@ -121,13 +125,22 @@ def test_the_tenants_of_the_guide(tmp_path):
 
 
 def test_a_shop_on_servers(postgresql: str, rabbitmq: str, tmp_path: Path) -> None:
-    """The same for the page that needs PostgreSQL and RabbitMQ."""
-    config, *others = blocks("docs/guides/servers.md")
-    addresses = dict(re.findall(r'^(\w+) = "(.+)"$', config.text, re.MULTILINE))
-    text = config.text.replace(addresses["store"], postgresql)
-    (tmp_path / "postroom.toml").write_text(text.replace(addresses["broker"], rabbitmq))
+    """The sample for clients without SQLAlchemy, with imports and a handler added."""
+    setup, put = next(blocks("docs/guides/connections.md")).text.split("\n\n")
+    (tmp_path / "postroom.toml").write_text(f'store = "{postgresql}"\nbroker = "{rabbitmq}"')
+    (tmp_path / "place.py").write_text(f"from shop import *\n{put}pool.close()")
+    (tmp_path / "shop.py").write_text(
+        "from psycopg_pool import ConnectionPool\n"
+        "from postroom import Postroom\n"
+        "from postroom.connections import psycopg_transactions\n"
+        f"{setup}\n"
+        "billing.on('shop.order-placed')(lambda order: print(order.key))"
+    )
+    command = "postroom --app shop:app"
 
-    follow(others, tmp_path)
+    run(f"{command} init && {command} topology --apply && python place.py", tmp_path)
+
+    assert run(f"{command} run --until-empty", tmp_path) == "42\n"
 
 
 def test_readme_example(tmp_path: Path) -> None:

@@ -47,10 +47,10 @@ def test_each_takes_effect_once(shop, rabbitmq, mode):
     name = f"dotnet_{uuid4().hex}"
     program = program.replace('"billing",', f'"{name}", mode="{mode}",')
     (shop.path / f"{name}.py").write_text(program)
-    assert shop.cli("topology", f"{name}:billing", "--apply", POSTROOM_BROKER=rabbitmq).code == 0
+    assert shop.cli("topology", f"--app={name}:app", "--apply", POSTROOM_BROKER=rabbitmq).code == 0
     asyncio.run(send_twice(rabbitmq, f"postroom.{name}"))
 
-    done = shop.cli("consume", f"{name}:billing", "--until-empty", POSTROOM_BROKER=rabbitmq)
+    done = shop.cli("consume", f"--app={name}:app", "--until-empty", POSTROOM_BROKER=rabbitmq)
 
     assert sorted(filter(str.isalpha, done.out.splitlines())) == [
         "cap",

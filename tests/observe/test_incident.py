@@ -39,11 +39,11 @@ class Incident:
         self._processes = {}
         self._consoles = (block.text for block in PAGE if block.language == "console")
 
-    def start(self, command, *arguments, **environ):
+    def start(self, command, **environ):
         self.stop(command)
         address = f"127.0.0.1:{self.ports[command]}"
         self._processes[command] = process = subprocess.Popen(
-            [sys.executable, "-m", "postroom", command, *arguments, "--health", address],
+            [sys.executable, "-m", "postroom", command, "--health", address],
             env={**self.shop.environ, **environ},
         )
         self._stack.enter_context(process)
@@ -64,7 +64,8 @@ class Incident:
 
     def follow(self, count):
         """Run the page's next console blocks, and compare what they print."""
-        paid, placed = self.shop.cli("find", "--key", "order-42", "--json").json["messages"]
+        rows = self.shop.cli("find", "--key", "order-42", "--route", "default", "--json")
+        paid, placed = rows.json["messages"]
         for _ in range(count):
             text = next(self._consoles).replace("PLACED", placed["id"]).replace("PAID", paid["id"])
             for line, shown in COMMAND.findall(text):
@@ -91,19 +92,20 @@ def broker():
 def incident(tmp_path, monkeypatch, broker):
     for name in [name for name in os.environ if name.startswith("POSTROOM_")]:
         monkeypatch.delenv(name)
+    (tmp_path / "pyproject.toml").write_text('[tool.postroom]\napp = "orders:app"')
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.delitem(sys.modules, "billing", raising=False)
+    monkeypatch.delitem(sys.modules, "orders", raising=False)
     for block in PAGE:
         if block.title is not None:
             text = block.text.replace("redis://127.0.0.1:6390", broker.url)
             (tmp_path / block.title).write_text(text)
     with ExitStack() as stack:
-        stack.callback(sys.modules.pop, "billing", None)
+        stack.callback(sys.modules.pop, "orders", None)
         made = Incident(tmp_path, stack)
         assert made.shop.cli("init").code == 0
-        assert made.shop.cli("init", POSTROOM_STORE="sqlite:///billing.db").code == 0
-        assert made.shop.cli("topology", "billing:consumer", "--apply").code == 0
+        assert made.shop.cli("--app", "orders:ledger", "init").code == 0
+        assert made.shop.cli("topology", "--apply").code == 0
         yield made
 
 
@@ -123,8 +125,8 @@ def test_from_an_order_number_to_the_repair(incident, broker, prometheus):
         eventually(lambda: {n for n in prometheus.alerts() if "Burn" not in n} == set(names))
 
     incident.start("relay")
-    incident.start("consume", "billing:consumer")
-    incident.start("monitor", "billing:consumer")
+    incident.start("consume")
+    incident.start("monitor")
     reaches("min(postroom_relays)", 1)
     incident.order("40")
     reaches("sum(postroom_handled_total)", 2)
@@ -138,10 +140,10 @@ def test_from_an_order_number_to_the_repair(incident, broker, prometheus):
     reaches('max(postroom_outbox_messages{state="ready"})', 6)
     alerts("PostroomBrokerDown")
     assert incident.health() == (503, "unhealthy")
-    incident.follow(2)
+    incident.follow(1)
 
     broker.start()
-    incident.start("consume", "billing:consumer", RELEASE="bad")
+    incident.start("consume", RELEASE="bad")
     reaches('min(postroom_dead_letters{consumer="billing",broker=""})', 3)
     reaches('min(postroom_inbox_messages{consumer="billing",state="held"})', 3)
     reaches('min(postroom_held_keys{consumer="billing"})', 3)
@@ -149,7 +151,7 @@ def test_from_an_order_number_to_the_repair(incident, broker, prometheus):
     assert incident.health() == (200, "degraded")
     incident.follow(2)
 
-    incident.start("consume", "billing:consumer")
+    incident.start("consume")
     incident.follow(1)
     reaches("sum(postroom_handled_total)", 6)
     alerts()

@@ -66,9 +66,6 @@ async def test_the_application_of_the_guide(system, monkeypatch):
     (dead,) = await system.dead(payload=b'{"card": "card-number", "cents": 990}'.ljust(2000))
     (program,) = (one for one in blocks("docs/guides/console.md") if one.title)
     (system.path / "ops.py").write_text(program.text)
-    (system.path / "postroom.toml").write_text(
-        'store = "sqlite:///shop.db"\nbroker = "sqlite:///broker.db"'
-    )
     monkeypatch.chdir(system.path)
     monkeypatch.setenv("PROXY_SECRET", "secret")
     names = runpy.run_path("ops.py")
