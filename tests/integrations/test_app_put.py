@@ -175,6 +175,10 @@ def test_wrong_arguments_are_refused(app, engine, place):
         session.add(Order("1"))
         with pytest.raises(NoTransaction, match="AUTOCOMMIT"):
             session.commit()
+        session.close()
+        session.get(Order, "1")
+        with pytest.raises(NoTransaction, match="AUTOCOMMIT"):
+            app.put(session, OrderPlaced("1"))
 
     assert place.keys() == place.orders() == []
 

@@ -11,7 +11,9 @@ from sqlalchemy import Connection, event
 from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom.codecs import PutOptions
+from postroom.connections import require_transaction
 from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection, queued_writes
+from postroom.errors import PutRefused
 from postroom.message import Message
 from postroom.sessions.outbox import TRANSACTION_LISTENERS, SessionOutbox
 from postroom.sessions.pending import PendingMessages
@@ -55,6 +57,12 @@ class AppSessionOutbox(SessionOutbox):
         return self
 
     def _follow(self, session: Session, root: SessionTransaction) -> None:
+        for connection in connections_of(session):
+            try:
+                require_transaction(connection, self._driver)
+            except PutRefused:
+                if self._is_ours(session, connection):
+                    raise
         session.info.setdefault(_USED, []).append(self)
         if self._writer(session) is self:
             pending = session.info[self] = _ExpectingCommit(self)
@@ -86,7 +94,7 @@ class _ExpectingCommit(PendingMessages):
 
 
 def _warn_if_unwritten(pending: PendingMessages) -> None:
-    if unwritten := pending.unwritten():
+    if (unwritten := pending.unwritten()) and pending.refusal is None:
         _log.warning(
             "a session ended without a commit, so what was put into it is not sent (%s); unless "
             "the work failed, call put() before session.commit()",

@@ -36,7 +36,7 @@ def store_url(engine: Engine, options: Mapping[str, object]) -> str:
         )
     query: dict[str, str] = {}
     for name, value in {**_connect_args(engine), **options}.items():
-        if not isinstance(value, str | int | float | os.PathLike):
+        if name in {"dsn", "conninfo"} or not isinstance(value, str | int | float | os.PathLike):
             raise _cannot_copy(f"connect_args[{name!r}]")
         if name in _URL_PARTS:
             part: dict[str, Any] = {_URL_PARTS[name]: str(value)}
