@@ -12,4 +12,4 @@ DATABASES = {
         "OPTIONS": {"transaction_mode": "IMMEDIATE"},
     }
 }
-POSTROOM = {"broker": "sqlite:///broker.db"}
+POSTROOM = {"broker": "sqlite:///broker.db", "consumers": ["shop.consumers:billing"]}

@@ -63,8 +63,8 @@ if TYPE_CHECKING:
     from postroom.sessions.database import Database
     from postroom.sessions.outbox import SessionOutbox
 
-applications: "WeakSet[Postroom]" = WeakSet()
-"""Those of this process, so that a command can find the application of a consumer."""
+applications: WeakSet[Any] = WeakSet()
+"""Each `Postroom` and `Outboxes`, so that a command can find the application of a consumer."""
 _log = logging.getLogger("postroom")
 _HOUR = 3600.0
 _DRAIN = timedelta(seconds=5)
@@ -194,6 +194,7 @@ class Postroom:
         store_options: Mapping[str, object] | None = None,
         settings: Settings | None = None,
         observers: Iterable[Observer] | None = None,
+        patient: bool = False,
         **options: Unpack[SettingsArguments],
     ) -> Self:
         """Use the database of a SQLAlchemy engine or session factory, sync or async.
@@ -215,7 +216,9 @@ class Postroom:
                 "%s is ignored, because the application names its database", base.origins["store"]
             )
         given = store if isinstance(store, Store) else None
-        app = cls(with_arguments(base, url, options), store=given, observers=observers)
+        app = cls(
+            with_arguments(base, url, options), store=given, observers=observers, patient=patient
+        )
         app._database = database
         _sessions("app_outbox")  # adds its listeners before other threads use sessions
         return app
@@ -227,12 +230,18 @@ class Postroom:
         *,
         settings: Settings | None = None,
         observers: Iterable[Observer] | None = None,
+        patient: bool = False,
         **options: Unpack[SettingsArguments],
     ) -> Self:
         """Create a SQLAlchemy engine for `from_engine`; it is async if the URL's client is."""
         engine, store_options = _sessions("database").engine_for(url_text(url))
         return cls.from_engine(
-            engine, store_options=store_options, settings=settings, observers=observers, **options
+            engine,
+            store_options=store_options,
+            settings=settings,
+            observers=observers,
+            patient=patient,
+            **options,
         )
 
     @classmethod

@@ -7,7 +7,7 @@ import pytest
 
 MODULE = """
 from sqlalchemy import create_engine, NullPool
-from postroom import Consumer, Message, Postroom, Route, Settings
+from postroom import Consumer, Message, Outboxes, Postroom, Route, Settings
 from postroom.drivers import open_broker, open_store
 
 engine, seen, handled = create_engine("sqlite:///own.db", poolclass=NullPool), [], []
@@ -32,6 +32,12 @@ billing = app.consumer('billing', begin=engine.begin)
 RELEASED = """
 app = Postroom(Settings(store='sqlite:///own.db', broker='sqlite:///own-broker.db'))
 billing = Consumer('billing', begin=engine.begin, store=app.store)
+"""
+MANY = """
+urls = {'shop': 'sqlite:///own.db', 'ledger': 'sqlite:///ledger.db'}
+outboxes = Outboxes(Settings(outboxes=urls, broker='sqlite:///own-broker.db'))
+app, ledger = outboxes['shop'], create_engine(urls['ledger'], poolclass=NullPool)
+billing = outboxes['ledger'].consumer('billing', begin=ledger.begin)
 """
 
 
@@ -122,3 +128,12 @@ def test_a_wrong_pyproject_entry_is_not_ignored(project, tmp_path):
 
     assert "takes only app" in run("init").err
     assert run("init --help").code == 0
+
+
+@pytest.mark.parametrize("naming", ["--app own_app:outboxes", "own_app:billing"])
+def test_a_consumer_of_one_outbox_runs_beside_all_of_them(project, naming):
+    run = project(MANY)
+    run("--app own_app:outboxes init")
+    sys.modules["own_app"].place()
+
+    assert run(f"run {naming} --until-empty --json").json["handled"] == 1

@@ -240,6 +240,7 @@ def test_workers_under_django(empty_shop, pytestconfig):
 
     command = "postroom run --workers 2 --health 127.0.0.1:0"
     with service(empty_shop, command, ["manage.py"]) as running:
+        running.printed("consumer=billing")
         assert len(running.ready_workers()) == 2
         assert running.stop() == 0
 

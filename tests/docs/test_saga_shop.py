@@ -38,7 +38,7 @@ def make_due(shop, module, order):
 
 def type_commands(shop, block, message_id=""):
     """Run the commands of a README block, and compare the output that it shows."""
-    text = block.text.replace("http://127.0.0.1:8000", shop.url).replace(" ID ", f" {message_id} ")
+    text = block.text.replace("http://127.0.0.1:8000", shop.url).replace(" ID", f" {message_id}")
     outputs = []
     for command, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", text, flags=re.MULTILINE):
         outputs.append(shop.run(command))

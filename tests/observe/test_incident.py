@@ -104,7 +104,6 @@ def incident(tmp_path, monkeypatch, broker):
         stack.callback(sys.modules.pop, "orders", None)
         made = Incident(tmp_path, stack)
         assert made.shop.cli("init").code == 0
-        assert made.shop.cli("--app", "orders:ledger", "init").code == 0
         assert made.shop.cli("topology", "--apply").code == 0
         yield made
 

@@ -15,8 +15,7 @@ from shop.stock import service as stock
 from shop.tracing import start_tracing
 
 modules = (saga.module, stock.module, payment.module, shipping.module)
-consumers = [module.consumer for module in modules]
-messaging = Lifespan(outboxes, *consumers)
+messaging = Lifespan(outboxes)
 
 
 async def set_up() -> None:
@@ -26,7 +25,7 @@ async def set_up() -> None:
     async with outboxes:
         await outboxes.migrate()
         if isinstance(broker := outboxes.brokers["default"], Builder):
-            groups = {one.name: one.within(outboxes.routes).topics for one in consumers}
+            groups = {module.name: module.consumer.topics for module in modules}
             await broker.apply_topology(groups)
 
 

@@ -11,7 +11,7 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.schema import CreateSchema
 
-from postroom import AsyncContext, Consumer, Outboxes, Settings
+from postroom import AsyncContext, Outboxes, Settings
 from postroom.connections.sqlalchemy import begin_immediately
 from shop.settings import DATABASE, outbox_urls
 
@@ -29,7 +29,7 @@ class Module:
         self.engine = _engine(name)
         self.sessions = async_sessionmaker(self.engine, expire_on_commit=False)
         self.outbox = outboxes[name].outbox
-        self.consumer = Consumer(name, begin=self.sessions.begin, store=outboxes[name].store)
+        self.consumer = outboxes[name].consumer(name, begin=self.sessions.begin)
 
     async def create_tables(self) -> None:
         """Create the missing tables. A real service would use Alembic."""

@@ -3,7 +3,7 @@
 import os
 import sys
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -15,11 +15,12 @@ from postroom.consumer import Consumer
 from postroom.events import Observer
 from postroom.observe.logs import LogObserver
 from postroom.operations.members import AnyConsumer
+from postroom.outboxes import Outboxes
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings
 
 
-def named_application(option: str | None, config: Path | None) -> Postroom | None:
+def named_application(option: str | None, config: Path | None) -> Postroom | Outboxes | None:
     """Import the application that is named, unless `--config` chooses a settings file instead."""
     if option is not None and config is not None:
         fix = f"the application has the settings; {PREFIX}CONFIG names a file for it to read"
@@ -29,10 +30,12 @@ def named_application(option: str | None, config: Path | None) -> Postroom | Non
     return None if option is None else load_application(option)
 
 
-def application_of(consumers: Iterable[AnyConsumer]) -> Postroom | None:
+def application_of(consumers: Sequence[AnyConsumer]) -> Postroom | Outboxes | None:
     """Return the application that these consumers belong to, if they have one."""
     plain = [consumer for consumer in consumers if isinstance(consumer, Consumer)]
-    owners = [app for app in applications if any(consumer in app.consumers for consumer in plain)]
+    owners = [
+        app for app in applications if any(consumer in app.consumers for consumer in consumers)
+    ]
     if len(owners) > 1:
         reason = "these consumers belong to different applications"
         raise CommandFailed(Exit.USAGE, reason, fix="run the command once for each, with --app")
@@ -46,13 +49,20 @@ def application_of(consumers: Iterable[AnyConsumer]) -> Postroom | None:
         owners = [
             app
             for app in applications
-            if app.name is None and any(consumer.store is app.store for consumer in plain)
+            if isinstance(app, Postroom)
+            and app.name is None
+            and any(consumer.store is app.store for consumer in plain)
         ]
     return owners[0] if len(owners) == 1 else None
 
 
-def command_settings(app: Postroom) -> Settings:
+def command_settings(app: Postroom | Outboxes) -> Settings:
     """Return settings that name the drivers that were passed as instances, not the defaults."""
+    if isinstance(app, Outboxes):
+        if app._given_discover is not None:
+            fix = 'name it in the settings: Discovery(callback="MODULE:FUNCTION")'
+            raise CommandFailed(Exit.USAGE, "commands cannot use the function `discover`", fix=fix)
+        return app.settings
     drivers = {
         "store": app._given_store,
         "broker": app.broker if app._broker_given else None,
@@ -74,15 +84,24 @@ def command_settings(app: Postroom) -> Settings:
     )
 
 
+def observers_of(app: Postroom | Outboxes | None) -> list[Observer]:
+    """Return the application's own observers, except for logging, which the command does."""
+    if app is None:
+        return []
+    own: Sequence[Observer] = (
+        app._observers if isinstance(app, Outboxes) else (*app._given_observers, app._subscribers)
+    )
+    return [observer for observer in own if not isinstance(observer, LogObserver)]
+
+
 def copy_for_command(app: Postroom, observers: Iterable[Observer], *, patient: bool) -> Postroom:
-    """Return a copy with the same drivers and no consumers, which logs as a command does."""
-    own = [given for given in app._given_observers if not isinstance(given, LogObserver)]
+    """Return a copy with the same drivers, these observers, and no consumers."""
     copy = Postroom(
         command_settings(app),
         store=app.store,
         broker=app.brokers[DEFAULT_BROKER],
         brokers=app.brokers,
-        observers=(*observers, *own, app._subscribers),
+        observers=observers,
         patient=patient,
     )
     copy._database, copy._broker_given = app._database, app._broker_given

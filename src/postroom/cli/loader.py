@@ -12,14 +12,13 @@ import typer
 from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.operations.members import AnyConsumer
+from postroom.outboxes import Outboxes
 from postroom.settings import suggestion
 
+IMPORT_CONSUMERS = "import their modules in the module that --app names"
 _CONSUMER_FORM = "give MODULE:CONSUMER as in an import: shop.shipping:consumer for shop/shipping.py"
 _DEFINE_APP = "define one in the module: app = Postroom.from_engine(engine, broker=URL)"
-_OTHER_APPS = {
-    **dict.fromkeys(("Flask", "FlaskPostroom"), "with Flask, run `flask postroom`"),
-    "Outboxes": "commands read many outboxes from postroom.toml: leave out --app",
-}
+_OTHER_APPS = dict.fromkeys(("Flask", "FlaskPostroom"), "with Flask, run `flask postroom`")
 
 Consumers = Annotated[
     list[str] | None,
@@ -27,20 +26,22 @@ Consumers = Annotated[
 ]
 
 
-def load_application(path: str) -> Postroom:
+def load_application(path: str) -> Postroom | Outboxes:
     """Import `MODULE:NAME`, or the only application in `MODULE`."""
     module_name, _, name = path.partition(":")
     fix = "give --app MODULE:NAME as in an import: shop.main:app for `app` in shop/main.py"
     if not all(part.isidentifier() for part in module_name.split(".")):
         raise CommandFailed(Exit.USAGE, f"{path!r} is not MODULE:NAME", fix=fix)
     module = _import(module_name, fix)
-    apps = {value: key for key, value in vars(module).items() if isinstance(value, Postroom)}
+    apps = {
+        value: key for key, value in vars(module).items() if isinstance(value, Postroom | Outboxes)
+    }
     if not name and len(apps) == 1:
         return next(iter(apps))
     target: object = module
     for part in name.split("."):
         target = getattr(target, part, None)
-    if isinstance(target, Postroom):
+    if isinstance(target, Postroom | Outboxes):
         return target
     kind = type(target).__name__
     listed = " or ".join(f"--app {module_name}:{key}" for key in apps.values())
@@ -65,9 +66,9 @@ def load_consumer(path: str) -> AnyConsumer:
         if not hasattr(found, name):
             raise _usage_error(f"module {module_name!r} has no {names!r}", module, names)
         found = getattr(found, name)
-    if isinstance(found, Postroom):
+    if isinstance(found, Postroom | Outboxes):
         raise CommandFailed(
-            Exit.USAGE, f"{path} is a Postroom, not a Consumer", fix=f"use --app {path}"
+            Exit.USAGE, f"{path} is an application, not a Consumer", fix=f"use --app {path}"
         )
     if not isinstance(found, AnyConsumer):
         raise _usage_error(f"{path} is a {type(found).__name__}, not a Consumer", module)

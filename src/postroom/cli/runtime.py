@@ -35,6 +35,7 @@ from postroom.cli.application import (
     command_settings,
     copy_for_command,
     named_application,
+    observers_of,
 )
 from postroom.cli.confirmation import confirm
 from postroom.cli.event_loop import LoopFactory
@@ -86,7 +87,9 @@ class GlobalOptions:
     program: str = "postroom"
     """How suggested commands start."""
     app_path: str | None = None
-    app: Postroom | None = None
+    consumers: Sequence[str] = ()
+    """The `MODULE:CONSUMER` paths in a framework's settings."""
+    app: Postroom | Outboxes | None = None
     """The user's application; `global_options` imports it."""
 
     def settings(self) -> Settings:
@@ -116,7 +119,7 @@ def global_options(context: typer.Context) -> GlobalOptions:
     if _APP not in context.meta:
         app = named_application(options.app_path, options.config)
         if app is None and options.config is None:
-            app = application_of(map(load_consumer, _consumer_arguments(context)))
+            app = application_of([load_consumer(path) for path in _consumer_arguments(context)])
         context.meta[_APP] = app
     return replace(options, app=context.meta[_APP])
 
@@ -129,8 +132,12 @@ def consumers_by_argument(
     context: typer.Context, paths: Iterable[str] | None
 ) -> list[tuple[str, AnyConsumer]]:
     """Return the named consumers, or else the application's, with the argument that names each."""
-    app = global_options(context).app
-    own = () if app is None else app.consumers
+    options = global_options(context)
+    own = (
+        options.app.consumers
+        if options.app is not None
+        else [*map(load_consumer, options.consumers)]
+    )
     pairs: list[tuple[str, AnyConsumer]] = []
     names = [consumer.name for consumer in own]
     for path in dict.fromkeys(paths or names):
@@ -186,10 +193,13 @@ async def opened(
     settings = await _starting(chosen_settings(context), service=service)
     _warn_of_memory(settings)
     try:
-        if (app := global_options(context).app) is None or app.settings.has_many_outboxes:
-            application = Postroom(settings, observers=observers, patient=patient)
-        else:
+        app = global_options(context).app
+        observers = [*observers, *observers_of(app)]
+        if isinstance(app, Postroom) and not app.settings.has_many_outboxes:
             application = copy_for_command(app, observers, patient=patient)
+        else:
+            brokers = None if app is None else app.brokers
+            application = Postroom(settings, brokers=brokers, observers=observers, patient=patient)
         monitoring = (
             _monitoring(context, application, health, consumers) if service else nullcontext()
         )
@@ -217,7 +227,13 @@ async def opened_all(
     settings = global_options(context).settings()
     _warn_of_memory(settings)
     add_working_directory()
-    outboxes = Outboxes(settings, observers=observers, patient=True)
+    app = global_options(context).app
+    outboxes = Outboxes(
+        settings,
+        brokers=None if app is None else app.brokers,
+        observers=[*observers, *observers_of(app)],
+        patient=True,
+    )
     async with AsyncExitStack() as stack:
         await _starting(stack.enter_async_context(outboxes), service=service)
         async with _monitoring(context, outboxes, health, consumers) if service else nullcontext():

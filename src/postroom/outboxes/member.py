@@ -9,11 +9,12 @@ from typing import Self
 
 from postroom import events
 from postroom._internal.observers import Observers
-from postroom.app import Postroom
+from postroom.app import Postroom, applications
 from postroom.broker import Broker
 from postroom.checks.finding import Finding
 from postroom.checks.store import file_of
 from postroom.connections.sqlstates import is_transient
+from postroom.consumer import Consumer
 from postroom.drivers import MEMORY, open_store, store_of
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import State
@@ -74,6 +75,13 @@ class Member(Postroom):
         self._running = 0
         self._relay: Relay | None = None
         self._retired = self._replaced = False
+        self.share_consumer: Callable[[Consumer], object] = lambda _: None
+        applications.discard(self)
+
+    def add_consumer(self, consumer: Consumer) -> Consumer:
+        """Add the consumer to its `Outboxes` too."""
+        self.share_consumer(consumer)
+        return super().add_consumer(consumer)
 
     async def __aenter__(self) -> Self:
         """Open the store, unless it is open."""

@@ -22,7 +22,7 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers, Subscribers
 from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import task_group
-from postroom.app import Postroom, in_background, require_unique_names
+from postroom.app import Postroom, applications, in_background, require_unique_names
 from postroom.broker import Broker
 from postroom.checks.broker import implicit_broker
 from postroom.consumer import Consumer
@@ -85,8 +85,10 @@ class Outboxes:
                 "discovery.callback"
             )
         self.settings = settings
-        self.consumers: tuple[Consumer, ...] = ()
-        """Always empty: unlike a `Postroom`, it is given its consumers with each call."""
+        self.consumers: list[Consumer | TenantConsumer] = []
+        """Those of `add_consumer`, and of `outboxes[name].consumer`."""
+        self._given_discover = discover
+        applications.add(self)
         self.routes = Routes(settings.routes)
         given = {**({DEFAULT_BROKER: broker} if broker else {}), **(brokers or {})}
         self.brokers: Mapping[str, Broker] = {
@@ -250,7 +252,9 @@ class Outboxes:
                 )
         if isinstance(store, Sharing):
             store.share(self._pools)
-        return Member(settings, store, self.brokers, self._observers, self._actor)
+        member = Member(settings, store, self.brokers, self._observers, self._actor)
+        member.share_consumer = self.add_consumer
+        return member
 
     def _report(self, problems: Mapping[str, str]) -> None:
         for key, problem in problems.items():
@@ -363,8 +367,15 @@ class Outboxes:
             member = self._unnamed.setdefault(id(consumer.store), new)
             await self._run_each(part, lambda: [member], consume, stop)
 
+    def add_consumer(self, consumer: Consumer | TenantConsumer) -> None:
+        """Make a consumer known to `serve`, `Lifespan`, the console and the commands."""
+        check_arguments(Outboxes.add_consumer, SettingsError, consumer=consumer)
+        require_unique_names(map(sample_of, [*self.consumers, consumer]))
+        self.consumers.append(consumer)
+
     async def serve(self, *consumers: Consumer | TenantConsumer) -> None:
         """Run the relays and these consumers until SIGTERM or Ctrl-C; see `Postroom.serve`."""
+        consumers = consumers or tuple(self.consumers)
         require_unique_names(map(sample_of, consumers))
         stop = asyncio.Event()
         with stopped_by_signals(stop, lambda _kind: self.stopping()):

@@ -46,7 +46,7 @@ class Targets:
 
     def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
         self._postroom = postroom
-        self._consumers = consumers
+        self._consumers = consumers or postroom.consumers
         self._targets: dict[str | None, Target] = {}
         if isinstance(postroom, Outboxes):
             self.history = History(postroom, consumers)

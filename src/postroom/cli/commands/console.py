@@ -19,6 +19,7 @@ from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.loader import Consumers, load_function
 from postroom.cli.output import eprint
 from postroom.cli.runtime import (
+    GlobalOptions,
     chosen_consumers,
     covers_all,
     examples,
@@ -85,7 +86,7 @@ def console(
     from postroom.web import Console, User, access, server  # noqa: PLC0415 - an extra
     from postroom.web.token_login import TokenLogin  # noqa: PLC0415
 
-    options = global_options(context)
+    options = context.ensure_object(GlobalOptions)  # the demo imports no application
     if demo and (paths or options.config or options.outbox):
         raise CommandFailed(Exit.USAGE, "--demo goes with no consumers, --config or --outbox")
     consumers = () if demo else chosen_consumers(context, paths)

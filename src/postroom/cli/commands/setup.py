@@ -8,13 +8,14 @@ from pathlib import Path
 import typer
 
 from postroom._internal.redact import redacted
-from postroom.app import Postroom
+from postroom.app import Postroom, driver_url
 from postroom.checks.store import alembic
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.outboxes import on_each
 from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import (
     Json,
+    chosen_consumers,
     chosen_settings,
     covers_all,
     examples,
@@ -74,6 +75,7 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
 
     async def work() -> dict[str, object]:
         async with opened(context) as postroom:
+            await _migrate_inboxes([postroom], chosen_consumers(context, ()), report)
             return await _prepare(postroom, report)
 
     try:
@@ -98,8 +100,10 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
 def schema(context: typer.Context, *, as_json: Json = False) -> None:
     """Print the SQL that `init` would run on an empty database; changes nothing."""
     settings, application = run(chosen_settings(context)), global_options(context).app
-    is_own = application is not None and not application.settings.has_many_outboxes
-    store = application.store if application and is_own else store_of(settings)
+    if isinstance(application, Postroom) and not application.settings.has_many_outboxes:
+        store = application.store
+    else:
+        store = store_of(settings)
     if as_json:
         print_json({"store": store.name, "sql": store.schema()})
     else:
@@ -111,12 +115,21 @@ async def create_tables(host: Postroom | Outboxes, consumers: Sequence[AnyConsum
     outboxes = [host] if isinstance(host, Postroom) else [await host.open(name) for name in host]
     for postroom in outboxes:
         await _migrate(postroom, eprint)
+    await _migrate_inboxes(outboxes, consumers, eprint)
+
+
+async def _migrate_inboxes(
+    outboxes: Sequence[Postroom], consumers: Sequence[AnyConsumer], report: Callable[[str], None]
+) -> None:
+    """Migrate the consumers' databases that are none of the outboxes."""
     migrated = {location_of(postroom.store) for postroom in outboxes}
     for store in (consumer.store for consumer in consumers if isinstance(consumer, Consumer)):
         if isinstance(store, Store) and location_of(store) not in migrated:
             await store.open()
             try:
-                await store.migrate()
+                applied = ", ".join(await store.migrate())
+                outcome = f"applied {applied}" if applied else "up to date"
+                report(f"{redacted(driver_url(store))}: {outcome}")
             finally:
                 await store.close()
 
@@ -128,9 +141,9 @@ def _has_many_outboxes(context: typer.Context) -> bool:
     in_environment = any(name.startswith(_OUTBOX_VARIABLES) for name in os.environ)
     if chosen.outbox is not None:
         return True
-    return bool(chosen.given or chosen.app or file.exists() or in_environment) and covers_all(
-        context
-    )
+    return bool(
+        chosen.given or chosen.app is not None or file.exists() or in_environment
+    ) and covers_all(context)
 
 
 async def _init_many(context: typer.Context, *, as_json: bool) -> None:
@@ -148,6 +161,9 @@ async def _init_many(context: typer.Context, *, as_json: bool) -> None:
 
     async with opened_all(context) as outboxes:
         results = await on_each(outboxes, migrate)
+        await _migrate_inboxes(
+            [outboxes[name] for name in outboxes], chosen_consumers(context, ()), report
+        )
         try:
             brokers = await _ping(outboxes, report)
         except BrokerError as error:

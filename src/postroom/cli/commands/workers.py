@@ -14,6 +14,7 @@ from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.gc_tuning import raised_gc_threshold
+from postroom.cli.loader import IMPORT_CONSUMERS
 from postroom.cli.outboxes import Results, on_each, on_member
 from postroom.cli.output import eprint, print_json
 from postroom.cli.run_until import RunUntil
@@ -56,7 +57,7 @@ _NOTHING_TO_SEND = (
 )
 _ONLY_RELAY = (
     "note: there are no consumers, so only the relay runs: name them as MODULE:CONSUMER, "
-    "or import their modules in the module that --app names"
+    f"or {IMPORT_CONSUMERS}"
 )
 
 RunConsumers = Annotated[
@@ -218,7 +219,7 @@ def consume(
     global_options(context).settings()  # an error in them comes first
     consumers = consumers_to_run(context, paths)
     if not consumers:
-        fix = "name MODULE:CONSUMER, or give --app a module that imports your consumers"
+        fix = f"name them as MODULE:CONSUMER, or {IMPORT_CONSUMERS}"
         raise CommandFailed(Exit.USAGE, "there is no consumer to run", fix=fix)
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
     factory = loop_factory(loop)

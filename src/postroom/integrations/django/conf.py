@@ -35,9 +35,22 @@ def databases() -> Mapping[str, Mapping[str, object]]:
     return dict(given)
 
 
+def consumer_paths() -> tuple[str, ...]:
+    """Return the consumers that commands cover by default."""
+    paths = _document().get("consumers", ())
+    if not (isinstance(paths, list | tuple) and all(isinstance(path, str) for path in paths)):
+        raise SettingsError(
+            'POSTROOM["consumers"] must be a list, such as ["shop.consumers:billing"]'
+        )
+    return tuple(dict.fromkeys(paths))
+
+
 def load_settings() -> Settings:
     """Return the settings, with an outbox for each of `databases`."""
-    document = {key: value for key, value in _document().items() if key != "databases"}
+    document = {
+        key: value for key, value in _document().items() if key not in {"databases", "consumers"}
+    }
+    consumer_paths()  # checks them
     if "store" in document:
         raise SettingsError(
             'POSTROOM: remove "store", because the store comes from DATABASES; options for its '

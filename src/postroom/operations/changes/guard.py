@@ -44,8 +44,8 @@ def require_owner(scope: Scope, consumers: Sequence[Consumer]) -> None:
     given = scope.selection
     if consumers and not (scope.causes or given.ids or given.consumer or given.route):
         raise InvalidOperation(
-            "naming a consumer's object adds its database, but would also delete the dead "
-            "messages of every other consumer and route",
+            "this would also delete the dead messages of every other consumer and route: a "
+            "consumer's object or application adds its database, but is no filter",
             fix=f"select the consumer too: --from {consumers[0].name}, or "
             "Selection(consumer=...) in Python",
         )

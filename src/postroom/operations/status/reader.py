@@ -191,7 +191,7 @@ class StatusReader:
 
     def _given(self, postroom: Postroom) -> Sequence[AnyConsumer]:
         if isinstance(self.host, Outboxes):
-            return belonging_to(self.host, postroom.name, self.consumers)
+            return belonging_to(self.host, postroom.name, self.consumers or self.host.consumers)
         return self.consumers or self.host.consumers
 
     async def _judge(self, status: Status, sources: Sources, *shared: Finding) -> Status:

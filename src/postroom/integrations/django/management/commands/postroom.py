@@ -11,11 +11,12 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from postroom.cli.exit_codes import Exit
+from postroom.cli.loader import IMPORT_CONSUMERS
 from postroom.cli.main import app
 from postroom.cli.output import rewording
 from postroom.cli.runtime import GlobalOptions
 from postroom.errors import SettingsError
-from postroom.integrations.django.conf import command_settings
+from postroom.integrations.django.conf import command_settings, consumer_paths
 from postroom.integrations.django.store_url import IN_MEMORY
 from postroom.settings import Settings
 
@@ -76,7 +77,9 @@ class Command(BaseCommand):
     def handle(self, *args: str, **options: Any) -> None:
         """Run the command; under `call_command`, an exit code becomes a CommandError."""
         settings = _settings() if args and _WITHOUT_SETTINGS.isdisjoint(args) else None
-        given = GlobalOptions(given=settings, program=self._program)
+        given = GlobalOptions(
+            given=settings, consumers=consumer_paths() if settings else (), program=self._program
+        )
         args = ("--debug", *args) if options.get("traceback") else args
         with ExitStack() as stack:
             stack.enter_context(rewording(self._reword))
@@ -104,6 +107,7 @@ class Command(BaseCommand):
             return f"`{launcher} migrate{own}{database}`"
 
         text = text.replace(_TEMPLATE_HINT, "docs/guides/django.md describes the POSTROOM setting")
+        text = text.replace(IMPORT_CONSUMERS, 'list them in POSTROOM["consumers"]')
         text = _INIT.sub(migrate, text).replace("`postroom ", f"`{self._program} ")
         return text.replace(" in postroom.toml", " in Django's POSTROOM setting")
 
