@@ -65,8 +65,8 @@ def test_a_handler_for_a_name_takes_whatever_comes(handlers: Handlers) -> None:
     assert handlers.of(odd)[1] == odd
 
 
-def _alone(order: OrderPlaced) -> None:
-    """What other libraries take for a handler."""
+def _three(order, context, session) -> None:
+    """Nothing supplies its third argument."""
 
 
 def _mail(order: OrderPlaced, context: object, mailer: object) -> None:
@@ -84,11 +84,11 @@ def test_a_registration_that_cannot_work_is_refused_at_once(registering: str) ->
     register = getattr(Consumer("billing", begin=store.begin, store=store), registering)
 
     with pytest.raises(SettingsError, match=r"name the event types to handle"):
-        register(_alone)
+        register(_three)
     with pytest.raises(SettingsError, match=r"name the event types to handle"):
         register()
-    with pytest.raises(SettingsError, match=r"^_alone\(order.* takes two arguments: def _alone\("):
-        register(OrderPlaced)(_alone)
+    with pytest.raises(SettingsError, match=r"^_three\(order.* one or two arguments"):
+        register(OrderPlaced)(_three)
 
     assert register(OrderPlaced)(_given_more) is _given_more
 

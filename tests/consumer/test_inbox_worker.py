@@ -14,6 +14,7 @@ from postroom.consumer import Consumer, inbox_worker
 from postroom.errors import StoreUnavailable
 from postroom.lane import lane_of
 from postroom.store import Addressed, inbox_route
+from postroom.stores.postgresql import settling
 from tests.consumer.conftest import OrderPlaced, _message, numbers
 from tests.consumer.postgresql import SERVERS, postgresql_billing
 from tests.support.waiting import until
@@ -172,7 +173,7 @@ async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeyp
 async def test_a_key_with_a_large_backlog_does_not_hide_the_rest_of_its_lane(billing, monkeypatch):
     monkeypatch.setattr(inbox_worker, "_MAX_ROWS", 128)
     # As with the defaults, one release is smaller than the lane's share.
-    monkeypatch.setattr("postroom.stores.postgresql.settling.CHUNK", 15)
+    monkeypatch.setattr(settling, "CHUNK", 15)
     placed, passed = [*orders(400, keys=1), OrderPlaced(NEIGHBOUR, 400)], []
 
     async def slow_until_passed(order, _context):

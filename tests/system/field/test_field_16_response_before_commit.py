@@ -19,10 +19,10 @@ from tests.support.waiting import until
 
 GUIDE = Path(__file__).parents[3] / "docs/guides/fastapi.md"
 TABLES = """
-create table stock (id text primary key);
-insert into stock values ('known');
-create table orders (id text primary key references stock deferrable initially deferred);
-create table invoices (id serial primary key, order_id text);
+create table stock (id int primary key);
+insert into stock values (1);
+create table "order" (id int primary key references stock deferrable initially deferred);
+create table invoice (id serial primary key, order_id int);
 """
 
 
@@ -37,11 +37,13 @@ def url(request):
 @pytest.fixture
 def app(url, tmp_path, monkeypatch):
     program = re.search(r'(?s)title="shop.py"\n(.*?)```', GUIDE.read_text())[1]
-    program = program.replace("sqlite+aiosqlite:///shop.db", url.replace(":", "+asyncpg:", 1))
-    (tmp_path / "shop.py").write_text(program.replace("= begin_immediately(", "= ("))
-    (tmp_path / "postroom.toml").write_text(f'store = "{url}"\nbroker = "memory:"\n')
+    (tmp_path / "shop.py").write_text(program)
+    monkeypatch.setenv("DATABASE_URL", url.replace(":", "+psycopg:", 1))
+    monkeypatch.setenv("AMQP_URL", "memory:")
     monkeypatch.chdir(tmp_path)
-    return runpy.run_path("shop.py")["app"]
+    shop = runpy.run_path("shop.py")
+    yield shop["app"]
+    shop["engine"].dispose()
 
 
 async def test_a_failed_commit_reaches_the_client_and_sends_nothing(app, url):
@@ -54,14 +56,14 @@ async def test_a_failed_commit_reaches_the_client_and_sends_nothing(app, url):
         async def invoices():
             return (await client.get("/invoices")).json()
 
-        refused = await client.post("/orders/unknown")
-        placed = await client.post("/orders/known")
+        refused = await client.post("/orders/2")
+        placed = await client.post("/orders/1")
         billed = await until(invoices)
 
     def keys():
         with psycopg.connect(url) as connection:
             return connection.execute("select key from postroom_outbox").fetchall()
 
-    assert (refused.status_code, placed.status_code) == (500, 201)
-    assert billed == ["known"]
-    assert await asyncio.to_thread(keys) == [("known",)]
+    assert (refused.status_code, placed.status_code) == (500, 200)
+    assert billed == [1]
+    assert await asyncio.to_thread(keys) == [("1",)]
