@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import partial
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
 
@@ -15,8 +15,23 @@ from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.gc_tuning import raised_gc_threshold
 from postroom.cli.loader import IMPORT_CONSUMERS
-from postroom.cli.outboxes import Results, on_each, on_member
-from postroom.cli.output import eprint, print_json
+from postroom.cli.outbox_runs import (
+    consume_outbox,
+    consume_outboxes,
+    empty_outbox,
+    empty_outboxes,
+    relay_outbox,
+)
+from postroom.cli.outboxes import Results, on_each
+from postroom.cli.output import eprint
+from postroom.cli.run_summary import (
+    Summary,
+    consumer_counts,
+    finish,
+    relay_counts,
+    run_counts,
+    with_outboxes,
+)
 from postroom.cli.run_until import RunUntil
 from postroom.cli.runtime import (
     Json,
@@ -36,18 +51,9 @@ from postroom.cli.serving import run_consumers, run_together
 from postroom.cli.supervisor import Supervisor, require_shareable, sharing_metrics, worker_metrics
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer import Consumer
-from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
-from postroom.operations.status.draining import (
-    count_stored,
-    outbox_empty,
-    queues_empty,
-    remaining,
-)
-from postroom.operations.status.health import unserved_problems
+from postroom.operations.members import AnyConsumer
 from postroom.outboxes import Outboxes
-from postroom.outboxes.member import unnamed_member
 from postroom.outboxes.outboxes import sample_of
-from postroom.relay import Relay
 
 app = typer.Typer()
 
@@ -78,7 +84,6 @@ HealthAddress = Annotated[
         "--health", metavar="HOST:PORT", help="Serve /ready, /live, /health and /metrics here."
     ),
 ]
-Summary = dict[str, Any]
 
 
 @app.command(
@@ -133,7 +138,7 @@ def run_command(
     else:
         done = serve(context, consumers, loop=loop, health=health)
     names = [consumer.name for consumer in consumers]
-    _finish({"consumers": names, **done}, results, as_json=as_json)
+    finish({"consumers": names, **done}, results, as_json=as_json)
 
 
 @app.command(
@@ -168,7 +173,7 @@ def relay(
     continuous = not (once or until_empty)
 
     async def relay_one(postroom: Postroom) -> Summary:
-        return await _relay(postroom, until, name, once=once, until_empty=until_empty)
+        return await relay_outbox(postroom, until, name, once=once, until_empty=until_empty)
 
     async def work() -> tuple[Summary, Results[Summary]]:
         with logging_to_stderr(global_options(context).settings()) as logs:
@@ -185,13 +190,13 @@ def relay(
                     with stopped_by_signals(until.stop, outboxes):
                         if continuous:
                             await outboxes.run_relay(until.stop, name=name)
-                            return _relay_counts(counter), Results()
+                            return relay_counts(counter), Results()
                         results = await on_each(outboxes, relay_one)
-        return _with_outboxes(_relay_counts(counter), results, "waiting"), results
+        return with_outboxes(relay_counts(counter), results, "waiting"), results
 
     with raised_gc_threshold():
         done, results = run(work())
-    _finish(done, results, as_json=as_json)
+    finish(done, results, as_json=as_json)
 
 
 @app.command(
@@ -230,14 +235,14 @@ def consume(
             warn_of_new_broker(host, {consumer.broker for consumer in consumers})
             with stopped_by_signals(until.stop, host):
                 if isinstance(host, Postroom):
-                    done = await _consume(host, consumers, until, until_empty=until_empty)
+                    done = await consume_outbox(host, consumers, until, until_empty=until_empty)
                     return done, Results()
                 if until_empty:
-                    return await _drain_all(host, consumers, until, logs, counter)
+                    return await consume_outboxes(host, consumers, until, logs, counter)
                 await run_consumers(host, consumers, until.stop)
-        return _consumer_counts(consumers, counter), Results()
+        return consumer_counts(consumers, counter), Results()
 
-    _finish(*run(work(), factory), as_json=as_json)
+    finish(*run(work(), factory), as_json=as_json)
 
 
 def consumers_to_run(context: typer.Context, paths: list[str] | None) -> Sequence[AnyConsumer]:
@@ -259,7 +264,7 @@ def serve(
 ) -> Summary:
     """Run the relay and the consumers in this process, inside `setup`, until a signal arrives."""
     counter, stop = EventCounter(), asyncio.Event()
-    counts, factory = partial(_run_counts, counter), loop_factory(loop)
+    counts, factory = partial(run_counts, counter), loop_factory(loop)
     observers = [counter, *(worker_metrics() if parent else ())]
 
     async def work() -> None:
@@ -314,7 +319,7 @@ async def _supervise(
             supervisor = Supervisor(launcher, stop, host.settings.grace)
             with stopped_by_signals(stop, host), host.health.including(supervisor.reports):
                 await supervisor.run(workers)
-    return {**_run_counts(EventCounter()), **supervisor.counts}
+    return {**run_counts(EventCounter()), **supervisor.counts}
 
 
 async def _run_until_empty(
@@ -326,64 +331,12 @@ async def _run_until_empty(
         with stopped_by_signals(until.stop, host):
             if isinstance(host, Postroom):
                 left, results = (
-                    await _empty_one(host, consumers, until, counter),
+                    await empty_outbox(host, consumers, until, counter),
                     Results[Summary](),
                 )
             else:
-                left, results = await _empty_all(host, consumers, until, logs, counter)
-    return {**_run_counts(counter), **left}, results
-
-
-async def _empty_one(
-    postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, counter: EventCounter
-) -> Summary:
-    """Run until the outbox and the queues are empty at the same time; return what is left."""
-    prepared = [await postroom.prepare(consumer) for consumer in for_outbox(postroom, consumers)]
-    all_sent, all_handled = outbox_empty(postroom), queues_empty(postroom, prepared)
-
-    async def empty() -> bool:
-        # A handler's message can pass through the outbox between two of the checks.
-        before = _progress(counter)
-        idle = await all_sent() and await all_handled() and await all_sent()
-        return idle and _progress(counter) == before
-
-    await until.run(partial(run_together, postroom, prepared), empty, counter)
-    waiting, unserved = await remaining(postroom)
-    return {"stored": await count_stored(prepared), "waiting": waiting, "unserved": unserved}
-
-
-async def _empty_all(
-    outboxes: Outboxes,
-    consumers: Sequence[AnyConsumer],
-    until: RunUntil,
-    logs: events.Observer,
-    counter: EventCounter,
-) -> tuple[Summary, Results[Summary]]:
-    """Consume and relay in turn until nothing moves: any outbox may send to any other."""
-
-    async def send(postroom: Postroom) -> Summary:
-        done = await _relay(postroom, until, None, once=False, until_empty=True)
-        return {key: done[key] for key in ("waiting", "unserved")}
-
-    while True:
-        before, is_last = _progress(counter), until.is_over
-        consumed, inboxes = await _drain_all(outboxes, consumers, until, logs, counter)
-        results = await on_each(outboxes, send)
-        if is_last or _progress(counter) == before:
-            break
-    results.failed |= inboxes.failed
-    results.others = inboxes.others  # includes the failures of the discovery
-    return _with_outboxes({"stored": consumed["stored"], "waiting": 0}, results, "waiting"), results
-
-
-def _progress(counter: EventCounter) -> int:
-    return counter.count(events.Sent) + counter.count(events.Committed)
-
-
-def _run_counts(counter: EventCounter) -> Summary:
-    relayed, consumed = _relay_counts(counter), _consumer_counts((), counter)
-    del consumed["consumers"]
-    return {**relayed, **consumed, "dead": relayed["dead"] + consumed["dead"]}
+                left, results = await empty_outboxes(host, consumers, until, logs, counter)
+    return {**run_counts(counter), **left}, results
 
 
 def _check_run(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
@@ -394,97 +347,6 @@ def _check_run(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> N
     # With only local consumers, the implicit route `default` is no sign that a broker is meant.
     routes = host.settings.routes if consumers and not used else host.routes
     warn_of_new_broker(host, used | {route.broker for route in routes if route.uses_broker})
-
-
-async def _relay(
-    postroom: Postroom, until: RunUntil, name: str | None, *, once: bool, until_empty: bool
-) -> Summary:
-    counter, instance = EventCounter(), postroom.relay(name=name)
-    with postroom.observing(counter):
-        if once:
-            await _once(instance, counter)
-        else:
-            empty = outbox_empty(postroom) if until_empty else None
-            await until.run(partial(postroom.run_relay, relay=instance), empty, counter)
-    done = {"relay": instance.name, **_relay_counts(counter)}
-    if until_empty:
-        done["waiting"], done["unserved"] = await remaining(postroom)
-    return done
-
-
-def _relay_counts(counter: EventCounter) -> Summary:
-    return {
-        "sent": counter.count(events.Sent),
-        "retried": counter.count(events.Retried),
-        "dead": counter.count(events.Dead),
-    }
-
-
-def _unserved(done: Summary) -> CommandFailed | None:
-    left = [finding.sentence() for finding in unserved_problems(done.get("unserved", {}))]
-    return CommandFailed(Exit.PROBLEM, f"not empty: {'; '.join(left)}") if left else None
-
-
-async def _consume(
-    postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, *, until_empty: bool
-) -> Summary:
-    counter = EventCounter()
-    prepared = for_outbox(postroom, consumers)
-    if until_empty:  # otherwise `run_consumer` does it, where a stop ends the wait for a database
-        prepared = [await postroom.prepare(consumer) for consumer in prepared]
-    empty = queues_empty(postroom, prepared) if until_empty else None
-    with postroom.observing(counter):
-        await until.run(partial(run_consumers, postroom, prepared), empty, counter)
-    stored = {"stored": await count_stored(prepared)} if until_empty else {}
-    return {**_consumer_counts(consumers, counter), **stored}
-
-
-async def _drain_all(
-    outboxes: Outboxes,
-    consumers: Sequence[AnyConsumer],
-    until: RunUntil,
-    logs: events.Observer,
-    counter: EventCounter,
-) -> tuple[Summary, Results[Summary]]:
-    """Run each outbox's consumers until they are done, and also those of no outbox."""
-
-    def own(name: str | None) -> Sequence[AnyConsumer]:
-        return belonging_to(outboxes, name, consumers)
-
-    async def drain(postroom: Postroom) -> Summary:
-        given = own(postroom.name)
-        return await _consume(postroom, given, until, until_empty=True) if given else {}
-
-    results, rest = await asyncio.gather(
-        on_each(outboxes, drain, [name for name in outboxes if own(name)]),
-        on_member(unnamed_member(outboxes.settings, outboxes.brokers, [logs, counter]), drain),
-    )
-    done = _with_outboxes({**_consumer_counts(consumers, counter), "stored": 0}, results, "stored")
-    if isinstance(rest, CommandFailed):
-        results.others.append(rest)
-    else:
-        done["stored"] += rest.get("stored", 0)
-    return done, results
-
-
-def _consumer_counts(consumers: Sequence[AnyConsumer], counter: EventCounter) -> Summary:
-    return {
-        "consumers": [consumer.name for consumer in consumers],
-        "handled": counter.count(events.Committed),
-        "duplicates": counter.count(events.Duplicate),
-        "failed": counter.count(events.HandlerFailed),
-        "dead": counter.count(events.DeadLettered),
-    }
-
-
-def _with_outboxes(totals: Summary, results: Results[Summary], summed: str) -> Summary:
-    """Add each outbox's summary, and the sum of one of their keys."""
-    counts = [one[summed] for one in results.done.values() if summed in one]
-    return {
-        **totals,
-        **({summed: sum(counts)} if counts else {}),
-        "outboxes": results.document(dict),
-    }
 
 
 def _require_in_outbox(context: typer.Context, consumers: Sequence[AnyConsumer]) -> None:
@@ -506,31 +368,3 @@ def _check_routes(postroom: Postroom | Outboxes) -> None:
     if not used:
         eprint(_NOTHING_TO_SEND)
     warn_of_new_broker(postroom, used)
-
-
-async def _once(relay: Relay, counter: EventCounter) -> None:
-    try:
-        await relay.step()
-    finally:
-        await relay.leave()
-    if counter.paused:
-        reason = f"the broker cannot be reached or used: {counter.paused}"
-        raise CommandFailed(Exit.UNREACHABLE, reason)
-
-
-def _finish(done: Summary, results: Results[Summary], *, as_json: bool) -> None:
-    """Print the summary; fail if an outbox has failed, or has messages that no relay serves."""
-    _print_summary(done, as_json=as_json)
-    for outbox, summary in results.done.items():
-        if failure := _unserved(summary):
-            results.failed[outbox] = failure
-    results.exit_if_failed()
-    if failure := _unserved(done):
-        raise failure
-
-
-def _print_summary(done: Summary, *, as_json: bool) -> None:
-    if as_json:
-        print_json(done)
-    else:
-        eprint(", ".join(f"{value} {key}" for key, value in done.items() if isinstance(value, int)))

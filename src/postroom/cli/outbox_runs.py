@@ -1,0 +1,145 @@
+"""Run the relay and consumers of each outbox, optionally until nothing is left."""
+
+import asyncio
+from collections.abc import Sequence
+from functools import partial
+
+from postroom import events
+from postroom.app import Postroom
+from postroom.cli.counters import EventCounter
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.outboxes import Results, on_each, on_member
+from postroom.cli.run_summary import (
+    Summary,
+    consumer_counts,
+    relay_counts,
+    with_outboxes,
+)
+from postroom.cli.run_until import RunUntil
+from postroom.cli.serving import run_consumers, run_together
+from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
+from postroom.operations.status.draining import (
+    count_stored,
+    outbox_empty,
+    queues_empty,
+    remaining,
+)
+from postroom.outboxes import Outboxes
+from postroom.outboxes.member import unnamed_member
+from postroom.relay import Relay
+
+
+async def relay_outbox(
+    postroom: Postroom, until: RunUntil, name: str | None, *, once: bool, until_empty: bool
+) -> Summary:
+    """Run one outbox's relay, and return its summary."""
+    counter, instance = EventCounter(), postroom.relay(name=name)
+    with postroom.observing(counter):
+        if once:
+            await _once(instance, counter)
+        else:
+            empty = outbox_empty(postroom) if until_empty else None
+            await until.run(partial(postroom.run_relay, relay=instance), empty, counter)
+    done = {"relay": instance.name, **relay_counts(counter)}
+    if until_empty:
+        done["waiting"], done["unserved"] = await remaining(postroom)
+    return done
+
+
+async def consume_outbox(
+    postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, *, until_empty: bool
+) -> Summary:
+    """Run one outbox's consumers, and return their summary."""
+    counter = EventCounter()
+    prepared = for_outbox(postroom, consumers)
+    if until_empty:  # otherwise `run_consumer` does it, where a stop ends the wait for a database
+        prepared = [await postroom.prepare(consumer) for consumer in prepared]
+    empty = queues_empty(postroom, prepared) if until_empty else None
+    with postroom.observing(counter):
+        await until.run(partial(run_consumers, postroom, prepared), empty, counter)
+    stored = {"stored": await count_stored(prepared)} if until_empty else {}
+    return {**consumer_counts(consumers, counter), **stored}
+
+
+async def consume_outboxes(
+    outboxes: Outboxes,
+    consumers: Sequence[AnyConsumer],
+    until: RunUntil,
+    logs: events.Observer,
+    counter: EventCounter,
+) -> tuple[Summary, Results[Summary]]:
+    """Run each outbox's consumers until they are done, and also those of no outbox."""
+
+    def own(name: str | None) -> Sequence[AnyConsumer]:
+        return belonging_to(outboxes, name, consumers)
+
+    async def drain(postroom: Postroom) -> Summary:
+        given = own(postroom.name)
+        return await consume_outbox(postroom, given, until, until_empty=True) if given else {}
+
+    results, rest = await asyncio.gather(
+        on_each(outboxes, drain, [name for name in outboxes if own(name)]),
+        on_member(unnamed_member(outboxes.settings, outboxes.brokers, [logs, counter]), drain),
+    )
+    done = with_outboxes({**consumer_counts(consumers, counter), "stored": 0}, results, "stored")
+    if isinstance(rest, CommandFailed):
+        results.others.append(rest)
+    else:
+        done["stored"] += rest.get("stored", 0)
+    return done, results
+
+
+async def empty_outbox(
+    postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, counter: EventCounter
+) -> Summary:
+    """Run until the outbox and the queues are empty at the same time; return what is left."""
+    prepared = [await postroom.prepare(consumer) for consumer in for_outbox(postroom, consumers)]
+    all_sent, all_handled = outbox_empty(postroom), queues_empty(postroom, prepared)
+
+    async def empty() -> bool:
+        # A handler's message can pass through the outbox between two of the checks.
+        before = _progress(counter)
+        idle = await all_sent() and await all_handled() and await all_sent()
+        return idle and _progress(counter) == before
+
+    await until.run(partial(run_together, postroom, prepared), empty, counter)
+    waiting, unserved = await remaining(postroom)
+    return {"stored": await count_stored(prepared), "waiting": waiting, "unserved": unserved}
+
+
+async def empty_outboxes(
+    outboxes: Outboxes,
+    consumers: Sequence[AnyConsumer],
+    until: RunUntil,
+    logs: events.Observer,
+    counter: EventCounter,
+) -> tuple[Summary, Results[Summary]]:
+    """Consume and relay in turn until nothing moves: any outbox may send to any other."""
+
+    async def send(postroom: Postroom) -> Summary:
+        done = await relay_outbox(postroom, until, None, once=False, until_empty=True)
+        return {key: done[key] for key in ("waiting", "unserved")}
+
+    while True:
+        before, is_last = _progress(counter), until.is_over
+        consumed, inboxes = await consume_outboxes(outboxes, consumers, until, logs, counter)
+        results = await on_each(outboxes, send)
+        if is_last or _progress(counter) == before:
+            break
+    results.failed |= inboxes.failed
+    results.others = inboxes.others  # includes the failures of the discovery
+    return with_outboxes({"stored": consumed["stored"], "waiting": 0}, results, "waiting"), results
+
+
+async def _once(relay: Relay, counter: EventCounter) -> None:
+    try:
+        await relay.step()
+    finally:
+        await relay.leave()
+    if counter.paused:
+        reason = f"the broker cannot be reached or used: {counter.paused}"
+        raise CommandFailed(Exit.UNREACHABLE, reason)
+
+
+def _progress(counter: EventCounter) -> int:
+    return counter.count(events.Sent) + counter.count(events.Committed)
