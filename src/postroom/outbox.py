@@ -379,7 +379,7 @@ class _Encoder:
         Run it after the insert, whose own error is more informative.
         """
         local, self._local = self._local, None
-        return None if local is None else local.here()
+        return None if local is None or id(self.store) in captures else local.here()
 
     def warn_if_elsewhere(self, affected: int) -> None:
         """Warn if the messages went to a database that this store's relays do not read."""

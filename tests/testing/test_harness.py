@@ -1,6 +1,7 @@
 """The harness, with applications from each kind of engine and session factory."""
 
 import asyncio
+from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -10,8 +11,10 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from postroom import Postroom, Route, Settings
+from postroom.errors import SettingsError
 from postroom.integrations.asgi import Lifespan
 from postroom.stores.memory import MemoryStore
+from postroom.testing import fixtures
 from postroom.testing.harness import Harness
 from tests.cli.conftest import postgresql  # noqa: F401
 from tests.integrations.conftest import Changed, Order, OrderChanged, OrderPlaced, place, template  # noqa: F401
@@ -54,6 +57,7 @@ def test_committed_events_and_follow_ups_reach_the_handlers(place, engine, route
         assert outbox.messages[1].headers["causation-id"] == outbox.messages[0].id
 
     assert (place.orders(), set(place.keys())) == (["1"], {"earlier"})
+    assert ("postroom-test",) not in place.query("select consumer from postroom_inbox")
     assert app.broker.name == "amqp"
 
 
@@ -166,3 +170,22 @@ def test_with_a_memory_store_and_an_endless_chain():
             outbox.drain()
         outbox.clear()
         outbox.assert_nothing_put()
+
+
+def test_a_test_without_the_fixture_writes_no_message(place, engine, monkeypatch):
+    app = Postroom.from_engine(engine, store=place.store, broker=NO_BROKER)
+    with ExitStack() as isolated:
+        monkeypatch.setattr(fixtures, "_isolated", isolated)
+        fixtures.app_fixture(app)
+        put(app, OrderPlaced("1"))
+        with Harness(app) as outbox:
+            put(app, OrderPlaced("2"))
+            outbox.assert_put(OrderPlaced("2"))
+
+        assert (place.keys(), app.broker.name) == ([], "memory")
+
+
+def test_the_fixture_is_refused_outside_pytest(monkeypatch):
+    monkeypatch.delenv("PYTEST_VERSION")
+    with pytest.raises(SettingsError, match="only in conftest"):
+        fixtures.app_fixture(Postroom())

@@ -4,6 +4,7 @@ Call `app_fixture` in conftest.py. For the others, write there
 `pytest_plugins = ["postroom.testing.fixtures"]`.
 """
 
+import os
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 import pytest
 
 from postroom.app import Postroom
+from postroom.errors import SettingsError
 from postroom.testing.harness import Harness
 from postroom.testing.recording import RecordingOutbox, SyncRecordingOutbox
 
@@ -23,6 +25,11 @@ def app_fixture(app: Postroom, *, engine: object = None, autouse: bool = False) 
     The application is isolated from now on, so that fixtures of a wider scope, and tests without
     this one, do not reach its broker either.
     """
+    if "PYTEST_VERSION" not in os.environ:
+        raise SettingsError(
+            "app_fixture() stops the application from sending: call it only in conftest.py, under "
+            "pytest 8.2 or newer"
+        )
     Harness(app, engine=engine)._isolate(_isolated)
 
     def harness() -> Iterator[Harness]:

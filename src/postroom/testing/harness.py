@@ -29,7 +29,8 @@ from postroom.testing.delivering import deliver
 
 T = TypeVar("T")
 
-_ROUTE = inbox_route("postroom-test")
+_INBOX = "postroom-test"
+_ROUTE = inbox_route(_INBOX)
 _PAGE = 500
 _MAX_ROUNDS = 100
 _FROM_ENGINE = (
@@ -50,13 +51,17 @@ class _Puts:
     def __init__(self) -> None:
         self.events: dict[str, object] = {}
         self.routes: dict[str, set[str]] = {}
+        self.recording = False
+        """False outside a test's block, where nothing would delete the rows."""
 
     def encoded(self, events: tuple[object, ...], messages: tuple[Message, ...]) -> None:
-        for event, message in zip(events, messages, strict=True):
+        for event, message in zip(events, messages, strict=True) if self.recording else ():
             if message.id not in self.events:  # a session passes the message again at its commit
                 self.events[message.id] = snapshot(event)
 
     def redirect(self, rows: list[Addressed]) -> list[Addressed]:
+        if not self.recording:
+            return []
         for row in rows:
             self.routes.setdefault(row.message.id, set()).add(row.route)
         return list({row.message.id: Addressed(_ROUTE, row.message) for row in rows}.values())
@@ -96,6 +101,7 @@ class Harness(PutAssertions):
     def __enter__(self) -> Self:
         """Isolate the application, and create Postroom's tables if they are missing."""
         with ExitStack() as undo:
+            self._puts.recording = True
             self._isolate(undo)
             self._blocking(self._with_store(lambda store: store.migrate()))
             self._undo = undo.pop_all()
@@ -136,6 +142,10 @@ class Harness(PutAssertions):
         async def discard(store: Store) -> None:
             for query in self._puts.queries():
                 await store.discard(query, limit=_PAGE, actor="test", dry_run=False)
+            marks = {_INBOX: await store.now() + timedelta(seconds=1)}  # a discard leaves them
+            await store.prune(
+                sent_before=None, inbox_before=marks, limit=_PAGE, actor="test", dry_run=False
+            )
 
         if self._puts.routes:
             self._blocking(self._with_store(discard))
