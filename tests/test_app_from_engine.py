@@ -91,6 +91,7 @@ def test_arguments_override_the_settings(monkeypatch, tmp_path, caplog):
     assert app.broker.name == "memory"
     assert "POSTROOM_STORE is ignored" in caplog.text
     assert os.listdir(tmp_path) == []  # noqa: PTH208
+    assert Postroom.from_url("sqlite:///shop.db", broker=app.broker).broker is app.broker
     for wrap in (AmqpDsn, SecretStr):
         app = Postroom.from_url(PostgresDsn("postgres" + SERVER), broker=wrap("amqp" + SERVER))
         assert (app.settings.store, app.settings.broker) == ("postgresql" + SERVER, "amqp" + SERVER)

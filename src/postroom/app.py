@@ -129,6 +129,7 @@ class Postroom:
             raise SettingsError(
                 f"Postroom() takes settings, not a {type(settings).__name__}: write "
                 'Postroom(Settings(store="sqlite:///postroom.db")), or Postroom.from_settings(path)'
+                "; for an engine or URL, use Postroom.from_engine or from_url"
             )
         check_arguments(
             Postroom.__init__,
@@ -216,8 +217,16 @@ class Postroom:
                 "%s is ignored, because the application names its database", base.origins["store"]
             )
         given = store if isinstance(store, Store) else None
+        if isinstance(broker := options.get("broker"), Broker):
+            options["broker"] = driver_url(broker)
+        else:
+            broker = None
         app = cls(
-            with_arguments(base, url, options), store=given, observers=observers, patient=patient
+            with_arguments(base, url, options),
+            store=given,
+            broker=broker,
+            observers=observers,
+            patient=patient,
         )
         app._database = database
         _sessions("app_outbox")  # adds its listeners before other threads use sessions

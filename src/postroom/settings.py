@@ -272,7 +272,7 @@ class SettingsArguments(TypedDict, total=False):
     """The fields of `Settings` that `Postroom.from_engine` takes as keyword arguments."""
 
     broker: object
-    """A URL: a string, or one of pydantic's URL and secret types."""
+    """A broker object, or a URL: a string, or one of pydantic's URL and secret types."""
     brokers: Mapping[str, str]
     outbox_name: str
     routes: Sequence[Route]

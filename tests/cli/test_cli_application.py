@@ -1,6 +1,7 @@
 """Commands use the user's own application."""
 
 import json
+import re
 import sys
 
 import pytest
@@ -33,6 +34,7 @@ RELEASED = """
 app = Postroom(Settings(store='sqlite:///own.db', broker='sqlite:///own-broker.db'))
 billing = Consumer('billing', begin=engine.begin, store=app.store)
 """
+FAILING = "app.middleware(lambda _: {}[0])"
 MANY = """
 urls = {'shop': 'sqlite:///own.db', 'ledger': 'sqlite:///ledger.db'}
 outboxes = Outboxes(Settings(outboxes=urls, broker='sqlite:///own-broker.db'))
@@ -137,3 +139,14 @@ def test_a_consumer_of_one_outbox_runs_beside_all_of_them(project, naming):
     sys.modules["own_app"].place()
 
     assert run(f"run {naming} --until-empty --json").json["handled"] == 1
+
+
+def test_suggested_commands_name_the_application(project):
+    run = project(EMBEDDED.replace("'billing'", "'billing', errors={KeyError: 'dead'}") + FAILING)
+    run("--app own_app init")
+    sys.modules["own_app"].place()
+    run("--app own_app run --until-empty")
+
+    for command in ("status", "doctor"):
+        suggested = re.search(r"\(postroom (.*dead list.*?)\)", run(f"--app own_app {command}").out)
+        assert "KeyError" in run(suggested[1]).out

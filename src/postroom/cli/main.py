@@ -32,9 +32,10 @@ from postroom.cli.commands import (
 from postroom.cli.exit_codes import MEANINGS, CommandFailed, Exit
 from postroom.cli.group import RootGroup
 from postroom.cli.output import rewording, suggesting_outbox
-from postroom.cli.runtime import EPILOG_BREAK, GlobalOptions, examples
+from postroom.cli.runtime import APP_IS_NAMED, EPILOG_BREAK, GlobalOptions, examples
 
-_COMMAND = re.compile(r"`postroom (?!--app |init` in an empty folder)")
+_COMMAND = re.compile(r"(?<=[`(])postroom (?!--app |init` in an empty folder)")
+_PLACEHOLDER = re.compile(r" MODULE:CONSUMER(?=[`)]| --apply)")
 _EPILOG = EPILOG_BREAK.join(
     [
         examples(
@@ -110,9 +111,15 @@ def options(
         raise CommandFailed(Exit.USAGE, f"`{given.program}` takes no --app or --config after it")
     if app_path is not None:
         given = replace(given, program=f"{given.program} --app {shlex.quote(app_path)}")
-    if app_path is not None or given.app is not None:
-        prefix = f"`{given.program} "
-        context.with_resource(rewording(lambda text: _COMMAND.sub(lambda _: prefix, text)))
+
+    def reword(text: str) -> str:
+        """Make the suggested commands work with this run's application."""
+        if given.app is None and not context.meta.get(APP_IS_NAMED):
+            return text
+        return _COMMAND.sub(lambda _: f"{given.program} ", _PLACEHOLDER.sub("", text))
+
+    if given.given is None:  # Django has its own rewording
+        context.with_resource(rewording(reword))
     context.obj = replace(
         given,
         app_path=app_path,

@@ -62,6 +62,8 @@ DryRun = Annotated[
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
 _APP = "postroom.app"
+APP_IS_NAMED = "postroom.app_is_named"
+"""A key of `context.meta`: whether the application is known without consumer arguments."""
 _TICK = 1.0
 _TERMINATING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP"}]
 _DUPLICATE_WINDOW = 1.0
@@ -118,6 +120,7 @@ def global_options(context: typer.Context) -> GlobalOptions:
         return options
     if _APP not in context.meta:
         app = named_application(options.app_path, options.config)
+        context.meta[APP_IS_NAMED] = app is not None
         if app is None and options.config is None:
             app = application_of([load_consumer(path) for path in _consumer_arguments(context)])
         context.meta[_APP] = app

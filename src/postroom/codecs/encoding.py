@@ -94,6 +94,10 @@ def _described(event: object, named: "type | str | None") -> tuple[MessageType, 
     if isinstance(event, type):
         raise InvalidMessage(f"{event.__qualname__} is a class; put an instance of it")
     declared = message_type(cls)
+    if cls in (list, tuple):
+        raise InvalidMessage(
+            f"a {cls.__name__} has no message type; for several events, write put(..., *events)"
+        )
     if declared is None:
         raise InvalidMessage(
             f'{cls.__qualname__} has no message type; put @message("your.name") above the class, '

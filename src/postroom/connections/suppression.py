@@ -32,7 +32,7 @@ _CLIENTS = {
     *("sqlalchemy", "django", "psycopg", "psycopg2", "psycopg_pool", "asyncpg", "sqlite3"),
     *("aiosqlite", "pymysql", "MySQLdb", "aiomysql", "asyncmy", "pyodbc", "pymssql", "aioodbc"),
 }
-_TRUSTED = {"postroom", *_CLIENTS, *sys.stdlib_module_names}
+_TRUSTED = {"postroom", "sentry_sdk", *_CLIENTS, *sys.stdlib_module_names}
 """Packages that raise the errors of a commit."""
 _current = ContextVar["_Trace | None"]("postroom_commit_trace", default=None)
 """Inherited by the tasks and greenlets that a commit starts."""

@@ -270,7 +270,7 @@ class _TaskExecutor(_Executor):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
                 "`async with` cannot use; make the handlers plain functions, or use an async "
-                "`begin`"
+                "`begin` or engine"
             )
         return cast("AbstractAsyncContextManager[Any]", block)
 
@@ -424,7 +424,7 @@ class _ThreadExecutor(_Executor):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
                 "`with` cannot use; make the handlers coroutine functions (async def), or use a "
-                "sync `begin`"
+                "sync `begin` or engine"
             )
         return Awaited(block)
 

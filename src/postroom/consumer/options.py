@@ -212,7 +212,10 @@ class ConsumerOptions:
     def check(self) -> None:
         """Raise SettingsError if it has no handlers, or the routes send to other topics."""
         if not self.topics:
-            raise SettingsError(f"consumer {self.name} has no handlers; register some with .on()")
+            raise SettingsError(
+                f"consumer {self.name} has no handlers; register some with .on(), and import "
+                "their module"
+            )
         routes = self.routes or Routes()
         for name, topic in self.handlers.types() if self.broker is not None else ():
             route = routes.of_type(name)

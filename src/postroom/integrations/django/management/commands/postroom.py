@@ -109,6 +109,7 @@ class Command(BaseCommand):
         text = text.replace(_TEMPLATE_HINT, "docs/guides/django.md describes the POSTROOM setting")
         text = text.replace(IMPORT_CONSUMERS, 'list them in POSTROOM["consumers"]')
         text = _INIT.sub(migrate, text).replace("`postroom ", f"`{self._program} ")
+        text = text.replace("(postroom ", f"({self._program} ")
         return text.replace(" in postroom.toml", " in Django's POSTROOM setting")
 
 
