@@ -17,7 +17,7 @@ from tests.cli.shop import Shop
 HUSH = "s3cr3t"
 ADDRESSES = (
     f"sqlite://ann:{HUSH}@host/shop.db",
-    f"postgresql://ann:{HUSH}@host/shop",
+    f"postgresql://ann:{HUSH}@127.0.0.1:1/shop",
     f"memory:{HUSH}@",
     f"ann:{HUSH}@host",
     f"sqlite:///no/such/directory/x.db?password={HUSH}",
