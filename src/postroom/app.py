@@ -8,14 +8,20 @@ from collections.abc import (
     Callable,
     Coroutine,
     Iterable,
+    Iterator,
     Mapping,
     Sequence,
 )
-from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, suppress
+from contextlib import (
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+    suppress,
+)
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import cached_property, partial
-from importlib import import_module
 from itertools import count
 from pathlib import Path
 from secrets import token_hex
@@ -204,9 +210,14 @@ class Postroom:
         `postroom.toml` and the environment by default. Postroom's own connections use the engine's
         URL and `connect_args`, with `store_options` such as `schema`; `store` replaces all that.
         """
-        database = _sessions("database").Database(engine)
+        with _importing_sqlalchemy():
+            # This adds its listeners now, before other threads use sessions.
+            import postroom.sessions.app_outbox  # noqa: F401, PLC0415
+            from postroom.sessions.database import Database  # noqa: PLC0415
+            from postroom.sessions.store_url import store_url  # noqa: PLC0415
+        database = Database(engine)
         if store is None:
-            url = _sessions("store_url").store_url(database.engine, store_options or {})
+            url = store_url(database.engine, store_options or {})
         elif store_options:
             raise SettingsError("store_options cannot be combined with store: add them to its URL")
         else:
@@ -229,7 +240,6 @@ class Postroom:
             patient=patient,
         )
         app._database = database
-        _sessions("app_outbox")  # adds its listeners before other threads use sessions
         return app
 
     @classmethod
@@ -243,7 +253,9 @@ class Postroom:
         **options: Unpack[SettingsArguments],
     ) -> Self:
         """Create a SQLAlchemy engine for `from_engine`; it is async if the URL's client is."""
-        engine, store_options = _sessions("database").engine_for(url_text(url))
+        with _importing_sqlalchemy():
+            from postroom.sessions.database import engine_for  # noqa: PLC0415
+        engine, store_options = engine_for(url_text(url))
         return cls.from_engine(
             engine,
             store_options=store_options,
@@ -291,7 +303,7 @@ class Postroom:
         A SQLAlchemy session, sync or async, writes them at its commit, after the business data. A
         connection writes them now, so await the call if that is async.
         """
-        if hasattr(connection, "expunge_all"):
+        if hasattr(connection, "expunge_all"):  # a SqlalchemySession
             return self._session_outbox.put(unwrapped(connection), *events, **options)
         return self._outbox_for(connection).put(connection, *events, **options)
 
@@ -324,8 +336,9 @@ class Postroom:
 
     @cached_property
     def _session_outbox(self) -> "SessionOutbox":
-        cls: type[SessionOutbox] = _sessions("app_outbox").AppSessionOutbox
-        return cls(self.store, routes=self.routes, limits=self.settings.limits)
+        with _importing_sqlalchemy():
+            from postroom.sessions.app_outbox import AppSessionOutbox  # noqa: PLC0415
+        return AppSessionOutbox(self.store, routes=self.routes, limits=self.settings.limits)
 
     @property
     def consumers(self) -> Sequence[Consumer]:
@@ -657,10 +670,11 @@ class Postroom:
             yield
 
 
-def _sessions(name: str) -> Any:
-    """Import a module that needs SQLAlchemy, which is an extra."""
+@contextmanager
+def _importing_sqlalchemy() -> Iterator[None]:
+    """Name the missing extra if an import in the block fails."""
     try:
-        return import_module(f"postroom.sessions.{name}")
+        yield
     except ImportError as error:
         raise SettingsError(f"{error}: install the extra `sqlalchemy` of postroom") from error
 

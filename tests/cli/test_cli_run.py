@@ -109,6 +109,14 @@ def test_local_routes_need_no_broker(shop):
     assert not (shop.path / "postroom-broker.db").exists()
 
 
+@pytest.mark.parametrize("command", ["run", "consume"])
+def test_a_consumer_outside_the_local_routes_is_warned_of_a_new_broker(shop, command):
+    route = '[[routes]]\nname = "default"\nconsumers = ["other"]'
+    (shop.path / "postroom.toml").write_text(f'store = "sqlite:///shop.db"\n{route}')
+
+    assert "no broker is configured" in shop.cli(command, *RUN[1:], "--until-empty").err
+
+
 def test_until_empty_follows_messages_between_outboxes_and_names_a_broken_one(tenants):
     (tenants.path / "tenants.py").write_text(TENANTS + SIGN_UP)
     del sys.modules["tenants"]

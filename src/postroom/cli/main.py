@@ -106,22 +106,22 @@ def options(
 ) -> None:
     """Take the options of all commands, before or after the command's name."""
     name = None if outbox == "*" else outbox
-    given = context.find_object(GlobalOptions) or GlobalOptions()
-    if given.app is not None and (app_path or config):
-        raise CommandFailed(Exit.USAGE, f"`{given.program}` takes no --app or --config after it")
+    base = context.find_object(GlobalOptions) or GlobalOptions()
+    if base.app is not None and (app_path or config):
+        raise CommandFailed(Exit.USAGE, f"`{base.program}` takes no --app or --config after it")
     if app_path is not None:
-        given = replace(given, program=f"{given.program} --app {shlex.quote(app_path)}")
+        base = replace(base, program=f"{base.program} --app {shlex.quote(app_path)}")
 
     def reword(text: str) -> str:
         """Make the suggested commands work with this run's application."""
-        if given.app is None and not context.meta.get(APP_IS_NAMED):
+        if base.app is None and not context.meta.get(APP_IS_NAMED):
             return text
-        return _COMMAND.sub(lambda _: f"{given.program} ", _PLACEHOLDER.sub("", text))
+        return _COMMAND.sub(lambda _: f"{base.program} ", _PLACEHOLDER.sub("", text))
 
-    if given.given is None:  # Django has its own rewording
+    if base.given is None:  # Django has its own rewording
         context.with_resource(rewording(reword))
     context.obj = replace(
-        given,
+        base,
         app_path=app_path,
         config=config,
         outbox=name,

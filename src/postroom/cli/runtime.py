@@ -271,8 +271,7 @@ def warn_of_new_broker(postroom: Postroom | Outboxes, used: Container[str | None
     broker.
     """
     path = file_of(postroom.brokers[DEFAULT_BROKER])
-    is_local = not any(route.uses_broker for route in postroom.routes)
-    named = is_local or DEFAULT_BROKER not in used or "broker" in postroom.settings.origins
+    named = DEFAULT_BROKER not in used or "broker" in postroom.settings.origins
     if not named and path is not None and not path.exists():
         eprint(_NEW_BROKER.format(path))
 

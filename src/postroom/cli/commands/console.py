@@ -134,7 +134,8 @@ async def _configured(
 ) -> AsyncIterator[tuple[Postroom | Outboxes, Sequence[AnyConsumer]]]:
     with logging_to_stderr(global_options(context).settings()) as logs:
         async with (opened_all if covers_all(context) else opened)(context, [logs]) as postroom:
-            warn_of_new_broker(postroom, {DEFAULT_BROKER})
+            if any(route.uses_broker for route in postroom.routes):
+                warn_of_new_broker(postroom, {DEFAULT_BROKER})
             yield postroom, consumers
 
 

@@ -232,7 +232,7 @@ def consume(
     async def work() -> tuple[Summary, Results[Summary]]:
         hosting = _hosting(context, consumers, [counter], health, patient=not until_empty)
         async with hosting as (host, logs):
-            warn_of_new_broker(host, {consumer.broker for consumer in consumers})
+            warn_of_new_broker(host, _subscribed_brokers(host, consumers))
             with stopped_by_signals(until.stop, host):
                 if isinstance(host, Postroom):
                     done = await consume_outbox(host, consumers, until, until_empty=until_empty)
@@ -339,11 +339,18 @@ async def _run_until_empty(
     return {**run_counts(counter), **left}, results
 
 
+def _subscribed_brokers(
+    host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]
+) -> set[str | None]:
+    """Return the brokers of the consumers that local routes do not fully serve."""
+    samples = (sample_of(consumer).within(host.routes) for consumer in consumers)
+    return {sample.broker for sample in samples if not sample.is_local}
+
+
 def _check_run(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
     if not consumers:
         eprint(_ONLY_RELAY)
-    samples = (sample_of(consumer).within(host.routes) for consumer in consumers)
-    used = {sample.broker for sample in samples if not sample.is_local}
+    used = _subscribed_brokers(host, consumers)
     # With only local consumers, the implicit route `default` is no sign that a broker is meant.
     routes = host.settings.routes if consumers and not used else host.routes
     warn_of_new_broker(host, used | {route.broker for route in routes if route.uses_broker})

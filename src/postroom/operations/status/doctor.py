@@ -58,7 +58,7 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
 
     `broker` is the environment variable that holds the URL of the broker in question.
     """
-    names_own_fix = " handlers" in error.reason
+    about_handlers = " handlers" in error.reason  # those errors state their own fix
     match error:
         case StoreUnavailable():
             return "nothing was changed; set POSTROOM_STORE if another database is meant"
@@ -70,9 +70,9 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
             )
         case BrokerUnavailable():
             return f"messages wait in the outbox meanwhile; set {broker} if another is meant"
-        case SettingsError() if "`begin`" in error.reason and not names_own_fix:
+        case SettingsError() if "`begin`" in error.reason and not about_handlers:
             return "correct the consumer's `begin`; `postroom doctor MODULE:CONSUMER` checks it"
-        case SettingsError() if not names_own_fix:
+        case SettingsError() if not about_handlers:
             return "`postroom init` in an empty folder writes a file with every setting"
         case _:
             return ""
