@@ -58,7 +58,7 @@ def virtual_time(clock, seed):
     random.seed(seed)
     with ExitStack() as stack:
         enter = stack.enter_context
-        enter(patch("postroom.consumer.executor._ThreadPool._submit", _submit_to_greenlet))
+        enter(patch("postroom.consumer.threads.ThreadPool._submit", _submit_to_greenlet))
         enter(patch("postroom.relay.relay.token_hex", lambda size: random.randbytes(size).hex()))
         for name, module in list(sys.modules.items()):
             if name.startswith("postroom.consumer.") and getattr(module, "time", None) is time:

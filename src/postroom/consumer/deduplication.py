@@ -18,12 +18,13 @@ from postroom.chain import caused_by
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.executor import HandlerTransaction, Timeout, Work
+from postroom.consumer.executor import HandlerTransaction, Work
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.handlers import BatchHandler, Handler
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
+from postroom.consumer.threads import Timeout
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import StoreUnavailable
 from postroom.events import Handled, Handling, RolledBack

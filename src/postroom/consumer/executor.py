@@ -5,27 +5,22 @@ runs in a task. With sync handlers, `at_once` runs it in one thread, from `begin
 """
 
 import asyncio
-import threading
 import time
 import types
-import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
 from contextlib import (
     AbstractAsyncContextManager,
     asynccontextmanager,
-    contextmanager,
     nullcontext,
     suppress,
 )
 from contextvars import copy_context
 from functools import partial
-from queue import SimpleQueue
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 from postroom.chain import caused_by
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.interrupts import (
-    Interruption,
     closed_sessions,
     discard_if_read_only,
     interrupt_async,
@@ -51,6 +46,7 @@ from postroom.consumer.scope import (
     connections_in_use,
     running_task_or_thread,
 )
+from postroom.consumer.threads import ThreadJob, ThreadPool, Timeout
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
@@ -60,21 +56,8 @@ from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
 
-_RETURN_WITHIN = 0.5
-"""Seconds that an interrupted sync handler has to return."""
 _KILL_WITHIN = 2.0
 """Seconds to wait for a connection on which to stop an interrupted handler's MySQL statement."""
-
-
-class Timeout(NamedTuple):
-    """How long one call of the named handler may take."""
-
-    handler: str
-    seconds: float
-
-    def error(self) -> HandlerTimeout:
-        """Return the error for a call that took longer."""
-        return HandlerTimeout(f"handler {self.handler} exceeded its timeout of {self.seconds:g} s")
 
 
 class HandlerTransaction(Protocol):
@@ -392,14 +375,14 @@ class _ThreadExecutor(_Executor):
         super().__init__(options)
         self._outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
         # Spare threads for the consumer's own writes, which must not wait for slow handlers.
-        self._pool = _ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
+        self._pool = ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
 
     async def run(
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
     ) -> T:
-        jobs: list[_Job] = []
+        jobs: list[ThreadJob] = []
 
-        def in_thread(job: _Job) -> T:
+        def in_thread(job: ThreadJob) -> T:
             jobs.append(job)
 
             def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
@@ -435,7 +418,7 @@ class _ThreadTransaction:
         connection: Any,
         options: ConsumerOptions,
         outbox: SyncOutbox,
-        job: "_Job",
+        job: ThreadJob,
         scope: ContextScope,
     ) -> None:
         self.joined = join(connection)
@@ -474,158 +457,3 @@ class _ThreadTransaction:
         except StopIteration as error:
             # Python would report "coroutine raised StopIteration", but the handler is sync.
             raise RuntimeError("the handler raised StopIteration") from error
-
-
-class _Job:
-    """One transaction in a thread."""
-
-    def __init__(self, work: "Callable[[_Job], Any]") -> None:
-        self._work = work
-        self._loop = asyncio.get_running_loop()
-        self.woken = asyncio.Event()
-        """Set when the work has ended or timed out."""
-        self.done = False
-        self.value: Any = None
-        self.error: BaseException | None = None
-        self.aborted: BaseException | None = None
-        """Once set, the work cannot enter or leave `guard` without raising it."""
-        self.disconnected: list[int] = []
-        """The MySQL sessions that were disconnected to interrupt the handler."""
-        self._guarded: Interruption | None = None
-        self._state = threading.Lock()
-        self._interrupting = threading.Lock()
-        """Keeps the connection from going back to its pool while it is being interrupted."""
-        self._timer: asyncio.TimerHandle | None = None
-
-    def run(self) -> None:
-        try:
-            if self.aborted is None:
-                self.value = copy_context().run(self._work, self)
-        except BaseException as error:
-            self.error = error
-        self.done = True
-        _notify(self._loop, self.woken.set)
-
-    @contextmanager
-    def guard(self, connection: Any, timeout: Timeout | None, *, on_mysql: bool) -> Iterator[None]:
-        guarded = Interruption(connection, on_mysql=on_mysql)
-        with self._state:
-            if self.aborted is not None:
-                guarded.close()
-                raise self.aborted
-            self._guarded, self.disconnected = guarded, guarded.disconnected
-        if timeout is not None:
-            _notify(self._loop, lambda: self._start_timer(guarded, timeout))
-        try:
-            yield
-        finally:
-            with self._interrupting, self._state:
-                self._guarded, aborted = None, self.aborted
-            guarded.close()
-            if aborted is not None:
-                guarded.restore()
-                raise aborted from None
-
-    def _start_timer(self, guarded: Interruption, timeout: Timeout) -> None:
-        def expire() -> None:
-            with self._state:
-                if self._guarded is guarded and self.aborted is None:
-                    self.aborted = timeout.error()
-                    self.woken.set()
-
-        self.stop_timer()
-        self._timer = self._loop.call_later(timeout.seconds, expire)
-
-    def stop_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def cancel(self) -> bool:
-        """Keep handlers from starting or committing; return whether one is running."""
-        with self._state:
-            self.aborted = self.aborted or asyncio.CancelledError()
-            return self._guarded is not None
-
-    async def roll_back(self) -> None:
-        """End the transaction of an aborted handler."""
-        for step in (Interruption.cancel_statement, Interruption.roll_back):
-            self.woken.clear()
-            if self.done:
-                return
-            # In a thread, because both steps may block on the network.
-            threading.Thread(target=self._interrupt, args=(step,), daemon=True).start()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_RETURN_WITHIN):
-                    await self.woken.wait()
-
-    def _interrupt(self, step: Callable[[Interruption], None]) -> None:
-        with self._interrupting:
-            if self._guarded is not None:
-                step(self._guarded)
-
-
-class _ThreadPool:
-    """A pool of daemon threads that replaces the ones it abandons."""
-
-    def __init__(self, size: int, name: str) -> None:
-        self._size = size
-        self._name = name
-        self._queue: SimpleQueue[_Job | None] = SimpleQueue()
-        self._threads: list[threading.Thread] = []
-        self._awaited = 0
-        self._unfinished: dict[_Job, bool] = {}
-        """Jobs that are no longer awaited, and whether each is stuck in a handler."""
-        self._stop = weakref.finalize(self, self._queue.put, None)
-
-    async def run(self, work: Callable[[_Job], T]) -> T:
-        """Run the work in a thread and return its result; cancelling rolls back its handler."""
-        job, in_handler = _Job(work), True
-        self._awaited += 1
-        try:
-            self._submit(job)
-            await job.woken.wait()
-            if job.aborted is not None:
-                await job.roll_back()
-        except asyncio.CancelledError:
-            if in_handler := job.cancel():
-                await job.roll_back()
-            raise
-        finally:
-            job.stop_timer()
-            self._awaited -= 1
-            if not job.done:
-                self._unfinished[job] = in_handler
-        if (error := job.aborted or job.error) is not None:
-            raise error
-        value: T = job.value
-        return value
-
-    def close(self) -> None:
-        """Stop the threads; those with unfinished jobs exit when the jobs finish."""
-        self._stop()
-        deadline = time.monotonic() + _RETURN_WITHIN
-        for thread in self._threads:
-            thread.join(max(deadline - time.monotonic(), 0) if self._unfinished else None)
-
-    def _submit(self, job: _Job) -> None:
-        if not self._stop.alive:
-            raise RuntimeError("the consumer is closed")
-        left = self._unfinished = {one: v for one, v in self._unfinished.items() if not one.done}
-        if len(self._threads) < min(self._awaited + len(left), self._size + sum(left.values())):
-            name = f"{self._name}_{len(self._threads)}"
-            thread = threading.Thread(target=_serve, args=(self._queue,), name=name, daemon=True)
-            thread.start()
-            self._threads.append(thread)
-        self._queue.put(job)
-
-
-def _serve(queue: SimpleQueue[_Job | None]) -> None:
-    while (job := queue.get()) is not None:
-        job.run()
-        del job  # an idle thread must not keep the consumer alive
-    queue.put(None)
-
-
-def _notify(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
-    with suppress(RuntimeError):  # an abandoned thread can outlive the loop
-        loop.call_soon_threadsafe(callback)
