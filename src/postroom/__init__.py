@@ -6,12 +6,15 @@ from postroom import _compat
 from postroom.app import Postroom
 from postroom.consumer import (
     AsyncBatchContext,
+    AsyncCallContext,
     AsyncContext,
     BatchContext,
+    CallContext,
     Consumer,
     Context,
     IgnoreStale,
     ParkGaps,
+    RateLimit,
 )
 from postroom.desk import Desk
 from postroom.errors import PostroomError
@@ -27,7 +30,7 @@ from postroom.outbox import (
 )
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.relay import Relay, RelayOptions
-from postroom.retry import Backoff, RetryPolicy
+from postroom.retry import Backoff, RetryAfter, RetryPolicy
 from postroom.route import Route, Routes
 from postroom.settings import Settings
 from postroom.store import Query
@@ -38,10 +41,12 @@ __version__ = _version("postroom")
 
 __all__ = [
     "AsyncBatchContext",
+    "AsyncCallContext",
     "AsyncContext",
     "Backoff",
     "BatchContext",
     "BoundOutbox",
+    "CallContext",
     "Consumer",
     "Context",
     "Desk",
@@ -57,8 +62,10 @@ __all__ = [
     "Postroom",
     "PostroomError",
     "Query",
+    "RateLimit",
     "Relay",
     "RelayOptions",
+    "RetryAfter",
     "RetryPolicy",
     "Route",
     "Routes",

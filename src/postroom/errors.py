@@ -8,6 +8,7 @@ PostroomError
 ├── Undecodable                 a stored or received payload cannot be decoded
 ├── HandlerNeverEnded           the process died on every start of the handler
 ├── HandlerTimeout              the handler ran longer than its timeout
+├── RetryAfter                  raised by a handler to delay its retry; in `postroom.retry`
 ├── UnknownType                 the consumer has no handler for this type or revision
 ├── StoreError
 │   ├── StoreUnavailable        down, locked or read-only: wait and try again

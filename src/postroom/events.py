@@ -273,6 +273,15 @@ class Handled(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Noted(Event):
+    """A handler without a transaction added a line to its message's timeline."""
+
+    consumer: str
+    message: Message
+    text: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Committed(Event):
     """Effect and inbox row are committed; the delivery is not acknowledged yet."""
 

@@ -1,15 +1,21 @@
 """Backoff and retry policies for the relay and the consumer. Does no I/O."""
 
+import math
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import timedelta
-from typing import TYPE_CHECKING
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Self
 
-from postroom._internal.arguments import check_fields
-from postroom._internal.clock import check_span
-from postroom._internal.durations import Duration, convert_durations
+from postroom._internal.arguments import check_arguments, check_fields
+from postroom._internal.clock import LONGEST, check_span
+from postroom._internal.durations import Duration, convert_durations, to_timedelta
+from postroom.errors import PostroomError
 from postroom.outcome import Dead, Retry
+
+_MAX_STEPS = 64
+_MIN_DELAY = timedelta(milliseconds=10)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +55,7 @@ class Backoff:
         `chance` returns a random number from 0 (inclusive) to 1 (exclusive).
         """
         ceiling = self.maximum.total_seconds()
-        steps = min(max(attempts, 1) - 1, 64)
+        steps = min(max(attempts, 1) - 1, _MAX_STEPS)
         try:
             seconds = min(self.initial.total_seconds() * self.factor**steps, ceiling)
         except OverflowError:
@@ -71,6 +77,22 @@ class RetryPolicy:
         if self.max_attempts < 1:
             raise ValueError("max_attempts must be at least 1")
 
+    @classmethod
+    def lasting(cls, period: timedelta | str, *, backoff: Backoff | None = None) -> Self:
+        """Return the policy with enough attempts to keep retrying for at least this period.
+
+        By default, the delay grows from 5 seconds to an hour.
+        """
+        check_arguments(cls.lasting, ValueError, period=period, backoff=backoff)
+        remaining = to_timedelta("period", period)
+        check_span("period", remaining)
+        backoff, attempts = backoff or Backoff(initial="5s", maximum="1h"), 1
+        while remaining > timedelta(0):
+            shortest = max(backoff.delay(attempts, lambda: 1.0), timedelta.resolution)
+            retries = math.ceil(remaining / shortest) if attempts > _MAX_STEPS else 1
+            remaining, attempts = remaining - retries * shortest, attempts + retries
+        return cls(max_attempts=attempts, backoff=backoff)
+
     def decide(
         self,
         attempts: int,
@@ -83,3 +105,36 @@ class RetryPolicy:
         if attempts >= self.max_attempts:
             return Dead(error=error, blocks=blocks)
         return Retry(delay=self.backoff.delay(attempts, chance), error=error)
+
+
+class RetryAfter(PostroomError):
+    """Raised by a handler to choose the delay before its message's next try; the key waits too.
+
+    raise RetryAfter(60, "HTTP 429", count_attempt=False)
+    """
+
+    def __init__(self, delay: Duration, reason: str = "", *, count_attempt: bool = True) -> None:
+        """Without `count_attempt`, the message never becomes a dead letter because of this.
+
+        `delay` may also be the value of a `Retry-After` header: seconds, or an HTTP date.
+        """
+        check_arguments(RetryAfter.__init__, TypeError, delay=delay, count_attempt=count_attempt)
+        super().__init__(delay, reason)
+        self.delay = min(max(_delay_of(delay), _MIN_DELAY), LONGEST)
+        self.count_attempt = count_attempt
+
+    def __str__(self) -> str:
+        """Return the reason; without the delay, so that equal causes have equal texts."""
+        return str(self.args[1]) or "the handler asked for a retry"
+
+
+def _delay_of(given: Duration) -> timedelta:
+    if isinstance(given, str):
+        from email.utils import parsedate_to_datetime  # noqa: PLC0415 - slow to import
+
+        with suppress(ValueError):
+            return to_timedelta("delay", float(given))
+        with suppress(ValueError):
+            moment = parsedate_to_datetime(given)
+            return moment.replace(tzinfo=moment.tzinfo or UTC) - datetime.now(UTC)
+    return to_timedelta("delay", given)

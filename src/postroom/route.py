@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import Literal
 
 from postroom._internal.arguments import check_arguments, check_fields
@@ -13,6 +14,19 @@ from postroom.store import consumer_of, inbox_route
 
 DEFAULT_BROKER = "default"
 """The name of the broker that the `broker` setting configures."""
+_LOCAL = "postroom:"
+
+
+def local_type(consumer: str, kind: str) -> str:
+    """Return a message type that every outbox writes to this consumer's inbox, without a route."""
+    if not consumer or ":" in consumer:
+        raise ValueError(f"the consumer needs a name without a colon, not {consumer!r}")
+    return f"{_LOCAL}{consumer}:{kind}"
+
+
+@lru_cache
+def _local_route(consumer: str) -> "Route":
+    return Route(name=inbox_route(consumer), consumers=(consumer,))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,6 +131,10 @@ class Routes:
 
     def of_type(self, name: str) -> Route | None:
         """Return the route of a type's name, or None when none matches."""
+        if name.startswith(_LOCAL):
+            consumer, colon, _ = name.removeprefix(_LOCAL).partition(":")
+            if consumer and colon:
+                return _local_route(consumer)
         for route in self._routes.values():
             if any(fnmatchcase(name, pattern) for pattern in route.types):
                 return route

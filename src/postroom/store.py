@@ -22,6 +22,7 @@ __all__ = [
     "AuditWriter",
     "Failure",
     "FailureLog",
+    "HandlerChecks",
     "InboxLookup",
     "InboxStatus",
     "Kept",
@@ -37,6 +38,7 @@ __all__ = [
     "Store",
     "StoreFeatures",
     "Swept",
+    "TokenBuckets",
     "Upgradable",
     "Writer",
     "consumer_of",
@@ -211,8 +213,9 @@ class Failure:
     route: str
     """The outbox route, or the inbox route of the consumer that failed."""
     at: datetime
-    outcome: Literal["retry", "dead", "dropped"]
-    """`dropped` is the failure of an `at_most_once` route."""
+    outcome: Literal["retry", "dead", "dropped", "note"]
+    """`dropped` is the failure of an `at_most_once` route. A `note` is no failure but a handler's
+    text for the timeline; it is kept under an id of its own."""
     error: str
     attempt: int | None = None
     """The number of an attempt that will be retried, from 1."""
@@ -652,6 +655,34 @@ class Retaining(Protocol):
 
     async def retention_of(self, consumer: str) -> timedelta | None:
         """Return the consumer's recorded retention, which no prune deletes."""
+        ...
+
+
+@runtime_checkable
+class HandlerChecks(Protocol):
+    """Optional: the statements for handlers with `transaction=False` or `inbox=False`."""
+
+    def owned(self, lane: Lane) -> Statement:
+        """Return the statement that counts 1 if the lane still has this epoch; it needs no lock."""
+        ...
+
+    def unblocked(self, consumer: str, key: str | None) -> Statement:
+        """Return the statement that counts 0 if `mark` would wait for this key, else 1."""
+        ...
+
+
+@runtime_checkable
+class TokenBuckets(Protocol):
+    """Optional: a store that keeps each consumer's rate limit, on its own clock."""
+
+    async def take_tokens(
+        self, consumer: str, *, interval: timedelta, burst: int, wanted: int
+    ) -> tuple[int, timedelta]:
+        """Reserve up to `wanted` tokens, `interval` apart; return their number and the first delay.
+
+        The delay is negative if tokens have accumulated, up to `burst`. With no tokens, it says
+        when to ask again. `postroom.stores.token_bucket.reserve` does the arithmetic.
+        """
         ...
 
 

@@ -12,11 +12,16 @@ class Setup(NamedTuple):
     handlers: str
     processes: str
     broker: str
+    kind: str = "transaction"
 
     def __str__(self):
         return ",".join(self)
 
     def is_valid(self):
+        if self.kind != "transaction" and self.mode != "store-first":
+            return False  # these consumers store every message
+        if self.kind == "limited-call" and self.batch == "batch":
+            return False
         if self.mode == "broker":  # it keeps the order only if the broker holds keys
             return self.versions != "park-gaps" and self.broker == "keyed"
         return True
@@ -30,15 +35,19 @@ _CHOICES = Setup(
     handlers=("sync", "async"),
     processes=("1", "2"),
     broker=("queue", "keyed"),
+    kind=("transaction",),
 )
 
 
-def _pairwise():
-    valid = filter(Setup.is_valid, map(Setup._make, product(*_CHOICES)))
+def _pairwise(choices):
+    valid = filter(Setup.is_valid, map(Setup._make, product(*choices)))
     uncovered = {setup: set(combinations(setup, 2)) for setup in valid}
     while any(uncovered.values()):
         yield (best := max(uncovered, key=lambda setup: len(uncovered[setup])))
         uncovered = {setup: pairs - uncovered[best] for setup, pairs in uncovered.items()}
 
 
-SETUPS = list(_pairwise())
+SETUPS = [
+    *_pairwise(_CHOICES),
+    *_pairwise(_CHOICES._replace(broker=("queue",), kind=("call", "limited-call"))),
+]

@@ -90,6 +90,10 @@ class Workload:
         self._stop = asyncio.Event()
         self._health = []
         self._repaired = False
+        self._calls = []
+        """The message id of each successful handler call."""
+        self._running_keys = set()
+        self._lease_lost = False
 
     async def run(self):
         await self._put()
@@ -111,6 +115,7 @@ class Workload:
     def _observe(self, event):
         subject = getattr(getattr(event, "message", None), "id", "")
         self._trace(" ", type(event).__name__, subject, getattr(event, "error", None) or "")
+        self._lease_lost |= isinstance(event, events.LanesLost)
         if isinstance(event, events.DeadLettered) and subject != POISON:
             self.problems.add(f"a healthy message is dead: {subject}")
 
@@ -162,6 +167,7 @@ class Workload:
             mode=setup.mode,
             batch=4 if setup.batch == "batch" else 1,
             concurrency=2,
+            rate_limit="5/s" if setup.kind == "limited-call" else None,
             versions=_VERSIONS[setup.versions],
             on_dead=setup.on_dead,
             retry=RetryPolicy(max_attempts=2, backoff=_BACKOFF),
@@ -177,14 +183,23 @@ class Workload:
             context.put(_invoice(order, context))
             await_only(self._finish_handling(context))
 
-        consumer.on(Order)(handle_async if self._is_async else handle)
+        consumer.on(Order, transaction=setup.kind == "transaction")(
+            handle_async if self._is_async else handle
+        )
         await consumer.run(self._broker, self._stop)
 
     async def _finish_handling(self, context):
         order = context.message.id
-        await asyncio.sleep(1.2 if order == SLOW else 0.02)
+        if order[0] in self._running_keys and self._setup.kind != "transaction":
+            self.problems.add(f"two calls of a key overlap: {order}")
+        self._running_keys.add(order[0])
+        try:
+            await asyncio.sleep(1.2 if order == SLOW else 0.02)
+        finally:
+            self._running_keys.discard(order[0])
         if (order, context.attempt) == (FAILS_ONCE, 1) or (order == POISON and not self._repaired):
             raise RuntimeError(f"{order} fails")
+        self._calls.append(order)
 
     async def _operate(self):
         """Send an order twice, repair and replay the poison message, and prune in between."""
@@ -251,6 +266,10 @@ class Workload:
         rows = await self._store.find(Query(route="invoices"), limit=100)
         invoices = [Invoice(**json.loads(row.message.payload)) for row in rows]
         self.problems |= set(problems_in(invoices, self._setup))
+        if self._setup.kind != "transaction":
+            orders = dict.fromkeys(self._calls) if self._lease_lost else self._calls
+            calls = [Invoice(order, LINES) for order in orders]
+            self.problems |= {f"call {problem}" for problem in problems_in(calls, self._setup)}
 
 
 def _invoice(order, context):

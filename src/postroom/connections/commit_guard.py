@@ -113,6 +113,32 @@ class CommitGuard:
         return True
 
 
+class _RowlessGuard(CommitGuard):
+    """A transaction without an inbox row, in which a handler's commit looks like a rollback."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        pass
+
+    async def require(self) -> None:
+        try:
+            intact = self._has_setting() or await self._has_marker()
+        except NoTransaction as error:
+            raise NoTransaction(ENDED) from error
+        if intact is False:
+            raise NoTransaction(ENDED)
+
+
+async def check_and_guard(
+    joined: JoinedTransaction, check: Statement, store: Writer
+) -> CommitGuard | None:
+    """Like `mark_and_guard`, for a query that writes no inbox row; None if it counts nothing."""
+    guard = await mark_and_guard(joined, check, lambda: check, store)
+    return guard and _RowlessGuard(joined, check, guard.repeat_insert, guard.expected, guard.marker)
+
+
 async def mark_and_guard(
     joined: JoinedTransaction,
     statement: Statement,
@@ -193,7 +219,10 @@ def _reported_value(joined: JoinedTransaction) -> str | None:
 def _with_settings(sql: str, expected: str | None) -> str:
     # A literal: reading the setting and adding to it would double the server's time for this.
     reported = "" if expected is None else f", set_config('{_SETTING}', '{expected}', true)"
-    return f"{sql} returning set_config('postroom.marked', 'on', true){reported}"
+    settings = f"set_config('postroom.marked', 'on', true){reported}"
+    if sql.startswith("select"):
+        return f"select {settings} from ({sql}) as checked"  # noqa: S608 - no user input
+    return f"{sql} returning {settings}"
 
 
 _BLOCK_COMMITS = Statement(

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from postroom.connections import mysql, mysql_errors, psycopg, psycopg2
 from postroom.connections.at_once import at_once
+from postroom.connections.call_scope import with_call_scope
 from postroom.connections.detect import unwrapped
 from postroom.connections.outages import ROLLED_BACK, FailedTransaction, read_only
 from postroom.connections.paramstyle import bind, positional
@@ -222,8 +223,7 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
                 yield connection
             return
         with ExitStack() as stack:
-            _recycle_connections()
-            stack.callback(_recycle_connections)
+            stack.enter_context(_like_a_request())
             if connection.vendor == "sqlite":
                 release = stack.enter_context(writers.turn())
                 connection.ensure_connection()
@@ -231,7 +231,16 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
             with _transaction(connection):
                 yield connection
 
-    return begin
+    return with_call_scope(begin, _like_a_request)
+
+
+@contextmanager
+def _like_a_request() -> Iterator[None]:
+    _recycle_connections()
+    try:
+        yield
+    finally:
+        _recycle_connections()
 
 
 def _require_native_thread() -> None:

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 
 from postroom import events
+from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.connections import outage, persistently_async
 from postroom.connections.outages import (
@@ -11,6 +12,7 @@ from postroom.connections.outages import (
     caused_by_server,
     conflict,
 )
+from postroom.consumer.calls import CallFailedError, CallRunner, Claim
 from postroom.consumer.crash_loops import CrashLoopGuard
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.deduplication import (
@@ -34,6 +36,7 @@ from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Una
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import SettingsError, printable
 from postroom.message import Message
+from postroom.retry import RetryAfter
 from postroom.tracing import ProcessSpan, tracer
 
 
@@ -74,7 +77,10 @@ class AttemptRunner:
         self._versions = versions
         self._observers = observers
         self._deduplicator = Deduplicator(options, database, versions, observers)
+        self.calls = CallRunner(options, self._deduplicator, observers)
         self._crash_loops = CrashLoopGuard(options, database)
+        self.delayed = BoundedCache[str, RetryAfter]()
+        """By message id: a request that the next attempt must apply, without another call."""
         self._outages = OutageClassifier(options.clock)
 
     async def attempt(
@@ -86,6 +92,7 @@ class AttemptRunner:
         name: str | None = None,
         is_head: bool = True,
         after_crash: bool = False,
+        claim: Claim | None = None,
     ) -> AttemptOutcome:
         """Apply the message unless it already took effect, and return the outcome.
 
@@ -99,10 +106,13 @@ class AttemptRunner:
         span = tracer().process(message, attempt, self._consumer, self._driver)
         ended = "interrupted"
         try:
-            work = partial(self._attempt, message, attempt, is_head, span, suspect=suspect)
+            work = partial(
+                self._attempt, message, attempt, is_head, span, suspect=suspect, claim=claim
+            )
             if suspect:
+                marked = name is None and self._handlers.uses_inbox(message)
                 outcome = await self._crash_loops.run(
-                    name or message.id, attempt, work, marked=name is None, after_crash=after_crash
+                    name or message.id, attempt, work, marked=marked, after_crash=after_crash
                 )
             else:
                 outcome = await self._crash_loops.run_uncounted(work)
@@ -146,8 +156,8 @@ class AttemptRunner:
         return alone
 
     def may_share_batch(self, message: Message) -> bool:
-        """Return False if the message's version is checked, which happens only outside batches."""
-        return not self._versions.applies_to(message)
+        """Return False if the message's version is checked, or its handler has no transaction."""
+        return not (self._versions.applies_to(message) or self._handlers.is_call(message))
 
     async def close(self) -> None:
         """Take back the counted starts that no handler followed."""
@@ -158,10 +168,19 @@ class AttemptRunner:
         self._outages.forget(message.id)
 
     async def _attempt(
-        self, message: Message, attempt: int, is_head: bool, span: ProcessSpan, *, suspect: bool
+        self,
+        message: Message,
+        attempt: int,
+        is_head: bool,
+        span: ProcessSpan,
+        *,
+        suspect: bool,
+        claim: Claim | None,
     ) -> AttemptOutcome:
+        if self.delayed and (request := self.delayed.pop(message.id, None)) is not None:
+            return Failed(request)
         began = self._clock.elapsed()
-        outcome = await self._apply(message, attempt, is_head, span, suspect=suspect)
+        outcome = await self._apply(message, attempt, is_head, span, suspect=suspect, claim=claim)
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
         if isinstance(outcome, Failed) and self._failures.action(outcome.error) == "ignore":
             outcome = await self._apply(
@@ -182,6 +201,7 @@ class AttemptRunner:
         *,
         suspect: bool,
         ignored: bool = False,
+        claim: Claim | None = None,
     ) -> AttemptOutcome:
         def decode_and_apply() -> "Awaitable[Result]":
             # For each try, because a handler may change its event.
@@ -193,7 +213,15 @@ class AttemptRunner:
             )
 
         try:
+            if self._handlers.is_call(message) and not ignored:
+                return await self.calls.apply(
+                    message, attempt, claim=claim, is_head=is_head, suspect=suspect, span=span
+                )
             return await persistently_async(decode_and_apply, self._clock)
+        except CallFailedError as failure:
+            raised = failure.__cause__ or failure
+            raised.__traceback__ = from_handler(raised)
+            return self._by_policy(raised)
         except BaseException as error:
             if is_cancelled() or isinstance(error, KeyboardInterrupt):
                 raise
@@ -209,7 +237,7 @@ class AttemptRunner:
 
     def _batch_call(self, message: Message) -> Call | None:
         """Return the call for a message; None if it is likely to fail the whole batch."""
-        if not self.may_share_batch(message):
+        if not self.may_share_batch(message) or message.id in self.delayed:
             return None
         try:
             handler, event = self._handlers.of(message, self._max_bytes)
@@ -248,6 +276,8 @@ class AttemptRunner:
             if is_cancelled() or isinstance(error, KeyboardInterrupt | LockTimeoutError):
                 raise error from None
             ended, reason, index = "divided", reason_of(error), failure.index
+            if isinstance(error, RetryAfter):
+                self.delayed.update((message.id, error) for message in failure.heads)
         finally:
             span.end(ended)
         self._observers.emit(
@@ -271,6 +301,8 @@ class AttemptRunner:
 
     async def _classify(self, message: Message, error: BaseException) -> AttemptOutcome:
         """Attribute the error to the message or to an outage, by `OutageClassifier`'s rules."""
+        if isinstance(error, RetryAfter):
+            return Failed(error)
         suspected, counts_at_once = outage(error), self._failures.names(error)
         is_own = self._database.note_failure(error)
         if isinstance(error, NotBegunError):
@@ -292,6 +324,9 @@ class AttemptRunner:
                 return Unavailable(reason)
             if not counts_at_once and self._outages.is_uncounted(message.id):
                 return Failed(AmbiguousError(reason_of(error)))
+        return self._by_policy(error)
+
+    def _by_policy(self, error: BaseException) -> Failed | Unavailable:
         if self._failures.action(error) == "pause":
             return Unavailable(reason_of(error))
         return Failed(error)

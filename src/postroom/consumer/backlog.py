@@ -11,6 +11,7 @@ from datetime import timedelta
 
 from postroom import events
 from postroom._internal.observers import Observers
+from postroom._internal.tasks import task_group
 from postroom.consumer.attempt import AttemptRunner
 from postroom.consumer.catch_up import CatchUp
 from postroom.consumer.database import ConsumerDatabase
@@ -33,6 +34,7 @@ from postroom.outcome import Retry
 from postroom.relay import Relay, RelayOptions
 from postroom.store import Query, Store, inbox_route
 
+_CANCEL_SECONDS = 0.1
 STILL_RUNNING = Retry(
     delay=timedelta(milliseconds=500), error="its handler is still running", attempted=False
 )
@@ -67,24 +69,40 @@ class Backlog(Relay):
         listeners = [_event_translator(name, observers), self._gaps.observe]
         self._set_up(store, _relay_options(options), listeners, options.clock)
         handlers = StoredAttempts(options, database, attempts, self._gaps, observers)
-        self._dispatchers = [
-            InboxWorker(
-                options,
-                store,
-                self._leases,
-                database,
-                handlers,
-                capacity=capacity,
-                active=active,
-                options=self._options,
-                observers=self._observers,
-            )
-        ]
+        self._worker = InboxWorker(
+            options,
+            store,
+            self._leases,
+            database,
+            handlers,
+            capacity=capacity,
+            active=active,
+            options=self._options,
+            observers=self._observers,
+        )
+        self._dispatchers = [self._worker]
+        self._calls = attempts.calls if options.handlers.has_calls else None
         versions.wake = lambda: self.wake(due=True)
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set; slow handlers may still be running afterwards."""
-        await self._gaps.run_beside(super().run(stop))
+        if self._calls is None:
+            await self._gaps.run_beside(super().run(stop))
+            return
+        # The lease is renewed until the calls have ended, or a peer would make them too.
+        calls_ended = asyncio.Event()
+        async with task_group() as group:
+            group.create_task(self._gaps.run_beside(super().run(calls_ended)))
+            await stop.wait()
+            await self._worker.finish_calls()
+            calls_ended.set()
+
+    async def _leave(self, *, silently: bool) -> None:
+        """Let the lease expire if a cancelled call continues, so that the process exits first."""
+        if self._calls is not None and self._calls.running:
+            await asyncio.sleep(_CANCEL_SECONDS)
+            silently |= bool(self._calls.running)
+        await super()._leave(silently=silently)
 
 
 async def wait_for_stored_messages(options: ConsumerOptions, stop: asyncio.Event) -> bool:

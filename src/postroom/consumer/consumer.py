@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import nullcontext
+from dataclasses import replace
 
 from postroom import events
 from postroom._internal.observers import Observers
@@ -45,8 +46,9 @@ class Consumer(ConsumerOptions):
         open. While either is unavailable, it pauses and retries without counting attempts.
         Cancelling it rolls back the running handlers.
         """
+        options = replace(self, mode="store-first") if self.check_stored_only() else self
         with tracer().detached():  # the caller's span, such as a web app's startup, is unrelated
-            await _Runtime(self, stop, getattr(broker, "name", "")).run(broker)
+            await _Runtime(options, stop, getattr(broker, "name", "")).run(broker)
 
     async def step(self, delivery: Delivery) -> Result:
         """Handle one delivery, then acknowledge, retry, release or reject it."""
@@ -162,6 +164,7 @@ class _Runtime:
     def close(self) -> None:
         """Stop the threads that run sync handlers."""
         self._database.executor.close()
+        self._attempts.calls.close()
 
     async def _watch_database(self, *, subscribes: bool) -> None:
         if not subscribes:  # the inbox worker would only pause for a wrong `begin`

@@ -3,9 +3,9 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import UTC, datetime
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from postroom._internal.observers import Observers
 from postroom.connections import outage
@@ -24,21 +24,28 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.retention import record_retention
 from postroom.errors import SettingsError, StoreUnavailable, printable
 from postroom.inbox import Inbox
+from postroom.lane import Lane
 from postroom.message import Message
 from postroom.statement import Statement
-from postroom.store import Addressed, Kept, Writer, inbox_route
+from postroom.store import Addressed, HandlerChecks, Kept, Writer, inbox_route
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
 
 _MAX_DISCARDS, _DISCARD_SECONDS = 32, 0.5
 """How many read-only connections one probe removes from the pool, and for how long."""
+_CALL_CONNECTIONS = 4
 _FIRST_PROBE_TIMEOUT = 3.0
 """The first probe also opens the pool and checks `begin`, however short the lease is."""
 _TIMED_OUT = (
     "timed out waiting for the database of `begin`; check its URL, that it is running, and that "
     "the pool has a free connection"
 )
+
+
+def checks_of(store: Writer) -> HandlerChecks:
+    """Return the store of a consumer that has passed `ConsumerOptions.check`."""
+    return cast("HandlerChecks", store)
 
 
 def _probe_message() -> Message:
@@ -58,6 +65,8 @@ _PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
     "advance": lambda store, name: store.advance(name, probe_id(), 1),
     "advance-by-one": lambda store, name: store.advance(name, probe_id(), 1, gapless_from=1),
     "passed": lambda store, name: store.passed(name, probe_id(), 1),
+    "has-epoch": lambda store, name: checks_of(store).owned(Lane(inbox_route(name), 0, 0)),
+    "unblocked": lambda store, name: checks_of(store).unblocked(name, probe_id()),
     "hurry": lambda store, name: store.hurry(name, probe_id(), up_to=1),
 }
 """By name: each statement with values that belong to no message."""
@@ -83,6 +92,10 @@ class ConsumerDatabase:
         self.executor = executor_for(options)
         self.inbox = Inbox(options.store, options.name)
         self.locks = LockWaits(options, self._observers)
+        self.own_connection: AbstractAsyncContextManager[None] = (
+            asyncio.Semaphore(_CALL_CONNECTIONS) if options.handlers.has_calls else nullcontext()
+        )
+        """Hundreds of handlers without a transaction must not need as many connections."""
         self._begin_verified = False
         """Whether `begin` is known to commit. Before that, most errors mean a wrong setup."""
         self.stopping = False
@@ -131,7 +144,8 @@ class ConsumerDatabase:
 
     async def _write(self, work: Work[int]) -> int:
         try:
-            return await self.run(lambda transaction: self.locks.track(work(transaction)))
+            async with self.own_connection:
+                return await self.run(lambda transaction: self.locks.track(work(transaction)))
         except Exception as error:
             self.note_failure(error)
             raise
@@ -253,8 +267,9 @@ class ConsumerDatabase:
         """Do the writes that every message needs, and those that have failed."""
         options = self._options
         guard = await self.inbox.mark(transaction.joined, probe_id())
+        needed = {"keep": options.mode == "store-first", "has-epoch": options.handlers.has_calls}
         for name, statement in _PROBES.items():
-            if name in failed or (name == "keep" and options.mode == "store-first"):
+            if name in failed or needed.get(name):
                 await transaction.joined.run(statement(options.store, options.name))
         if guard is not None and failed & _GUARD_CHECKS:
             await guard.require()

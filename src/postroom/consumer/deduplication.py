@@ -9,17 +9,17 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
+from typing import NoReturn, TypeVar
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import to_its_end
 from postroom.chain import caused_by
-from postroom.connections.commit_guard import CommitGuard, commits_blocked
+from postroom.connections.commit_guard import CommitGuard, check_and_guard, commits_blocked
 from postroom.connections.transaction import JoinedTransaction
-from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.database import ConsumerDatabase, checks_of
 from postroom.consumer.executor import HandlerTransaction, Work
-from postroom.consumer.failures import reason_of, warning
+from postroom.consumer.failures import LeaseLostError, reason_of, warning
 from postroom.consumer.handlers import BatchHandler, Handler
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
@@ -29,8 +29,10 @@ from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import StoreUnavailable
 from postroom.events import Handled, Handling, RolledBack
 from postroom.inbox import SeenBefore
+from postroom.lane import Lane
 from postroom.message import Message
 from postroom.statement import Statement
+from postroom.store import driver_of
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
@@ -47,13 +49,19 @@ class NotBegunError(Exception):
     """The transaction or its inbox row failed before the handler ran: not the handler's fault."""
 
 
+class _MayRun(Exception):
+    """Rolls back the check before a call."""
+
+
 class BatchFailedError(Exception):
     """A batch transaction failed as a whole; `__cause__` is the error."""
 
-    def __init__(self, index: int) -> None:
+    def __init__(self, index: int, messages: Sequence[Message] = ()) -> None:
         """Record the index of the message to take out: the one at fault, as far as is known."""
         super().__init__(index)
         self.index = index
+        self.heads = {(message.key or message.id): message for message in messages[::-1]}.values()
+        """The first message of each key among those of the last handler call."""
 
 
 @dataclass(slots=True)  # not frozen, which would triple the cost of each one
@@ -131,6 +139,14 @@ class _Progress:
     handled: bool = False
     """Only the commit is left."""
 
+    def fail(self, error: Exception) -> NoReturn:
+        """Raise the error in the form that tells whose fault it is."""
+        if self.handled and isinstance(error, OSError):
+            raise StoreUnavailable(_COMMIT_UNCONFIRMED) from error
+        if self.marked or isinstance(error, VersionGapError | LeaseLostError):
+            raise error
+        raise NotBegunError from error
+
 
 class Deduplicator:
     """Runs a handler unless its message is a duplicate, in one transaction with the inbox row."""
@@ -145,6 +161,7 @@ class Deduplicator:
         self._options = options
         self._database = database
         self._inbox = database.inbox
+        self._checks = checks_of(options.store)
         self._versions = versions
         self._observers = observers
         self._middleware = MiddlewareStack(options.name, options.handlers)
@@ -170,18 +187,11 @@ class Deduplicator:
         error, VersionGapError if the previous version is missing, or NotBegunError for any other
         error before the handler ran. In these cases nothing is committed.
         """
-        progress, versioned = _Progress(), self._versions.applies_to(message)
+        progress = _Progress()
         # A peer may have stored it because its row is locked.
         from_inbox = is_head and self._options.mode == "direct" and self._options.broker is not None
         timeout = self._database.locks.timeout(message, suspect=suspect or from_inbox)
-
-        async def mark(joined: JoinedTransaction) -> "CommitGuard | Result":
-            guard = await self._inbox.mark(joined, message.id, key=None if is_head else message.key)
-            if guard is None:
-                stored = not is_head and await self._inbox.keep(joined, message)
-                return Result.STORED if stored else Result.DUPLICATE
-            is_stale = versioned and not await self._versions.check(joined, message)
-            return Result.STALE if is_stale else guard
+        mark = partial(self._admit, message, is_head)
 
         async def work(transaction: HandlerTransaction) -> Result:
             self._require_running()
@@ -203,11 +213,86 @@ class Deduplicator:
             await self.unmark(message)
             return await self._run(work, progress, span, message)
         except Exception as error:
-            if progress.handled and isinstance(error, OSError):
-                raise StoreUnavailable(_COMMIT_UNCONFIRMED) from error
-            if progress.marked or isinstance(error, VersionGapError):
-                raise
-            raise NotBegunError from error
+            progress.fail(error)
+
+    async def record_call(
+        self,
+        message: Message,
+        puts: Sequence[Sequence[Message]] | None,
+        *,
+        lane: Lane | None,
+        is_head: bool,
+        suspect: bool,
+        span: ProcessSpan,
+    ) -> Result:
+        """Like `apply`, with the puts of a handler that has run without a transaction.
+
+        Before the handler, `puts` is None: DONE is then rolled back, and means that it may run.
+        Raises LeaseLostError unless `lane` still has its epoch. That check needs no lock: it
+        follows the inbox row, for which a new owner waits.
+        """
+        progress, mark = _Progress(), partial(self._admit, message, is_head)
+        timeout = self._database.locks.timeout(message, suspect=suspect)
+
+        async def work(transaction: HandlerTransaction) -> Result:
+            joined = transaction.joined
+            if isinstance(result := await self._mark(transaction, mark, timeout), Result):
+                return result
+            if puts is None:
+                self._require_running()
+                raise _MayRun
+            if lane is not None and not await joined.run(self._checks.owned(lane)):
+                raise LeaseLostError
+            await self._versions.wake_successor(joined, message)
+            progress.marked = bool(puts)
+            for messages in puts:
+                await transaction.put(messages)
+            progress.handled = True
+            return Result.DONE
+
+        try:
+            async with self._database.own_connection:
+                return await self._database.run(work, message, span)
+        except _MayRun:
+            return Result.DONE
+        except Exception as error:
+            progress.fail(error)
+
+    async def _admit(
+        self, message: Message, is_head: bool, joined: JoinedTransaction
+    ) -> CommitGuard | Result:
+        """Write the inbox row and the version; return a result if the handler must not run."""
+        key = None if is_head else message.key
+        if self._options.handlers.uses_inbox(message):
+            guard = await self._inbox.mark(joined, message.id, key=key)
+        else:
+            guard = await self._unless_blocked(joined, key)
+        if guard is None:
+            stored = not is_head and await self._inbox.keep(joined, message)
+            return Result.STORED if stored else Result.DUPLICATE
+        versions = self._versions
+        is_stale = versions.applies_to(message) and not await versions.check(joined, message)
+        return Result.STALE if is_stale else guard
+
+    async def _admit_all(
+        self, messages: Sequence[Message], is_head: bool, joined: JoinedTransaction
+    ) -> CommitGuard | None:
+        """Write the inbox rows; raise SeenBefore if any of the handlers must not run."""
+        handlers, guard = self._options.handlers, None
+        if handlers.skips_inbox:
+            keys = (message.key for message in messages if not handlers.uses_inbox(message))
+            for key in dict.fromkeys(None if is_head else key for key in keys):
+                if (guard := await self._unless_blocked(joined, key)) is None:
+                    raise SeenBefore
+            messages = list(filter(handlers.uses_inbox, messages))
+        return await self._inbox.mark_many(joined, messages, in_turn=is_head) if messages else guard
+
+    async def _unless_blocked(
+        self, joined: JoinedTransaction, key: str | None
+    ) -> CommitGuard | None:
+        store = self._options.store
+        await joined.require(driver_of(store))
+        return await check_and_guard(joined, self._checks.unblocked(self._options.name, key), store)
 
     async def apply_batch(
         self,
@@ -228,8 +313,10 @@ class Deduplicator:
         stored = is_head and self._options.mode != "broker"
         timeout = self._database.locks.timeout(calls[0].message, suspect=suspect or stored)
 
-        async def mark(transaction: HandlerTransaction, messages: Sequence[Message]) -> CommitGuard:
-            write = partial(self._inbox.mark_many, messages=messages, in_turn=is_head)
+        async def mark(
+            transaction: HandlerTransaction, messages: Sequence[Message]
+        ) -> CommitGuard | None:
+            write = partial(self._admit_all, messages, is_head)
             return await self._mark(transaction, write, timeout)
 
         async def work(transaction: HandlerTransaction) -> None:
@@ -263,7 +350,8 @@ class Deduplicator:
         except SeenBefore:
             return False
         except BaseException as error:
-            raise BatchFailedError(progress.index) from error
+            called = progress.started[-1][1] if progress.started else ()
+            raise BatchFailedError(progress.index, called) from error
         return True
 
     async def unmark(self, message: Message) -> None:

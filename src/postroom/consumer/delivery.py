@@ -30,6 +30,7 @@ from postroom.consumer.result import Failed, Locked, Result, Unavailable
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import BrokerError, DeliveryLost, NoTransaction, printable
 from postroom.outcome import Dead, Retry
+from postroom.retry import RetryAfter
 from postroom.store import Kept
 
 _MAX_STORED = 500
@@ -69,7 +70,7 @@ class DeliveryProcessor:
         A delay means that the delivery is still open, and must be passed again after that time.
         """
         with self._acks.subscription.ending_on_error():
-            result = await self._process(delivery)
+            result = await self._process(delivery, may_wait=self._broker_retries)
         if isinstance(result, Locked):
             return result.delay
         return result not in (Result.FAILED, Result.RETURNED)
@@ -102,7 +103,7 @@ class DeliveryProcessor:
             return await self._requeue(delivery, f"a message waits, because {LOCKED}")
         return result
 
-    async def _process(self, delivery: Delivery) -> Result | Locked:
+    async def _process(self, delivery: Delivery, *, may_wait: bool = False) -> Result | Locked:
         message, attempt = delivery.message, delivery.attempt
         if attempt is None:
             attempt = self._failed_attempts.get(message.id, 0) + 1
@@ -122,7 +123,8 @@ class DeliveryProcessor:
             case Unavailable(reason=reason):
                 return await self._requeue(delivery, reason)
             case Failed(error=error):
-                return await self._failed(delivery, error, attempt)
+                settle = self._wait_or_fail if may_wait else self._failed
+                return await settle(delivery, error, attempt)
             case Locked():
                 waits = self._broker_retries
                 return outcome if waits else await self._leave_to_inbox(delivery, attempt)
@@ -172,6 +174,16 @@ class DeliveryProcessor:
         await self._acks.requeue(delivery, reason)
         return Result.RETURNED
 
+    async def _wait_or_fail(
+        self, delivery: Delivery, error: BaseException, attempt: int
+    ) -> Result | Locked:
+        """Keep the delivery open for an uncounted retry, which the broker would count."""
+        if not isinstance(error, RetryAfter) or error.count_attempt:
+            return await self._failed(delivery, error, attempt)
+        retry = Retry(delay=error.delay, error=error.reason)
+        self._emit(retry_event(self._consumer, delivery.message, attempt, retry, error))
+        return Locked(error.delay)
+
     async def _failed(self, delivery: Delivery, error: BaseException, attempt: int) -> Result:
         settle = self._return_to_broker if self._broker_retries else self._store_in_inbox
         result, message = await settle(delivery, error, attempt), delivery.message
@@ -205,6 +217,8 @@ class DeliveryProcessor:
             return await self._requeue(delivery, printable(reason))
         if not stored and message.id in self._active.stored:
             # It was stored while it ran, so the inbox worker makes the next attempt at once.
+            if isinstance(error, RetryAfter):
+                self._attempts.delayed[message.id] = error
             outcome = Retry(delay=timedelta(0), error=outcome.error)
         elif not stored:
             if isinstance(error, NoTransaction):

@@ -7,7 +7,7 @@ runs in a task. With sync handlers, `at_once` runs it in one thread, from `begin
 import asyncio
 import time
 import types
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     asynccontextmanager,
@@ -66,6 +66,10 @@ class HandlerTransaction(Protocol):
     joined: JoinedTransaction
     """Runs Postroom's own statements."""
 
+    async def put(self, messages: Sequence[Message]) -> None:
+        """Write prepared messages to the outbox."""
+        ...
+
     async def finish_puts(self) -> None:
         """Wait for puts that other tasks or threads began before the handler returned."""
         ...
@@ -110,13 +114,43 @@ class HandlerExecutor(Protocol):
 
 def executor_for(options: ConsumerOptions) -> HandlerExecutor:
     """Return the executor for a consumer's handlers; raises SettingsError if they mix kinds."""
-    kinds = {is_async(handler) for handler in options.handlers}
+    kinds = {is_async(handler) for handler in options.handlers.transactional()}
+    if not kinds and options.handlers.has_calls:
+        return _AdaptiveExecutor(options)
     if len(kinds) > 1:
         raise SettingsError(
             f"consumer {options.name} mixes plain and coroutine functions as handlers; "
             "make them all sync or all async, because they share one `begin`"
         )
     return _TaskExecutor(options) if True in kinds else _ThreadExecutor(options)
+
+
+class _WrongBeginError(SettingsError):
+    """`begin` is async and the executor is not, or the reverse."""
+
+
+class _AdaptiveExecutor:
+    """Follows the kind of `begin`, for a consumer none of whose handlers runs in it."""
+
+    def __init__(self, options: ConsumerOptions) -> None:
+        self._threads, tasks = _ThreadExecutor(options), _TaskExecutor(options)
+        self.commits = tasks.commits = self._threads.commits
+        self._candidates: list[HandlerExecutor] = [self._threads, tasks]
+        if any(map(is_async, options.handlers)):
+            self._candidates.reverse()
+
+    async def run(
+        self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
+    ) -> T:
+        if len(self._candidates) > 1:
+            try:
+                return await self._candidates[0].run(work, cause, span)
+            except _WrongBeginError:
+                del self._candidates[:-1]
+        return await self._candidates[0].run(work, cause, span)
+
+    def close(self) -> None:
+        self._threads.close()
 
 
 class _RollBack(Exception):
@@ -250,7 +284,7 @@ class _TaskExecutor(_Executor):
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         block: Any = self._options.begin()
         if not hasattr(block, "__aenter__"):
-            raise SettingsError(
+            raise _WrongBeginError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
                 "`async with` cannot use; make the handlers plain functions, or use an async "
                 "`begin` or engine"
@@ -277,6 +311,9 @@ class _TaskTransaction:
         self._outbox = ScopedOutbox(outbox, connection, scope)
         self._parent = parent
         self._scope = scope
+
+    async def put(self, messages: Sequence[Message]) -> None:
+        await self._outbox.put(self._connection, *messages)
 
     async def finish_puts(self) -> None:
         while self._scope.puts:  # noqa: ASYNC110 - rare, and an event would slow every put
@@ -404,7 +441,7 @@ class _ThreadExecutor(_Executor):
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         block: Any = self._options.begin()
         if not hasattr(block, "__enter__"):
-            raise SettingsError(
+            raise _WrongBeginError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
                 "`with` cannot use; make the handlers coroutine functions (async def), or use a "
                 "sync `begin` or engine"
@@ -427,6 +464,9 @@ class _ThreadTransaction:
         self._outbox = ScopedSyncOutbox(outbox, connection, scope)
         self._job = job
         self._scope = scope
+
+    async def put(self, messages: Sequence[Message]) -> None:
+        self._outbox.put(self._connection, *messages)
 
     async def finish_puts(self) -> None:
         while self._scope.puts:

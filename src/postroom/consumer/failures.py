@@ -28,7 +28,7 @@ from postroom.errors import (
 from postroom.events import DeadLettered, HandlerFailed, Stored, Warned
 from postroom.message import Message
 from postroom.outcome import Dead, Retry
-from postroom.retry import RetryPolicy
+from postroom.retry import RetryAfter, RetryPolicy
 
 _MAX_UNCOUNTED = 5
 _MIN_SECONDS = 10.0
@@ -38,6 +38,13 @@ _UNCOUNTED_RETRY_DELAY = timedelta(seconds=2)
 
 class AmbiguousError(Exception):
     """A handler's error resembles an outage, but the database is up; no attempt is counted yet."""
+
+
+class LeaseLostError(RetryAfter):
+    """Another process may have taken over a message whose handler has no transaction."""
+
+    def __init__(self) -> None:
+        super().__init__(0, "the process lost its lease during the call", count_attempt=False)
 
 
 class OutageClassifier:
@@ -129,7 +136,7 @@ class FailurePolicy:
         """Return what to do about an error."""
         if isinstance(error, HandlerNeverEnded):
             return "dead"
-        if isinstance(error, VersionGapError | AmbiguousError):
+        if isinstance(error, VersionGapError | AmbiguousError | RetryAfter):
             return "retry"
         if isinstance(error, Undecodable):
             # Retrying cannot help, so only a rule for this exact class overrides `dead`.
@@ -148,7 +155,12 @@ class FailurePolicy:
         """Return the outcome of a failed attempt; attempts are numbered from 1."""
         if self.action(error) == "dead":
             return Dead(error=reason, blocks=self.park)
-        return self.retry.decide(attempt, reason, blocks=self.park)
+        outcome = self.retry.decide(attempt, reason, blocks=self.park)
+        if isinstance(error, RetryAfter) and (
+            isinstance(outcome, Retry) or not error.count_attempt
+        ):
+            return Retry(delay=error.delay, error=reason, attempted=error.count_attempt)
+        return outcome
 
     def store(self, error: BaseException, attempt: int) -> Retry | Dead:
         """Return the outcome for a message stored in the inbox, which can wait indefinitely."""
@@ -162,7 +174,8 @@ class FailurePolicy:
             # A newer worker may know the type, so no attempt is counted.
             delay = min(_UNKNOWN_TYPE_DELAY, self.retry.backoff.maximum)
             return Retry(delay=delay, error=reason_of(error), attempted=False)
-        return self.decide(error, attempt, _with_traceback(error))
+        describe = reason_of if isinstance(error, RetryAfter) else _with_traceback
+        return self.decide(error, attempt, describe(error))
 
 
 def reason_of(error: BaseException) -> str:

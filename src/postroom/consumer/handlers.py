@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import update_wrapper, wraps
-from typing import Any, Generic, NamedTuple, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, Unpack
 
 from postroom._internal.arguments import check_arguments, check_run
 from postroom._internal.clock import check_span
@@ -97,6 +97,64 @@ class AsyncContext(_BaseContext, Generic[A]):
             return await self.outbox.put(self.connection, *events, **options)
 
 
+@dataclass(slots=True)
+class CallState:
+    """What a handler without a transaction has asked for so far."""
+
+    outbox: SyncOutbox
+    note: Callable[[str], None]
+    puts: list[tuple[Message, ...]] = field(default_factory=list)
+    interruption: Exception | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _BaseCallContext(_BaseContext):
+    _call: CallState = field(repr=False, compare=False)
+
+    def note(self, text: str) -> None:
+        """Add a line to the message's timeline, such as the status of a response."""
+        self._call.note(str(text))
+
+    def raise_if_cancelled(self) -> None:
+        """Raise after the timeout or a lost lease; Postroom cannot stop a sync handler itself."""
+        if self._call.interruption is not None:
+            raise self._call.interruption
+
+    def _put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
+        with self._scope, caused_by(self.message), self._span.for_put():
+            messages = self._call.outbox.prepare(*events, **options)
+            self._call.puts.append(messages)
+        return messages
+
+    if not TYPE_CHECKING:
+
+        @property
+        def connection(self) -> NoReturn:
+            raise AttributeError(
+                "a handler with transaction=False has no connection: put a message for a "
+                "transactional handler, or open a short transaction of your own"
+            )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CallContext(_BaseCallContext):
+    """The message, for a plain function with `transaction=False`."""
+
+    def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put follow-up messages; they commit with the inbox row, after the handler returns."""
+        return self._put(events, options)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AsyncCallContext(_BaseCallContext):
+    """The message, for a coroutine function with `transaction=False`."""
+
+    @must_await
+    async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put follow-up messages; they commit with the inbox row, after the handler returns."""
+        return self._put(events, options)
+
+
 Handler = Callable[[Any, Any], Any]
 Middleware = Callable[[Any], object]
 SHORTEST_TIMEOUT = timedelta(milliseconds=1)
@@ -115,6 +173,8 @@ class _Registration:
     into: type | None
     name: str
     timeout: timedelta | None
+    transaction: bool
+    inbox: bool
 
 
 class KeyedType(NamedTuple):
@@ -137,6 +197,10 @@ class Handlers:
         """By topic: the handler for untyped messages; None if the topic has several types."""
         self._keyed: list[tuple[str, str, str | None]] = []
         self._prefix = ""
+        self.has_calls = False
+        """Whether a handler has `transaction=False`."""
+        self.skips_inbox = False
+        """Whether a handler has `inbox=False`."""
         self.complete = False
         """Whether a consumer has started; it reads topics and handler kinds only once."""
         self.middleware: list[Middleware] = []
@@ -146,6 +210,20 @@ class Handlers:
     def __iter__(self) -> Iterator[Handler]:
         """Iterate over the handlers."""
         return (registration.handler for registration in self._table.values())
+
+    def transactional(self) -> Iterator[Handler]:
+        """Iterate over the handlers that run in a transaction."""
+        return (entry.handler for entry in self._table.values() if entry.transaction)
+
+    def is_call(self, message: Message) -> bool:
+        """Return whether the message's handler runs without a transaction."""
+        registration = self._find(message) if self.has_calls else None
+        return registration is not None and not registration.transaction
+
+    def uses_inbox(self, message: Message) -> bool:
+        """Return whether the message gets an inbox row."""
+        registration = self._find(message) if self.skips_inbox else None
+        return registration is None or registration.inbox
 
     def of_tenant(self, tenant: str) -> "Handlers":
         """Return the same handlers, for the topics of this tenant."""
@@ -192,12 +270,15 @@ class Handlers:
         into: type | None,
         topic: str | None,
         timeout: Duration | None = None,
+        transaction: bool = True,
+        inbox: bool = True,
     ) -> None:
         """Register the handler for a type name, or for a class's name and aliases."""
         self.require_incomplete()
         check_arguments(
             Handlers.add, SettingsError, kind=kind, into=into, topic=topic, timeout=timeout
         )
+        check_arguments(Handlers.add, SettingsError, transaction=transaction, inbox=inbox)
         if timeout is not None:
             timeout = to_timedelta("timeout", timeout, SettingsError)
             check_span("timeout", timeout, least=SHORTEST_TIMEOUT)
@@ -219,7 +300,7 @@ class Handlers:
                 self._keyed.append((declared.name, declared.key, topic))
         function = getattr(handler, "func", handler)  # a partial has no name of its own
         label = getattr(function, "__name__", type(function).__name__)
-        registration = _Registration(call, into, label, timeout)
+        registration = _Registration(call, into, label, timeout, transaction, inbox)
         for name in names:
             if name in self._table:
                 raise SettingsError(
@@ -229,6 +310,8 @@ class Handlers:
         if topic is not None:
             self._untyped[topic] = None if topic in self._untyped else registration
         self._topics.append((topic, names))
+        self.has_calls |= not transaction
+        self.skips_inbox |= not inbox
 
     def of(self, message: Message, max_bytes: int = MAX_DECOMPRESSED) -> tuple[Handler, object]:
         """Return the message's handler and the decoded event.

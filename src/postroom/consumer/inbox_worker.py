@@ -9,14 +9,17 @@ import asyncio
 import math
 import time
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Sequence
+from functools import partial
 
 from postroom import events
 from postroom._internal.observers import Observers
+from postroom.consumer.calls import Claim
 from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.failures import reason_of, warning
+from postroom.consumer.failures import LeaseLostError, reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.rate_limit import RateLimit, RateLimiter
 from postroom.consumer.read_ahead import ReadAhead, Row
 from postroom.consumer.result import Unavailable
 from postroom.consumer.stored_attempts import HANDLED, StoredAttempts
@@ -24,14 +27,14 @@ from postroom.consumer.takeovers import Takeovers
 from postroom.errors import printable
 from postroom.lane import LANES, Lane
 from postroom.message import Entry
-from postroom.outcome import Outcome, Sent, Settled, sent
+from postroom.outcome import Outcome, Retry, Sent, Settled, sent
 from postroom.relay import RelayOptions, Step
 from postroom.relay.in_flight import assumed_busy
 from postroom.relay.leases import LaneLeases
 from postroom.relay.plan import plan
 from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
-from postroom.store import Store, inbox_route
+from postroom.store import Store, TokenBuckets, inbox_route
 
 _SETTLE_DELAY = 0.25
 """Seconds for which successes are collected while other handlers run."""
@@ -48,6 +51,8 @@ _HOLD_INTERVAL = 1.0
 """The least number of seconds between two holds of rows behind slow keys."""
 _CROWDED_INTERVAL = 60.0
 """Seconds until a key that makes progress is held again; its released rows may fill the lane."""
+_RECORD_LEASES = 4
+"""For how many leases a process keeps a lane while it cannot record a call."""
 _SLOW_KEY = "the key of message {} has a large backlog, which is held so that other keys can pass"
 _SLOW_KEY_FIX = "it continues by itself; set `timeout` on the handler if it can hang"
 
@@ -73,12 +78,15 @@ class InboxWorker(RouteWorker):
         super().__init__(
             route, store, leases, options=options, clock=consumer.clock, observers=observers
         )
-        leases.continuous = True
+        leases.continuous = not consumer.handlers.has_calls  # no lane may move during a call
         self._consumer = consumer
         self._database = database
         self._attempts = attempts
         self._capacity = capacity
         self._active = active
+        self._limiter: RateLimiter | None = None
+        if isinstance(consumer.rate_limit, RateLimit) and isinstance(store, TokenBuckets):
+            self._limiter = RateLimiter(store, consumer.name, consumer.rate_limit)
         self._ahead = ReadAhead()
         self._store_lock = asyncio.Lock()
         self._runners: set[asyncio.Task[None]] = set()
@@ -94,7 +102,7 @@ class InboxWorker(RouteWorker):
         """By lane number: the epoch at its last read."""
         self._backlog: set[int] = set()
         """The lanes that had more rows than their last read took."""
-        self._wake_when_low = False
+        self._wake_when_low = self._finishing = False
         self._settle_at = math.inf
         self._overdue_at = math.inf
         self._settle_timer: asyncio.TimerHandle | None = None
@@ -135,6 +143,18 @@ class InboxWorker(RouteWorker):
             await self._read(lanes)
             return Step(ready=ready)
 
+    @property
+    def reachable(self) -> bool:
+        """False also while it stops, so that its idle lanes move while its last calls run."""
+        return super().reachable and not self._finishing
+
+    async def finish_calls(self) -> None:
+        """Start no more handlers, and wait for the running ones."""
+        self._database.stopping = self._finishing = True
+        self.wakeup.set()
+        if self._runners:
+            await asyncio.wait(self._runners)
+
     async def prepare_stop(self) -> None:
         """Drop the queued rows, and sweep to resolve dead rows that were handled just now."""
         self._database.stopping = True
@@ -153,6 +173,8 @@ class InboxWorker(RouteWorker):
 
     async def _ping(self) -> str | None:
         try:
+            if self._limiter is not None:
+                await self._limiter.reserve(0)
             return await self._database.with_timeout(self._database.probe())
         except Exception as error:
             return reason_of(error)
@@ -166,6 +188,8 @@ class InboxWorker(RouteWorker):
             lanes = ()
         elif surplus := self._leases.surplus:
             stalled = {row.lane for row in self._ahead.stalled(self._consumer.stalled_after)}
+            if self._ahead.ready and self._consumer.handlers.has_calls:
+                stalled.clear()  # long calls are normal, and other keys wait for a slot anyway
             leaving = sorted(set(lanes) - stalled)[-surplus:]
             lanes = [lane for lane in lanes if lane not in leaving]
         if not self._occupied.issubset(lanes):
@@ -295,6 +319,8 @@ class InboxWorker(RouteWorker):
                 async with self._capacity:
                     if not self._may_start():
                         break
+                    if self._limiter is not None and not await self._take_token(self._limiter):
+                        break
                     rows = ahead.take(self._consumer.batch, self._may_share_batch)
                     if self._wake_when_low and self.wants_commits:
                         self._wake_when_low = False
@@ -302,6 +328,42 @@ class InboxWorker(RouteWorker):
                     await self._handle(rows)
         finally:
             self._runners.discard(asyncio.current_task())
+
+    async def _take_token(self, limiter: RateLimiter) -> bool:
+        def demand() -> int:
+            free = max(self._consumer.concurrency - len(self._ahead.running), 1)
+            return min(len(self._ahead.ready), free) if self._may_start() else 0
+
+        try:
+            return await limiter.acquire(demand)
+        except Exception as error:
+            if not self._paused:
+                self._pause(f"cannot apply its rate limit: {reason_of(error)}")
+            return False
+
+    def _attempt(self, row: Row) -> Awaitable[Outcome | Unavailable]:
+        is_call = self._consumer.handlers.is_call(row.entry.message)
+        return self._call(row) if is_call else self._attempts.attempt(row)
+
+    async def _call(self, row: Row) -> Outcome | Unavailable:
+        """Keep the lane for a while if the result cannot be recorded: a peer would call again."""
+        consumer = self._consumer
+        claim = Claim(row.entry.seq, row.lane, partial(self._leases.granted_for, row.lane))
+        result = await self._attempts.attempt(row, claim)
+        failed_at, failures = time.monotonic(), 0
+        while self._attempts.is_unrecorded(row.entry) and self._leases.is_current(row.lane):
+            if isinstance(result, Retry) and result.error == LeaseLostError().reason:
+                break
+            leases = 1 / 3 if self._database.stopping else _RECORD_LEASES
+            if time.monotonic() - failed_at > leases * consumer.lease.total_seconds():
+                break
+            if isinstance(result, Unavailable) and not self._paused:
+                self._pause(result.reason)
+            failures += 1
+            delay = consumer.probe.delay(failures).total_seconds()
+            await asyncio.sleep(min(delay, consumer.stalled_after))
+            result = await self._attempts.attempt(row, claim)
+        return result
 
     def _may_share_batch(self, row: Row) -> bool:
         entry = row.entry
@@ -315,9 +377,7 @@ class InboxWorker(RouteWorker):
                 continue
             try:
                 result = await (
-                    self._attempts.attempt(part[0])
-                    if len(part) == 1
-                    else self._attempts.attempt_batch(part)
+                    self._attempt(part[0]) if len(part) == 1 else self._attempts.attempt_batch(part)
                 )
             except Exception as error:
                 result = Unavailable(reason_of(error))

@@ -39,19 +39,20 @@ class MiddlewareStack:
     def __init__(self, consumer: str, handlers: Handlers) -> None:
         """Raise SettingsError for async middleware around sync handlers."""
         self._functions = (*handlers.app_middleware, *handlers.middleware)
-        self._is_async = any(map(is_async, handlers))
-        for function in () if self._is_async else self._functions:
+        self._is_async = any(map(is_async, handlers.transactional()))
+        for function in () if all(map(is_async, handlers)) else self._functions:
             if inspect.isasyncgenfunction(inspect.unwrap(function)):
                 raise SettingsError(
                     f"middleware {_name(function)} is async, but consumer {consumer} has sync "
                     "handlers, which run in threads: write it without `async`"
                 )
 
-    def around(self, handler: Handler) -> Handler:
-        """Return the handler inside the middleware."""
+    def around(self, handler: Handler, *, awaited: bool | None = None) -> Handler:
+        """Return the handler inside the middleware; by default it is one with a transaction."""
         if not self._functions:
             return handler
-        return partial(self._call_async if self._is_async else self._call, handler)
+        awaited = self._is_async if awaited is None else awaited
+        return partial(self._call_async if awaited else self._call, handler)
 
     def _call(self, handler: Handler, event: object, context: object) -> None:
         with _first_error() as record, ExitStack() as stack:

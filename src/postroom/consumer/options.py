@@ -18,6 +18,7 @@ from postroom.consumer.handlers import (
     require_types,
 )
 from postroom.consumer.middleware import as_middleware
+from postroom.consumer.rate_limit import RateLimit
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
@@ -25,7 +26,7 @@ from postroom.ids import Ids, native, own
 from postroom.message import Limits, Message
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes
-from postroom.store import Writer
+from postroom.store import HandlerChecks, TokenBuckets, Writer
 
 H = TypeVar("H", bound=Callable[[Any, Any], Any] | Callable[[Any], Any])
 M = TypeVar("M", bound=Middleware)
@@ -62,6 +63,7 @@ class ConsumerArguments(TypedDict, total=False):
     clock: Clock
     handlers: Handlers
     confirm_commits: bool | None
+    rate_limit: RateLimit | str | None
 
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
@@ -141,6 +143,8 @@ class ConsumerOptions:
     confirm_commits: bool | None = None
     """Whether a second transaction confirms each commit, for a `begin` that catches errors. By
     default, the consumer decides from the source of `begin`."""
+    rate_limit: RateLimit | str | None = None
+    """How many handlers all its processes together may start, such as `"50/s"`."""
 
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""
@@ -165,6 +169,7 @@ class ConsumerOptions:
                 "not use; choose another mode"
             )
         self._check_routes()
+        self._check_rate_limit()
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         check_span("poll", self.poll, least=timedelta(milliseconds=1))
         if self.idle_poll is not None:
@@ -173,6 +178,35 @@ class ConsumerOptions:
             check_span("retention", self.retention)
         if self.timeout is not None:
             check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
+
+    def _check_rate_limit(self) -> None:
+        if isinstance(self.rate_limit, str):
+            object.__setattr__(self, "rate_limit", RateLimit.parse(self.rate_limit))
+        if self.rate_limit is not None and self.batch > 1:
+            raise SettingsError("a rate_limit starts messages one by one: leave out `batch`")
+
+    def check_stored_only(self) -> bool:
+        """Return whether all messages must be stored first; raise if the mode stores nothing."""
+        needed = self.handlers.has_calls or self.rate_limit is not None
+        if needed and self.mode == "broker":
+            option = "transaction=False" if self.handlers.has_calls else "rate_limit"
+            raise SettingsError(
+                f"consumer {self.name}: {option} needs stored messages, which mode='broker' does "
+                "not have; leave out `mode`"
+            )
+        return needed
+
+    def _check_store(self) -> None:
+        for option, is_used, protocol in (
+            ("transaction=False", self.handlers.has_calls, HandlerChecks),
+            ("inbox=False", self.handlers.skips_inbox, HandlerChecks),
+            ("rate_limit", self.rate_limit is not None, TokenBuckets),
+        ):
+            if is_used and not isinstance(self.store, protocol):
+                raise SettingsError(
+                    f"consumer {self.name}: {option} needs a store that implements "
+                    f"{protocol.__name__}; upgrade the driver of {type(self.store).__name__}"
+                )
 
     def _check_routes(self) -> None:
         """Reject options with which a broker's copy of a local message could be handled too."""
@@ -216,6 +250,7 @@ class ConsumerOptions:
                 f"consumer {self.name} has no handlers; register some with .on(), and import "
                 "their module"
             )
+        self._check_store()
         routes = self.routes or Routes()
         for name, topic in self.handlers.types() if self.broker is not None else ():
             route = routes.of_type(name)
@@ -257,6 +292,8 @@ class ConsumerOptions:
         into: type | None = None,
         topic: str | None = None,
         timeout: Duration | None = None,
+        transaction: bool = True,
+        inbox: bool = True,
     ) -> Callable[[H], H]:
         """Register a handler for `@message` classes or for type names.
 
@@ -264,12 +301,25 @@ class ConsumerOptions:
         coroutine function). For a name, the event is the raw `Message`, unless `into` is a class to
         decode it to. `topic` is the topic to subscribe to; it defaults to the class's topic, then
         the route's, then the type name. `timeout` overrides the consumer's for this handler.
+
+        With `transaction=False` it holds no connection, takes a `CallContext` or an
+        `AsyncCallContext`, and is called at least once. With `inbox=False` no inbox row is written,
+        so it also runs for duplicates.
         """
         require_types(types)
 
         def register(handler: H) -> H:
             for kind in types:
-                self.handlers.add(kind, handler, into=into, topic=topic, timeout=timeout)
+                self.handlers.add(
+                    kind,
+                    handler,
+                    into=into,
+                    topic=topic,
+                    timeout=timeout,
+                    transaction=transaction,
+                    inbox=inbox,
+                )
+            self.check_stored_only()
             return handler
 
         return register
@@ -280,6 +330,7 @@ class ConsumerOptions:
         into: type | None = None,
         topic: str | None = None,
         timeout: Duration | None = None,
+        inbox: bool = True,
     ) -> Callable[[H], H]:
         """Register a handler that takes a batch of events, those of each key in arrival order.
 
@@ -287,7 +338,7 @@ class ConsumerOptions:
         coroutine function). The size of a batch depends on `batch` and on how many messages have
         arrived. A message that was attempted before is passed alone.
         """
-        register_one = self.on(*types, into=into, topic=topic, timeout=timeout)
+        register_one = self.on(*types, into=into, topic=topic, timeout=timeout, inbox=inbox)
 
         def register(handler: H) -> H:
             register_one(BatchHandler(handler))

@@ -40,7 +40,7 @@ class Unavailable:
 
 @dataclass(frozen=True, slots=True)
 class Locked:
-    """Another transaction has locked the message's inbox row, so only its key must wait."""
+    """Only the message's key must wait, usually because its inbox row is locked."""
 
     delay: timedelta
 

@@ -5,13 +5,14 @@ from collections.abc import Sequence
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.consumer.attempt import AttemptRunner
+from postroom.consumer.calls import Claim
 from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.failures import AmbiguousError, pause_reason, retry_event
+from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
 from postroom.consumer.gaps import GapScheduler
 from postroom.consumer.locks import LOCKED, LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.read_ahead import Key, Row
-from postroom.consumer.result import Locked, Result, Unavailable
+from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
 from postroom.consumer.versions import VersionGapError
 from postroom.lane import Lane
 from postroom.message import Entry
@@ -46,12 +47,14 @@ class StoredAttempts:
         untried = not entry.attempts and entry.error is None
         return untried and self._attempts.may_share_batch(entry.message)
 
-    async def attempt(self, row: Row) -> Outcome | Unavailable:
+    async def attempt(self, row: Row, claim: Claim | None = None) -> Outcome | Unavailable:
         """Handle the message in a transaction of its own."""
         entry, suspect = row.entry, row.suspect and self._is_suspect(row)
         result = await self._attempts.attempt(
-            entry.message, entry.attempts + 1, suspect=suspect, after_crash=suspect
+            entry.message, entry.attempts + 1, suspect=suspect, after_crash=suspect, claim=claim
         )
+        if claim is not None and _ends_call(result):
+            self._attempts.calls.unrecorded.pop((entry.seq, entry.message.id), None)
         if suspect and result is Result.DONE:
             self._note_applied(row)
         if isinstance(result, Result):
@@ -61,6 +64,10 @@ class StoredAttempts:
         if isinstance(result, Locked):
             return Retry(delay=result.delay, error=LOCKED, attempted=False)
         return await self._failed(entry, result.error)
+
+    def is_unrecorded(self, entry: Entry) -> bool:
+        """Return whether its handler succeeded without a transaction, and no commit followed."""
+        return (entry.seq, entry.message.id) in self._attempts.calls.unrecorded
 
     async def attempt_batch(self, rows: Sequence[Row]) -> Outcome | Unavailable | int:
         """Return the outcome of all rows, or else the index of a row to attempt alone."""
@@ -100,3 +107,9 @@ class StoredAttempts:
         elif not isinstance(error, AmbiguousError):
             self._observers.emit(retry_event(self._consumer, message, attempt, outcome, error))
         return outcome
+
+
+def _ends_call(result: AttemptOutcome) -> bool:
+    if isinstance(result, Failed):
+        return not isinstance(result.error, AmbiguousError | LeaseLostError)
+    return isinstance(result, Result)

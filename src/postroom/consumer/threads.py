@@ -31,7 +31,7 @@ class Timeout(NamedTuple):
 
 
 class ThreadJob:
-    """One transaction in a thread."""
+    """One transaction or call in a thread."""
 
     def __init__(self, work: "Callable[[ThreadJob], Any]") -> None:
         self._work = work
@@ -52,6 +52,7 @@ class ThreadJob:
         self._timer: asyncio.TimerHandle | None = None
 
     def run(self) -> None:
+        """Do the work in this thread, and wake the event loop."""
         try:
             if self.aborted is None:
                 self.value = copy_context().run(self._work, self)
@@ -62,6 +63,7 @@ class ThreadJob:
 
     @contextmanager
     def guard(self, connection: Any, timeout: Timeout | None, *, on_mysql: bool) -> Iterator[None]:
+        """Let a timeout or a cancellation interrupt the block."""
         guarded = Interruption(connection, on_mysql=on_mysql)
         with self._state:
             if self.aborted is not None:
@@ -91,6 +93,7 @@ class ThreadJob:
         self._timer = self._loop.call_later(timeout.seconds, expire)
 
     def stop_timer(self) -> None:
+        """Cancel the timeout."""
         if self._timer is not None:
             self._timer.cancel()
 

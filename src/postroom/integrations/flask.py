@@ -16,6 +16,7 @@ from flask_sqlalchemy import SQLAlchemy
 from postroom.app import Postroom, applications
 from postroom.codecs import PutOptions
 from postroom.connections import SqlalchemySession, SyncConnection
+from postroom.connections.call_scope import with_call_scope
 from postroom.consumer import Consumer
 from postroom.consumer.options import ConsumerArguments, M
 from postroom.errors import SettingsError
@@ -86,7 +87,7 @@ class FlaskPostroom:
             added = {consumer.handlers for consumer in postroom.consumers}
             for consumer in self._declared.consumers:
                 if consumer.handlers not in added:
-                    begin = partial(self._begin, flask)
+                    begin = with_call_scope(partial(self._begin, flask), flask.app_context)
                     bound = replace(consumer, begin=begin, store=postroom.store)
                     postroom.add_consumer(bound.within(postroom.routes))
         return postroom

@@ -18,7 +18,14 @@ _MAX_ERROR = 1000
 _RETRY_DELAY = 1.0
 _CLOSE_TIMEOUT = 2.0
 _FAILURES = frozenset(
-    {events.Retried, events.Dead, events.Dropped, events.HandlerFailed, events.DeadLettered}
+    {
+        events.Retried,
+        events.Dead,
+        events.Dropped,
+        events.HandlerFailed,
+        events.DeadLettered,
+        events.Noted,
+    }
 )
 
 
@@ -57,6 +64,11 @@ class FailureRecorder:
         await asyncio.gather(*(queue.close() for queue in queues.values()))
 
 
+def notes_id(message_id: str) -> str:
+    """Return the id of a message's notes, which older releases must not show as failures."""
+    return f"postroom:note:{message_id}"
+
+
 def _failure_of(event: events.Event) -> Failure | None:
     match event:
         case events.Retried() | events.Dead() | events.Dropped():
@@ -65,6 +77,14 @@ def _failure_of(event: events.Event) -> Failure | None:
         case events.HandlerFailed() | events.DeadLettered():
             message, route = event.message, inbox_route(event.consumer)
             attempt = event.attempt if isinstance(event, events.HandlerFailed) else None
+        case events.Noted():
+            return Failure(
+                message_id=notes_id(event.message.id),
+                route=inbox_route(event.consumer),
+                at=datetime.now(UTC),
+                outcome="note",
+                error=without_credentials(event.text)[:_MAX_ERROR],
+            )
         case _:
             return None
     dropped = isinstance(event, events.Dropped)

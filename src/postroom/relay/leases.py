@@ -41,6 +41,7 @@ class LaneLeases:
         self._reachable = reachable
         self._lanes: dict[tuple[str, int], Lane] = {}
         self._valid_until = 0.0
+        self._granted_until = 0.0
         self._renew_at: float | None = None
         self._reported: Mapping[str, bool] = {}
         self._lock = asyncio.Lock()
@@ -86,6 +87,10 @@ class LaneLeases:
         """Return whether the lane is still owned with the same epoch and a valid lease."""
         return self.remaining > 0 and self.is_current(lane)
 
+    def granted_for(self, lane: Lane) -> float:
+        """Return the seconds in which no other relay takes the lane, even after `invalidate`."""
+        return self._granted_until - self._clock.elapsed() if self.is_current(lane) else 0
+
     def is_current(self, lane: Lane) -> bool:
         """Return whether the last renewal granted the lane with this epoch."""
         granted = self._lanes.get((lane.route, lane.number))
@@ -122,6 +127,7 @@ class LaneLeases:
             had_surplus = self.surplus
             self._report = lanes if isinstance(lanes, LeasedLanes) else None
             self._valid_until = sent_at + self._options.lease.total_seconds()
+            self._granted_until = self._valid_until
             self._renew_at = sent_at + self._intervals.renewal.total_seconds()
             self._reported = reachable
             remaining = timedelta(seconds=max(self.remaining, 0))

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from postroom.codecs import decode
+from postroom.connections.call_scope import with_call_scope
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
 from postroom.events import DeadLettered, Event, HandlerFailed
@@ -47,12 +48,16 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
     errors: list[BaseException] = []
 
     @contextmanager
-    def begin() -> Iterator[Any]:
+    def sharing() -> Iterator[None]:
         # Handlers run in threads, which would otherwise connect anew and see no test data.
         for connection in shared:
             connections[connection.alias] = connection
+        yield
+
+    @contextmanager
+    def begin() -> Iterator[Any]:
         block: Any = consumer.begin()
-        with block as connection:
+        with sharing(), block as connection:
             yield connection
 
     def observe(event: Event) -> None:
@@ -62,7 +67,7 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
     postroom = get_postroom(consumer.using)
     options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
     options["routes"] = consumer.routes or postroom.routes
-    local = Consumer(**_ignoring_stored_rows(options) | {"begin": begin})
+    local = Consumer(**_ignoring_stored_rows(options) | {"begin": with_call_scope(begin, sharing)})
     local = local.within(observers=[observe], limits=postroom.settings.limits)
     results: list[Result] = []
     for connection in shared:
@@ -81,7 +86,7 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
 def _ignoring_stored_rows(options: dict[str, Any]) -> dict[str, Any]:
     """Make a local consumer handle a delivery now, although a put has stored it in the inbox."""
     routes = options["routes"]
-    if not any(options["name"] in route.consumers for route in routes):
+    if options["broker"] and not any(options["name"] in route.consumers for route in routes):
         return options
     unpublished = Routes([replace(route, publish=False) for route in routes])
     mode = options["mode"] if isinstance(options["versions"], ParkGaps) else "broker"

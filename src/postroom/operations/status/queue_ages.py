@@ -105,7 +105,8 @@ class QueueAges:
             return replace(queue, consumers=0)
         # On SQLite, a hung handler stops the heartbeat; its prefetched messages are not `ready`.
         silent_since = inbox.silent_since if queue.consumers and not inbox.paused else None
-        if not (queue.ready or silent_since):
+        # Without inbox rows, progress leaves no trace.
+        if not (queue.ready or silent_since) or (given and given.handlers.skips_inbox):
             return queue
         since = None
         with suppress(StoreError, TimeoutError):

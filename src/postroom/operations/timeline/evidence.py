@@ -12,6 +12,7 @@ from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
 from postroom.errors import printable
 from postroom.message import Entry, Message, State, made_at
+from postroom.observe.failures import notes_id
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import (
     by_consumer,
@@ -62,6 +63,7 @@ class Evidence:
     unread: set[str] = field(default_factory=set)
     """The consumers whose dead letters a passive query left out, and may include the message."""
     failures: list[Failure] = field(default_factory=list)
+    notes: list[Failure] = field(default_factory=list)
     audit: list[AuditRecord] = field(default_factory=list)
     """Oldest first; they may be about any message."""
     topic: str | None = None
@@ -168,7 +170,9 @@ async def _read_records(evidence: Evidence, message_id: str) -> None:
         return [await store.handled(message_id)] if isinstance(store, InboxLookup) else ()
 
     async def failures(store: Store) -> Sequence[Failure]:
-        return await store.failures(message_id) if isinstance(store, FailureLog) else ()
+        if not isinstance(store, FailureLog):
+            return ()
+        return [*await store.failures(message_id), *await store.failures(notes_id(message_id))]
 
     sources = evidence.sources
     evidence.rows = await _rows(sources, message_id)
@@ -176,7 +180,9 @@ async def _read_records(evidence: Evidence, message_id: str) -> None:
     evidence.inboxes = set(marks)
     evidence.handled = {name: at for found in marks.values() for name, at in found.items()}
     recorded = await sources.optional("the failed attempts", failures)
-    evidence.failures = list(dict.fromkeys(one for _, one in recorded))
+    records = dict.fromkeys(record for _, record in recorded)
+    evidence.failures = [record for record in records if record.outcome != "note"]
+    evidence.notes = [record for record in records if record.outcome == "note"]
 
 
 async def _rows(sources: Sources, message_id: str) -> list[tuple[Database, Entry]]:

@@ -8,7 +8,7 @@ from postroom import ids
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.consumer import Consumer
-from postroom.message import State
+from postroom.message import Message, State
 from postroom.operations.notices import broker_title, counted, first_line
 from postroom.operations.selection import live_relays
 from postroom.operations.timeline.evidence import Evidence
@@ -137,11 +137,19 @@ def _why_unknown(postroom: Postroom, evidence: Evidence, name: str) -> str | Non
         lookup = isinstance(home.store, InboxLookup)
         cannot = f"the {home.store.name} store cannot look up inbox rows"
         return "its inbox could not be read" if lookup else cannot
-    if consumer is not None and consumer.ids not in (ids.own, ids.native):
-        return "it may know the message by another id, because it sets `ids`"
+    if consumer is not None and (why := _why_unrecorded(consumer, evidence.message)):
+        return why
     sent = None if row is None else row.settled_at
     if sent is not None and datetime.now(UTC) - sent > postroom.settings.retention.inbox:
         return "its inbox row may have been pruned"
+    return None
+
+
+def _why_unrecorded(consumer: Consumer, message: Message | None) -> str | None:
+    if message is not None and not consumer.handlers.uses_inbox(message):
+        return "its handler has inbox=False, and leaves no record"
+    if consumer.ids not in (ids.own, ids.native):
+        return "it may know the message by another id, because it sets `ids`"
     return None
 
 

@@ -30,7 +30,7 @@ class TimelineStep:
 
     kind: str
     """`caused_by`, `put`, `scheduled`, `failed`, `dead`, `dropped`, `sent`, `stored`, `handled`,
-    `replayed`, `retried`, `released`, `discarded` or `caused`; later releases may add others."""
+    `noted`, `replayed`, `retried`, `released`, `discarded` or `caused`; more may be added."""
     at: datetime | None
     """None if the time was not recorded."""
     text: str
@@ -46,6 +46,10 @@ def steps_of(evidence: Evidence) -> list[TimelineStep]:
     steps = [
         *map(_failure_step, evidence.failures),
         *(step for _, row in evidence.rows for step in _row_steps(evidence, row)),
+        *(
+            TimelineStep(kind="noted", at=note.at, text=note.error, route=note.route)
+            for note in evidence.notes
+        ),
         *_letter_steps(evidence),
         *_inbox_steps(evidence, interventions(evidence)),
         *_caused_steps(evidence.caused),

@@ -6,7 +6,7 @@ from datetime import datetime
 
 from postroom._internal.clock import Clock, from_micros, to_micros
 from postroom.errors import InvalidMessage
-from postroom.lane import lane_of
+from postroom.lane import Lane, lane_of
 from postroom.message import Entry, Message, State
 from postroom.store import Addressed, Kept, inbox_route
 from postroom.stores.actions import NO_CONSUMER
@@ -135,6 +135,15 @@ class Changes:
         record = Version(number=micros, gapless=True, at=self.clock.now())
         self.versions[NO_CONSUMER, consumer] = record
         return 1
+
+    def owned(self, lane: Lane) -> int:
+        """Return 1 if the lane still has this epoch."""
+        row = self.tables.lanes.get((lane.route, lane.number))
+        return int(row is not None and row.epoch == lane.epoch and row.owner is not None)
+
+    def unblocked(self, consumer: str, key: str | None) -> int:
+        """Return 1 unless a stored message of the key must go first."""
+        return int(key is None or not self._is_behind(consumer, key))
 
     def passed(self, consumer: str, key: str, version: int) -> int:
         """Return 1 if the key has reached this version, else 0."""

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span_micros
+from postroom.lane import Lane
 from postroom.statement import Statement
 from postroom.store import NO_KEYS, Addressed, Kept
 from postroom.stores.memory.changes import Changes
@@ -77,6 +78,14 @@ class MemoryWriter:
         """Return the statement that records the consumer's inbox retention."""
         micros = span_micros(retention)
         return _statement("retain", lambda changes: changes.retain(consumer, micros))
+
+    def owned(self, lane: Lane) -> Statement:
+        """Return the statement that counts 1 if the lane still has this epoch."""
+        return _statement("has-epoch", lambda changes: changes.owned(lane))
+
+    def unblocked(self, consumer: str, key: str | None) -> Statement:
+        """Return the statement that counts 1 unless a stored message of the key must go first."""
+        return _statement("unblocked", lambda changes: changes.unblocked(consumer, key))
 
     def passed(self, consumer: str, key: str, version: int) -> Statement:
         """Return the statement that affects 1 row if the key has reached this version."""

@@ -43,7 +43,9 @@ def activity_of(tables: Tables, intervals: Intervals) -> list[Activity]:
     return intervals.activity(
         sent=intervals.count(row.settled_at for row in sent if consumer_of(row.route) is None),
         handled=intervals.count(tables.inbox.values()),
-        failed=intervals.count(one.at for some in tables.failures.values() for one in some),
+        failed=intervals.count(
+            row.at for rows in tables.failures.values() for row in rows if row.outcome != "note"
+        ),
     )
 
 

@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from postroom._internal.clock import Clock, SystemClock, to_micros
+from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
 from postroom.lane import Lane, LeasedLanes
 from postroom.message import Entry, State
 from postroom.outcome import Settled
@@ -36,8 +36,17 @@ from postroom.stores.memory import inboxes, leases
 from postroom.stores.memory.locks import CommitSignal, WriteLock
 from postroom.stores.memory.statements import MemoryWriter
 from postroom.stores.memory.stats import activity_of, stats_of
-from postroom.stores.memory.tables import Key, Tables, applied, is_before, key_of, lane_id_of
+from postroom.stores.memory.tables import (
+    Key,
+    Tables,
+    Version,
+    applied,
+    is_before,
+    key_of,
+    lane_id_of,
+)
 from postroom.stores.memory.transaction import MemoryTransaction
+from postroom.stores.token_bucket import bucket_key, reserve
 
 _FEATURES = StoreFeatures(wakes=True, durable=False, many_processes=False)
 
@@ -316,6 +325,20 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             record = self._tables.versions.get((NO_CONSUMER, consumer))
         return None if record is None else timedelta(microseconds=record.number)
+
+    async def take_tokens(
+        self, consumer: str, *, interval: timedelta, burst: int, wanted: int
+    ) -> tuple[int, timedelta]:
+        """Reserve tokens of the consumer's rate limit; return their number and the first delay."""
+        key, step = (NO_CONSUMER, bucket_key(consumer)), span_micros(interval)
+        with self._mutex:
+            now, bucket = self._clock.now(), self._tables.versions.get(key)
+            last = 0 if bucket is None else bucket.number
+            tokens, delay, last = reserve(
+                last, to_micros(now), interval=step, burst=burst, wanted=wanted
+            )
+            self._tables.versions[key] = Version(number=last, gapless=True, at=now)
+        return tokens, timedelta(microseconds=delay)
 
     async def prune(
         self,

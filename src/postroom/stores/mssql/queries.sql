@@ -194,6 +194,23 @@ where {one-key}
 -- name: retain
 update postroom_version set version = :version, gapless = 1 where {one-key};
 
+-- name: note
+cast('note' as varbinary(16));
+
+-- name: has-epoch
+select 1 from postroom_lane with (readcommitted)
+where route = :route and number = :number and epoch = :epoch and owner is not null;
+
+-- name: unblocked
+{stored-first};
+
+-- name: lock-bucket
+insert into postroom_version (key_hash, consumer, [key], version, gapless, changed_at)
+select :key_hash, :consumer, :key, 0, 1, {now}
+where not exists (
+    select 1 from postroom_version with ({seek-version}, updlock, holdlock) where {one-key}
+);
+
 -- name: passed
 select 1 from postroom_version with ({seek-version}, readcommittedlock)
 where {one-key} and version >= :version;

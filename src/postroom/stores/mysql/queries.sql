@@ -154,6 +154,18 @@ where {one-key}
 -- name: retain
 update postroom_version force index (primary) set version = :version, gapless = 1 where {one-key};
 
+-- name: has-epoch
+select 1 from postroom_lane
+where route = unhex(:route) and number = :number and epoch = :epoch and owner is not null;
+
+-- name: unblocked
+{stored-first};
+
+-- name: lock-bucket
+insert into postroom_version (consumer, key_hash, `key`, version, gapless, changed_at)
+values (:consumer, :key_hash, :key, 0, 1, {now})
+on duplicate key update gapless = 1;
+
 -- name: passed
 -- The lock makes it read the latest version instead of the caller's snapshot.
 select 1 from postroom_version force index (primary)

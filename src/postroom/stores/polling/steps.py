@@ -71,6 +71,8 @@ async def each_row(name: str, rows: Sequence[Values], caller: Caller) -> int:
     """Run the named statement's steps for each row; return the total of affected rows."""
     if name == "overdue":
         return await _overdue(rows, caller) if rows else 0
+    if name == "unblocked":
+        return len(await _not_behind(rows, caller))
     if name == "mark":
         rows = await _not_behind(rows, caller)
     step = _STEPS[name]
@@ -170,6 +172,7 @@ _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "advance-by-one": partial(_update, "new-version", "advance-by-one"),
     "retain": partial(_update, "new-version", "retain"),
     "passed": partial(_count, "passed"),
+    "has-epoch": partial(_count, "has-epoch"),
     "hurry": _hurry,
     "here": partial(_count, "here"),
 }

@@ -197,6 +197,14 @@ insert into postroom_version (consumer, key_hash, key, version, gapless, changed
 values (:consumer, :key_hash, :key, :version, true, {now})
 on conflict (consumer, key_hash) do update set version = excluded.version;
 
+-- name: has-epoch
+select 1 from postroom_lane
+where route = cast(:route as text) and number = cast(:number as smallint)
+    and epoch = cast(:epoch as bigint) and owner is not null;
+
+-- name: unblocked
+select 1 where not postroom_behind(cast(:route as text), cast(:key as text));
+
 -- name: passed
 update postroom_version set version = version
 where consumer = cast(:consumer as text) and key_hash = cast(:key_hash as bytea)

@@ -239,6 +239,18 @@ select count(*) from postroom_inbox where consumer = :consumer and handled_at < 
 -- name: retention
 select version from postroom_version where consumer = :consumer and key_hash = :key_hash;
 
+-- name: lock-bucket
+-- No prune deletes a gapless row.
+insert into postroom_version (consumer, key_hash, key, version, gapless, changed_at)
+values (:consumer, :key_hash, :key, 0, true, {now})
+on conflict (consumer, key_hash) do update set gapless = true;
+
+-- name: bucket
+select version, {now} from postroom_version where consumer = :consumer and key_hash = :key_hash;
+
+-- name: set-bucket
+update postroom_version set version = :version where consumer = :consumer and key_hash = :key_hash;
+
 -- name: of-consumer
 (:all_consumers = 1 or consumer = :consumer);
 
@@ -266,10 +278,13 @@ select slot, count(*) from (
     where consumer = :consumer and handled_at >= :since and handled_at < :until
 ) as handled group by slot;
 
+-- name: note
+'note';
+
 -- name: activity-failed
 select slot, count(*) from (
     select (failed_at - :since) {divided-by} :step as slot from postroom_failure
-    where failed_at >= :since and failed_at < :until
+    where failed_at >= :since and failed_at < :until and outcome <> {note}
 ) as failed group by slot;
 
 -- name: audit-version

@@ -5,6 +5,7 @@ from datetime import datetime, timedelta
 from typing import cast
 
 from postroom._internal.clock import span_micros, to_micros
+from postroom.lane import Lane
 from postroom.outcome import Dead, Retry
 from postroom.statement import Scalar, Statement
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route
@@ -79,6 +80,15 @@ class SqlWriter:
         """Return the statement that records the consumer's inbox retention."""
         row = {**seen_key(NO_CONSUMER, consumer), "version": span_micros(retention)}
         return self._statement("retain", [row])
+
+    def owned(self, lane: Lane) -> Statement:
+        """Return the statement that counts 1 if the lane still has this epoch."""
+        row: Values = {"route": lane.route, "number": lane.number, "epoch": lane.epoch}
+        return self._statement("has-epoch", [row])
+
+    def unblocked(self, consumer: str, key: str | None) -> Statement:
+        """Return the statement that counts 1 unless a stored message of the key must go first."""
+        return self._statement("unblocked", [{"route": inbox_route(consumer), "key": key}])
 
     def passed(self, consumer: str, key: str, version: int) -> Statement:
         """Return the statement that affects 1 row if the key has reached this version."""

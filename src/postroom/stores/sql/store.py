@@ -5,16 +5,18 @@ from datetime import datetime, timedelta
 from functools import partial
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
-from postroom._internal.clock import to_micros
+from postroom._internal.clock import span_micros, to_micros
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.store import Activity, AuditRecord, Failure, InboxStatus, Query, Stats
-from postroom.stores.actions import RELEASE, Action, Cutoffs, discard_of, replay_of
+from postroom.stores.actions import NO_CONSUMER, RELEASE, Action, Cutoffs, discard_of, replay_of
 from postroom.stores.intervals import Intervals
+from postroom.stores.rows import seen_key
 from postroom.stores.sql import admin, browsing, history, leases, migrations, retention, search
-from postroom.stores.sql.dialect import Dialect, Procedure
+from postroom.stores.sql.dialect import Dialect, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
+from postroom.stores.token_bucket import bucket_key, reserve
 
 _REPLAY_BATCH = 1_000
 """The most rows that a replay changes in one transaction."""
@@ -85,6 +87,23 @@ class SqlStore(SqlWriter):
     async def leave(self, relay: str) -> None:
         """Give up all of the relay's lanes and deregister the relay."""
         await self._dialect.write(lambda tx: leases.leave(tx, relay))
+
+    async def take_tokens(
+        self, consumer: str, *, interval: timedelta, burst: int, wanted: int
+    ) -> tuple[int, timedelta]:
+        """Reserve tokens of the consumer's rate limit; return their number and the first delay."""
+        row = seen_key(NO_CONSUMER, bucket_key(consumer))
+
+        async def take(tx: Transaction) -> tuple[int, timedelta]:
+            await tx.change("lock-bucket", **row)
+            ((last, now),) = await tx.rows("bucket", **row)
+            tokens, delay, last = reserve(
+                last or 0, now, interval=span_micros(interval), burst=burst, wanted=wanted
+            )
+            await tx.change("set-bucket", version=last, **row)
+            return tokens, timedelta(microseconds=delay)
+
+        return await self._dialect.write(take)
 
     async def _renew(self, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
         """Run a lease renewal; a subclass that keeps state about its lanes overrides this."""

@@ -38,14 +38,15 @@ on conflict (consumer, message_key) do nothing;
 delete from postroom_inbox
 where consumer = :consumer and message_key = :message_key and handled_at = :now;
 
+-- name: stored-first
+select 1 from postroom_outbox
+where substr(route, 1, 6) = 'inbox:' and (blocks = 1 or state not in ('sent', 'dead'))
+    and route = :route and key = :key and (blocks = 1 or state = 'ready') = 1;
+
 -- name: mark-behind
 insert into postroom_inbox (consumer, message_key, message_id, handled_at)
 select :consumer, :message_key, :message_id, :now
-where not exists (
-    select 1 from postroom_outbox
-    where substr(route, 1, 6) = 'inbox:' and (blocks = 1 or state not in ('sent', 'dead'))
-        and route = :route and key = :key and (blocks = 1 or state = 'ready') = 1
-)
+where not exists ({stored-first})
 on conflict (consumer, message_key) do nothing;
 
 -- name: keep
@@ -98,6 +99,13 @@ insert into postroom_version (consumer, key_hash, key, version, gapless, changed
 values (:consumer, :key_hash, :key, :version, 1, :now)
 on conflict (consumer, key_hash) do update set version = excluded.version;
 
+-- name: has-epoch
+update postroom_lane set epoch = epoch
+where route = :route and number = :number and epoch = :epoch and owner is not null;
+
+-- name: unblocked
+update postroom_schema set applied_at = applied_at where version = 1 and not exists ({stored-first});
+
 -- name: passed
 update postroom_version set version = version
 where consumer = :consumer and key_hash = :key_hash and version >= :version;
@@ -138,7 +146,7 @@ where route = :route and number = :number and epoch = :epoch and owner is not nu
 -- name: leave-lanes
 update postroom_lane set owner = null, epoch = epoch + 1 where owner = :owner;
 
--- name: owned
+-- name: has-epoch
 select 1 from postroom_lane
 where route = ? and number = ? and epoch = ? and owner is not null;
 

@@ -7,7 +7,7 @@ import pytest
 
 from postroom.message import State
 from postroom.outcome import Dead, Retry
-from postroom.store import Kept, Query, inbox_route
+from postroom.store import HandlerChecks, Kept, Query, TokenBuckets, inbox_route
 from postroom.testing.conformance.stage import ALL, SECOND, Stage, StoreHooks, message
 
 STORED = {
@@ -37,6 +37,47 @@ class InboxTests(StoreHooks):
         assert await marks("shipping") == {key: int(key in free) for key in keys}
         assert await marks("billing") == dict.fromkeys(keys, 1)
         assert await stage.mark("shipping", "ready 2") == 1
+
+    async def test_unblocked_agrees_with_mark_and_writes_no_inbox_row(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, HandlerChecks):
+            pytest.skip("the store lacks the optional protocol HandlerChecks")
+        kept = [Kept("shipping", message(key, key), outcome) for key, outcome in STORED.items()]
+        await stage.run(stage.store.keep(kept))
+
+        keys = (*STORED, "new", None)
+        free = {key for key in keys if await stage.run(store.unblocked("shipping", key)) == 1}
+
+        assert free == {"early", "buried", "new", None}
+        assert not (await stage.store.stats()).inbox
+
+    async def test_a_lane_is_owned_only_with_its_current_epoch(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, HandlerChecks):
+            pytest.skip("the store lacks the optional protocol HandlerChecks")
+        (old, *_) = await stage.lease()
+        assert await stage.run(store.owned(old)) == 1
+
+        await stage.store.give([old])
+        assert await stage.run(store.owned(old)) == 0
+        (new, *_) = await stage.lease()
+
+        assert [await stage.run(store.owned(lane)) for lane in (old, new)] == [0, 1]
+
+    async def test_no_token_is_reserved_twice(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, TokenBuckets):
+            pytest.skip("the store lacks the optional protocol TokenBuckets")
+        take = partial(store.take_tokens, interval=SECOND / 2, burst=1, wanted=9)
+
+        reserved = await asyncio.gather(*(take("mail") for _ in range(4)))
+
+        assert sorted(reserved) == [(0, SECOND / 2), (1, 0 * SECOND), (1, SECOND / 2), (1, SECOND)]
+        assert await take("other") == (1, 0 * SECOND)
+        later = stage.clock.now() + 9 * SECOND
+        await stage.store.prune(
+            sent_before=later, inbox_before=later, limit=ALL, actor="", dry_run=False
+        )
+        assert await take("mail") == (0, SECOND / 2)
+        stage.clock.advance(60)
+        assert await take("mail", burst=3) == (3, -SECOND)
 
     async def test_a_message_waits_for_held_ones_and_for_none_that_was_sent(
         self, stage: Stage

@@ -1,0 +1,222 @@
+"""Run handlers that have no transaction: check the inbox, call the handler, record the result.
+
+The lease of a stored message's lane keeps other processes from calling it at the same time.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import NamedTuple
+
+from postroom import events
+from postroom._internal.cache import BoundedCache
+from postroom._internal.observers import Observers
+from postroom.chain import caused_by
+from postroom.connections import persistently_async
+from postroom.connections.call_scope import call_scope_of
+from postroom.consumer.deduplication import Deduplicator
+from postroom.consumer.failures import LeaseLostError, warning
+from postroom.consumer.handlers import (
+    AsyncCallContext,
+    CallContext,
+    CallState,
+    Handler,
+    is_async,
+    private_copy,
+    require_run,
+)
+from postroom.consumer.middleware import MiddlewareStack
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import Result
+from postroom.consumer.scope import ContextScope
+from postroom.consumer.threads import ThreadPool, Timeout
+from postroom.errors import printable
+from postroom.lane import Lane
+from postroom.message import Message
+from postroom.outbox import SyncOutbox
+from postroom.tracing import ProcessSpan
+
+_LEASE_CHECK = 1.0
+"""The longest time in seconds between two looks at the lease."""
+_THREAD_FIX = "give its client a timeout, or call context.raise_if_cancelled() between its steps"
+CallTask = asyncio.Task[BaseException | None]
+Puts = Sequence[Sequence[Message]]
+
+
+class Claim(NamedTuple):
+    """This process's right to call the handler of a stored message."""
+
+    seq: int
+    lane: Lane
+    remaining: Callable[[], float]
+    """Returns the seconds until another process may take the lane over."""
+
+
+class CallFailedError(Exception):
+    """The handler raised `__cause__`, which says nothing about the consumer's database."""
+
+
+class CallRunner:
+    """Calls each message's handler at least once, and commits its puts once."""
+
+    def __init__(
+        self, options: ConsumerOptions, deduplicator: Deduplicator, observers: Observers
+    ) -> None:
+        self._options = options
+        self._deduplicator = deduplicator
+        self._emit = observers.emit
+        self._middleware = MiddlewareStack(options.name, options.handlers)
+        self._outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
+        self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")
+        self.unrecorded = BoundedCache[tuple[int, str], Puts]()
+        """By seq and id: calls that succeeded, so that a database error does not repeat them."""
+        self.running: set[object] = set()
+        """An item for each running handler, also for a thread that is no longer awaited."""
+
+    def close(self) -> None:
+        """Stop the threads."""
+        self._threads.close()
+
+    async def apply(
+        self,
+        message: Message,
+        attempt: int,
+        *,
+        claim: Claim | None,
+        is_head: bool,
+        suspect: bool,
+        span: ProcessSpan,
+    ) -> Result:
+        """Like `Deduplicator.apply`, but the handler's error is raised as a CallFailedError."""
+        options, result = self._options, None
+        record = partial(
+            self._deduplicator.record_call,
+            message,
+            lane=claim.lane if claim else None,
+            suspect=suspect,
+            span=span,
+        )
+        puts = self.unrecorded.get((claim.seq, message.id)) if claim else None
+        if puts is None:
+            handler, event = options.handlers.of(message, options.max_payload_bytes)
+            checked = await persistently_async(lambda: record(None, is_head=is_head), options.clock)
+            if checked is not Result.DONE:
+                return checked
+        try:
+            if puts is None:
+                puts = await self._call(handler, event, message, attempt, claim=claim, span=span)
+                if claim is not None:
+                    self.unrecorded[claim.seq, message.id] = puts
+            result = await persistently_async(lambda: record(puts, is_head=True), options.clock)
+        finally:
+            if result is not Result.DONE:
+                self._emit(events.RolledBack(consumer=options.name, message=message))
+        return result
+
+    async def _call(
+        self,
+        handler: Handler,
+        event: object,
+        message: Message,
+        attempt: int,
+        *,
+        claim: Claim | None,
+        span: ProcessSpan,
+    ) -> Puts:
+        if claim is not None and claim.remaining() <= 0:
+            raise LeaseLostError
+        options, awaited = self._options, is_async(handler)
+        name, limit = options.handlers.name_and_timeout(message)
+        limit = limit or options.timeout
+        timeout = Timeout(name, limit.total_seconds() if limit else math.inf)
+        note = partial(self._note, asyncio.get_running_loop(), message)
+        state, scope = CallState(self._outbox, note), ContextScope()
+        context = (AsyncCallContext if awaited else CallContext)(
+            consumer=options.name,
+            message=private_copy(message),
+            attempt=attempt,
+            _tenant=options.tenant,
+            _span=span,
+            _scope=scope,
+            _call=state,
+        )
+        call = partial(self._middleware.around(handler, awaited=awaited), event, context)
+
+        def in_thread(_job: object) -> None:
+            with self._running(message, span, scope), call_scope_of(options.begin)():
+                require_run(call())
+
+        async def run() -> BaseException | None:
+            try:
+                if awaited:
+                    with self._running(message, span, scope):
+                        require_run(await call())
+                else:
+                    await self._threads.run(in_thread)
+            except BaseException as error:  # a task that raises SystemExit would stop the loop
+                return error
+            return None
+
+        self._emit(events.Handling(consumer=options.name, message=message, handler=name))
+        await self._supervise(asyncio.create_task(run()), state, timeout, claim, awaited=awaited)
+        while scope.puts:  # noqa: ASYNC110 - rare: another thread began one in time
+            await asyncio.sleep(0.001)
+        self._emit(events.Handled(consumer=options.name, message=message))
+        return state.puts
+
+    async def _supervise(
+        self,
+        task: CallTask,
+        state: CallState,
+        timeout: Timeout,
+        claim: Claim | None,
+        *,
+        awaited: bool,
+    ) -> None:
+        """Wait until the handler has ended, even after a timeout: its key must not continue."""
+        try:
+            state.interruption = await _interruption(task, timeout, claim)
+            if state.interruption is not None:
+                if awaited:
+                    task.cancel()
+                else:
+                    problem = f"{state.interruption}, but its thread cannot be stopped"
+                    self._emit(warning(self._options.name, problem, _THREAD_FIX))
+                await asyncio.wait((task,))
+        except asyncio.CancelledError:
+            state.interruption = LeaseLostError()
+            task.cancel()
+            await asyncio.wait((task,))
+            raise
+        # A coroutine may have swallowed its cancellation, whereas a thread has done all its work.
+        if (error := (state.interruption if awaited else None) or task.result()) is not None:
+            raise CallFailedError from error
+
+    @contextmanager
+    def _running(self, message: Message, span: ProcessSpan, scope: ContextScope) -> Iterator[None]:
+        self.running.add(scope)
+        try:
+            with caused_by(message), span.current():
+                yield
+        finally:
+            scope.ended = True
+            self.running.discard(scope)
+
+    def _note(self, loop: asyncio.AbstractEventLoop, message: Message, text: str) -> None:
+        event = events.Noted(consumer=self._options.name, message=message, text=printable(text))
+        loop.call_soon_threadsafe(self._emit, event)
+
+
+async def _interruption(task: CallTask, timeout: Timeout, claim: Claim | None) -> Exception | None:
+    """Wait for the task; return the reason if it must be stopped first."""
+    deadline = time.monotonic() + timeout.seconds
+    while not task.done():
+        if (leased := claim.remaining() if claim else math.inf) <= 0:
+            return LeaseLostError()
+        if (allowed := deadline - time.monotonic()) <= 0:
+            return timeout.error()
+        await asyncio.wait((task,), timeout=min(leased, allowed, _LEASE_CHECK))
+    return None

@@ -1,0 +1,101 @@
+"""Limit how often a consumer's processes start handlers, with tokens from the database."""
+
+import asyncio
+import math
+import random
+import re
+import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import timedelta
+from typing import TYPE_CHECKING, Self
+
+from postroom._internal.arguments import check_fields
+from postroom._internal.clock import check_span
+from postroom._internal.durations import Duration, convert_durations, duration
+from postroom.errors import SettingsError
+from postroom.store import TokenBuckets
+
+_DEFAULT_BURST = timedelta(milliseconds=50)
+"""Makes up for late timers and round trips at high rates."""
+_POLL = 0.2
+"""Seconds after which a wait notices a stop."""
+_RATE = re.compile(r"\s*([0-9_.]+)\s*(?:/|per)\s*([0-9]?)(.+)", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class RateLimit:
+    """At most `count` handler starts `per` period, evenly spaced."""
+
+    count: float
+    per: timedelta = timedelta(seconds=1)
+    burst: int | None = field(default=None, kw_only=True)
+    """How many may start at once after an idle time; by default those of 50 ms, at least 1."""
+
+    if TYPE_CHECKING:
+
+        def __init__(
+            self, count: float, per: Duration = 1, *, burst: int | None = None
+        ) -> None: ...
+
+    def __post_init__(self) -> None:
+        """Reject a limit that allows nothing or everything."""
+        convert_durations(self, "per")
+        check_fields(self)
+        if not 0 < self.count < math.inf or (self.burst is not None and self.burst < 1):
+            raise ValueError("a rate limit needs a count above 0, and a burst of at least 1")
+        check_span("per / count", self.per / self.count, least=timedelta.resolution)
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Read `50/s`, `100 per minute` or `10/5m`; raise SettingsError for anything else."""
+        problem = f'rate_limit: {text[:40]!r} is not a rate such as "50/s", "100/min" or "10/5m"'
+        if (match := _RATE.fullmatch(text)) is None:
+            raise SettingsError(problem)
+        count, digit, rest = match.groups()
+        try:
+            return cls(float(count), duration((digit or "1") + rest))
+        except (ValueError, OverflowError) as error:
+            raise SettingsError(problem) from error
+
+
+class RateLimiter:
+    """Reserves a few tokens at a time, and hands each out when it is due."""
+
+    def __init__(self, store: TokenBuckets, consumer: str, limit: RateLimit) -> None:
+        self._store = store
+        self._consumer = consumer
+        self._interval = limit.per / limit.count
+        self._burst = limit.burst or math.ceil(_DEFAULT_BURST / self._interval)
+        self._lifetime = max(self._interval / 2, 2 * _DEFAULT_BURST).total_seconds()
+        self._due: deque[float] = deque()
+        self._ask_at = -math.inf
+        self._lock = asyncio.Lock()
+
+    async def acquire(self, demand: Callable[[], int]) -> bool:
+        """Wait for a token; return False once `demand`, the number that could start now, is 0."""
+        async with self._lock:
+            while wanted := demand():
+                wait = (self._due[0] if self._due else self._ask_at) - time.monotonic()
+                if wait > 0:
+                    await asyncio.sleep(min(wait, _POLL))
+                elif not self._due:
+                    await self.reserve(wanted)
+                else:
+                    self._due.popleft()
+                    if -wait <= self._lifetime:  # old tokens would add up to a burst
+                        return True
+            return False
+
+    async def reserve(self, wanted: int) -> None:
+        """Ask the store for tokens; raises StoreError."""
+        tokens, delay = await self._store.take_tokens(
+            self._consumer, interval=self._interval, burst=self._burst, wanted=wanted
+        )
+        now = time.monotonic()
+        delays = (delay + number * self._interval for number in range(tokens))
+        self._due.extend(now + max(wait.total_seconds(), 0) for wait in delays)
+        if wanted and not tokens:
+            # Without jitter, the process nearest to the database would get every token.
+            self._ask_at = now + delay.total_seconds() + random.random() / 2  # noqa: S311

@@ -1,0 +1,300 @@
+"""Handlers with transaction=False."""
+
+import asyncio
+import threading
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+
+import pytest
+
+from postroom import Backoff, Consumer, IgnoreStale, ParkGaps, Postroom, Query, events
+from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
+from postroom.message import Message
+from postroom.operations import Operations
+from postroom.route import local_type
+from postroom.testing.harness import Harness
+from tests.connections.mysql import on_servers
+from tests.consumer.conftest import SHORT, Invoiced, OrderPlaced, _message
+from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.consumer.test_inbox_worker import Gate, drained, orders, running, store
+from tests.consumer.test_mysql import KINDS, mysql_billing
+from tests.support.waiting import until
+
+
+@pytest.fixture(params=SERVERS[:1])
+async def server(request):
+    async with postgresql_billing("async asyncpg", request.param) as billing:
+        yield billing
+
+
+def caller(billing, handler=None, **options):
+    async def invoice(order, context):
+        await context.put(Invoiced(order.customer, order.number))
+        await billing.invoke(order, context)
+
+    defaults = {
+        "begin": billing._transactions()[0],
+        "retry": SHORT,
+        "probe": Backoff(initial=0.01, maximum=0.05),
+        "observers": [billing.events.append],
+    }
+    consumer = Consumer("billing", store=billing.store, **defaults | options)
+    consumer.on(OrderPlaced, transaction=False)(handler or invoice)
+    return consumer
+
+
+async def invoices(billing):
+    return [row.message for row in await billing.store.find(Query(route="default"), limit=999)]
+
+
+def errors(billing):
+    return [event.error for event in billing.events if isinstance(event, events.HandlerFailed)]
+
+
+async def check_retry_and_duplicate(billing, *, awaited):
+    calls = []
+
+    def request(order, context):
+        calls.append((order.number, context.idempotency_key("charge")))
+        if len(calls) == 1:
+            raise ConnectionRefusedError("the API is down")
+
+    def charge(order, context):
+        context.put(Invoiced(order.customer, order.number))
+        request(order, context)
+
+    async def charge_async(order, context):
+        await context.put(Invoiced(order.customer, order.number))
+        request(order, context)
+
+    sent = await billing.publish(*orders(2, keys=1))
+    async with running(billing, caller(billing, charge_async if awaited else charge, batch=4)):
+        await until(lambda: billing.count(events.Committed) == 2)
+        await billing.publish(*sent)
+        await until(billing.done(4))
+        await drained(billing)
+
+    assert [number for number, _ in calls] == [0, 0, 1]
+    assert calls[0] == calls[1]
+    causes = [message.headers["causation-id"] for message in await invoices(billing)]
+    assert causes == [message.id for message in sent]
+    assert errors(billing) == ["ConnectionRefusedError: the API is down"]
+    assert not billing.count(events.ConsumerPaused)
+
+
+@pytest.mark.parametrize("awaited", [False, True])
+async def test_a_retry_has_the_same_key_and_a_duplicate_makes_no_call(billing, awaited):
+    await check_retry_and_duplicate(billing, awaited=awaited)
+
+
+@pytest.mark.parametrize("setup", on_servers(KINDS, ("pymysql",)))
+async def test_on_mysql(setup):
+    async with mysql_billing(*setup) as billing:
+        await check_retry_and_duplicate(billing, awaited=True)
+
+
+async def test_calls_hold_no_transaction(server):
+    gate, open_now, most = Gate(server), [], []
+
+    @asynccontextmanager
+    async def begin():
+        open_now.append(None)
+        most.append(len(open_now))
+        try:
+            async with server.begin() as connection:
+                yield connection
+        finally:
+            open_now.pop()
+
+    store(server, orders(40, keys=40))
+    async with running(server, caller(server, begin=begin, concurrency=40, broker=None)):
+        await until(lambda: len(gate.started) == 40 and not open_now)
+        gate.open()
+        await drained(server)
+
+    assert max(most) <= 5  # and one of them is a probe
+
+
+async def test_a_stored_duplicate_makes_no_call(server):
+    gate = Gate(server, -1)
+    async with running(server, caller(server)):
+        for _ in range(2):
+            store(server, orders(1, keys=1), id="same")
+            await drained(server)
+
+    assert gate.started == [0]
+
+
+async def test_a_database_error_after_the_call_does_not_repeat_it(server):
+    gate = Gate(server)
+    store(server, orders(2, keys=1))
+    async with running(server, caller(server)):
+        await until(lambda: gate.started)
+        server.query("alter table postroom_inbox rename to unavailable")
+        gate.open()
+        await until(lambda: server.count(events.ConsumerPaused) > 2)
+        server.query("alter table unavailable rename to postroom_inbox")
+        await drained(server)
+
+    assert gate.started == [0, 1]
+    assert len(await invoices(server)) == 2
+
+
+async def test_a_former_owner_commits_nothing(server):
+    gate = Gate(server)
+    store(server, orders(1, keys=1))
+    async with running(server, caller(server, lease="1h")) as stop:
+        await until(lambda: gate.started)
+        server.query("update postroom_lane set epoch = epoch + 1, owner = 'peer'")
+        gate.open()
+        await until(lambda: errors(server))
+        stop.set()
+
+    assert "lost its lease" in errors(server)[0]
+    assert not await invoices(server)
+    assert server.query("select count(*) from postroom_inbox") == [(0,)]
+
+
+async def test_a_call_is_cancelled_when_the_lease_expires(server, monkeypatch):
+    async def unreachable(*_args, **_options):
+        raise StoreUnavailable("no route to the database")
+
+    gate = Gate(server)
+    store(server, orders(1, keys=1))
+    async with running(server, caller(server, lease=0.5)):
+        await until(lambda: gate.started)
+        with monkeypatch.context() as patch:
+            patch.setattr(server.store, "lease", unreachable)
+            await until(lambda: errors(server))
+        gate.open()
+        await drained(server)
+
+    assert {event.attempt for event in server.events if hasattr(event, "attempt")} == {1}
+    assert len(await invoices(server)) == 1
+
+
+@pytest.mark.slow
+async def test_a_stopping_process_keeps_its_lease_until_its_call_ends(server):
+    gate = Gate(server, 0)
+    store(server, orders(2, keys=1))
+    async with running(server, caller(server, lease=2, broker=None)) as stop:
+        await until(lambda: gate.started)
+        stop.set()
+        async with running(server, caller(server, lease=2, broker=None)):
+            store(server, [OrderPlaced("other", 7)])
+            await until(lambda: 7 in gate.started and server.count(events.Renewed) > 10)
+            assert gate.started == [0, 7]
+            gate.open()
+            await drained(server)
+
+    assert gate.started == [0, 7, 1]
+
+
+async def test_a_timeout_fails_a_coroutine_that_swallows_it(simple):
+    async def hang(_order):
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    await simple.publish(*orders(1, keys=1))
+    consumer = caller(simple, hang, timeout=0.01)
+    await simple.consume(consumer, until=lambda: simple.count(events.DeadLettered))
+
+    assert errors(simple) == ["handler hang exceeded its timeout of 0.01 s"] * 2
+
+
+@pytest.mark.parametrize(("checks", "expected"), [(False, [0, 1]), (True, [0, 0, 1])])
+async def test_a_key_waits_for_a_thread_that_exceeds_its_timeout(simple, checks, expected):
+    release, ended = threading.Event(), []
+
+    def slow(order, context):
+        release.wait(60)
+        ended.append(order.number)
+        if checks and len(ended) == 1:
+            context.raise_if_cancelled()
+
+    await simple.publish(*orders(2, keys=1))
+    async with running(simple, caller(simple, slow, timeout=0.01)):
+        await until(lambda: any("cannot be stopped" in str(event) for event in simple.events))
+        assert simple.count(events.Handling) == 1
+        release.set()
+        await until(lambda: simple.count(events.Committed) == 2)
+
+    assert ended == expected
+
+
+@pytest.mark.parametrize(("rule", "expected"), [(IgnoreStale(), [2]), (ParkGaps(), [1, 2])])
+async def test_versions_are_checked_before_the_call(simple, rule, expected):
+    gate = Gate(simple, -1)
+    await simple.publish(*(replace(_message(OrderPlaced("ann", n)), version=n) for n in (2, 1)))
+    async with running(simple, caller(simple, versions=rule)):
+        await until(lambda: simple.done(2)() and not simple.stored())
+
+    assert gate.started == expected
+
+
+async def test_a_key_is_ordered_across_both_kinds_of_handler(simple):
+    steps, contexts = [], []
+
+    async def call(_order, context):
+        await asyncio.sleep(0.02)
+        contexts.append(context)
+        steps.append("call")
+
+    consumer = caller(simple, call)
+    consumer.on(Invoiced)(lambda _event: steps.append("write"))
+
+    @consumer.middleware
+    def record(context):
+        steps.append(hasattr(context, "connection"))
+        yield
+
+    await simple.publish(OrderPlaced("ann", 1), _message(Invoiced("ann", 1)))
+    await simple.consume(consumer, until=lambda: simple.count(events.Committed) == 2)
+
+    assert steps == [False, "call", True, "write"]
+    with pytest.raises(NoTransaction):
+        await contexts[0].put(Invoiced("ann", 2))
+
+
+async def test_the_mode_broker_is_refused(simple):
+    with pytest.raises(SettingsError, match="transaction=False needs stored messages"):
+        caller(simple, mode="broker")
+
+
+def mailer(tmp_path):
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker="memory:")
+    sent = []
+
+    @app.consumer("mail", broker=None, rate_limit="9/s").on(
+        local_type("mail", "send"), transaction=False
+    )
+    def send(message, context):
+        context.note("HTTP 202")
+        sent.append(message.id)
+
+    return app, sent, Message(type=local_type("mail", "send"), payload=b"{}")
+
+
+async def test_a_note_is_in_the_timeline_and_is_no_failure(tmp_path):
+    app, sent, message = mailer(tmp_path)
+    async with app:
+        await app.store.migrate()
+        with app.begin() as session:
+            app.put(session, message)
+        async with app.running_consumer(app.consumers[0]):
+            await until(lambda: sent)
+    async with app:
+        timeline = await Operations(app).timeline(message.id)
+        assert not await app.store.failures(message.id)
+
+    assert [step.text for step in timeline.steps] == ["HTTP 202", "handled"]
+
+
+def test_the_harness_runs_the_handler(tmp_path):
+    app, sent, message = mailer(tmp_path)
+    with Harness(app) as outbox:
+        with app.begin() as session:
+            app.put(session, message)
+        outbox.drain()
+
+    assert sent == [message.id]

@@ -1,0 +1,78 @@
+"""Delays that a handler chooses, and retry policies that last for days."""
+
+import time
+from datetime import UTC, datetime, timedelta
+from email.utils import format_datetime
+
+import pytest
+
+from postroom import Backoff, Query, RetryAfter, RetryPolicy, State, events
+from tests.consumer.conftest import OrderPlaced, numbers
+from tests.consumer.test_inbox_worker import orders, running
+from tests.support.waiting import until
+
+
+@pytest.mark.parametrize("counts", [True, False])
+@pytest.mark.parametrize("batch", [1, 4])
+@pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
+async def test_the_key_waits_for_the_delay(simple, mode, batch, counts):
+    times, attempts = [], []
+
+    def throttle(order, context):
+        if order.number == 0:
+            times.append(time.monotonic())
+            attempts.append(context.attempt)
+            if len(times) <= 3:
+                raise RetryAfter(0.03, "HTTP 429", count_attempt=counts) from ConnectionError()
+
+    simple.invoke = throttle
+    await simple.publish(*orders(2, keys=1))
+    consumer = simple.consumer(mode=mode, batch=batch, errors={Exception: "dead"})
+    await simple.consume(consumer, until=lambda: ("key-0", 1) in simple.effects())
+
+    assert attempts == ([1, 2, 3] if counts else [1] * 4)
+    assert numbers(simple.effects(), "key-0") == ([1] if counts else [0, 1])
+    assert times[1] - times[0] > 0.025
+    assert not simple.count(events.ConsumerPaused)
+
+
+async def test_a_long_delay_is_stored_and_other_keys_pass(simple):
+    def throttle(order, _context):
+        if order.customer == "ann":
+            raise RetryAfter("2d", "quota", count_attempt=False)
+
+    simple.invoke = throttle
+    await simple.publish(OrderPlaced("ann", 1), OrderPlaced("bob", 1))
+    async with running(simple, broker="default"):
+        await until(simple.done(2))
+
+    (row,) = await simple.store.find(Query(states=[State.WAITING]), limit=9)
+    assert (row.attempts, row.error, row.due_at - row.created_at) == (0, "quota", timedelta(2))
+    assert simple.effects() == [("bob", 1)]
+
+
+@pytest.mark.parametrize(
+    ("given", "seconds"),
+    [("120", 120), (1.5, 1.5), ("2m", 120), (-5, 0.01), ("Wed, 21 Oct 2015 07:28:00 GMT", 0.01)],
+)
+def test_forms_of_the_delay(given, seconds):
+    assert RetryAfter(given).delay == timedelta(seconds=seconds)
+
+
+def test_an_http_date():
+    header = format_datetime(datetime.now(UTC) + timedelta(days=2, hours=1), usegmt=True)
+    assert RetryAfter(header).delay.days == 2
+
+
+@pytest.mark.parametrize("given", ["soon", "nan", float("inf"), None])
+def test_an_invalid_delay_is_named(given):
+    with pytest.raises((TypeError, ValueError), match="delay"):
+        RetryAfter(given)
+
+
+@pytest.mark.parametrize("backoff", [None, Backoff(), Backoff(initial="1d", maximum="1d")])
+def test_a_policy_lasts_for_its_period_whatever_the_jitter(backoff):
+    policy = RetryPolicy.lasting("3d", backoff=backoff)
+    delays = [policy.backoff.delay(n, lambda: 1) for n in range(1, policy.max_attempts)]
+
+    assert sum(delays[:-1], timedelta()) < timedelta(days=3) <= sum(delays, timedelta())

@@ -1,0 +1,89 @@
+"""Handlers with inbox=False."""
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+from postroom import events
+from postroom.consumer.handlers import Handlers
+from tests.connections.mysql import on_servers
+from tests.consumer.conftest import Invoiced, OrderPlaced, _message, billing_on, numbers
+from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.consumer.test_inbox_worker import orders, running
+from tests.consumer.test_mysql import mysql_billing
+from tests.support.waiting import until
+
+DATABASES = [
+    (asynccontextmanager(billing_on), "sqlite3", None),
+    *(
+        pytest.param(
+            (postgresql_billing, kind, *SERVERS[0].values), marks=SERVERS[0].marks, id=kind
+        )
+        for kind in ("psycopg2", "async asyncpg")
+    ),
+    *(
+        pytest.param((mysql_billing, *setup.values[0]), marks=setup.marks, id=setup.id)
+        for setup in on_servers(("pymysql",), ("pymysql",))
+    ),
+]
+
+
+@pytest.fixture(params=DATABASES)
+async def billing(request, tmp_path):
+    opened, kind, server = request.param
+    async with opened(kind, server or tmp_path / "billing.db") as billing:
+        yield billing
+
+
+def without_inbox(billing, **options):
+    ordinary = billing.consumer(**options)
+    consumer = replace(ordinary, handlers=Handlers())
+    consumer.on(OrderPlaced, inbox=False)(next(iter(ordinary.handlers)))
+    return consumer
+
+
+@pytest.mark.parametrize(("mode", "batch"), [("direct", 1), ("direct", 4), ("broker", 1)])
+async def test_retries_keep_the_order_and_a_duplicate_runs_again(billing, mode, batch):
+    def fail_once(order, context):
+        if (order.number, context.attempt) == (0, 1):
+            raise ValueError("not yet")
+
+    billing.invoke = fail_once
+    sent = await billing.publish(*orders(4, keys=1))
+    async with running(billing, without_inbox(billing, mode=mode, batch=batch)):
+        await until(lambda: billing.count(events.Committed) == 4 and not billing.stored())
+        await billing.publish(sent[-1])
+        await until(lambda: billing.count(events.Committed) == 5)
+
+    assert numbers(billing.effects(), "key-0") == [0, 1, 2, 3, 3]
+    assert billing.query("select count(*) from postroom_inbox")[0][0] == 0
+
+
+async def test_a_rollback_by_the_handler_does_not_lose_the_effect(billing):
+    def roll_back(_order, context):
+        if context.attempt > 1:
+            return None
+        if "async" in billing.kind:
+            return context.connection.execute("rollback; begin")
+        for sql in ("rollback", "begin"):
+            context.connection.cursor().execute(sql)
+        return None
+
+    billing.invoke = roll_back
+    await billing.publish(*orders(1, keys=1))
+    await billing.consume(without_inbox(billing), until=billing.done(1))
+
+    assert numbers(billing.effects(), "key-0") == [0]
+    assert billing.count(events.HandlerFailed) == 1
+
+
+async def test_other_handlers_of_a_batch_keep_their_inbox(simple):
+    consumer, handled = without_inbox(simple, batch=4), []
+    consumer.on(Invoiced)(handled.append)
+    invoice = _message(Invoiced("ann", 1))
+    await simple.publish(OrderPlaced("bob", 1), invoice, invoice)
+    await simple.consume(consumer, until=simple.done(3))
+
+    assert handled == [Invoiced("ann", 1)]
+    assert simple.query("select message_id from postroom_inbox") == [(invoice.id,)]
