@@ -12,7 +12,8 @@ A dialect's `queries.sql` must define these, and may override any in `stores/sql
 - retention: `prune-sent`, `prune-inbox`, `prune-starts`, `prune-versions`, `prune-failures`,
   `may-prune-failures`
 - the caller's transaction, as `Writer` specifies: `cancel`, `move`, `mark`, `mark-behind`,
-  `unmark`, `keep`, `start`, `advance`, `advance-by-one`, `passed`, `hurry`, `has-epoch`, `unblocked`
+  `unmark`, `keep`, `start`, `advance`, `advance-by-one`, `passed`, `hurry`, `has-epoch`,
+  `unblocked`
 
 Unless it has a single writer, it also needs `lock-leases`, and `lock-lanes` for `change_many`.
 `_statement` must bind `mark-many` and `mark-many-behind`, as queries of their own or row by row.

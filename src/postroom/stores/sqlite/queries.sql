@@ -146,7 +146,7 @@ where route = :route and number = :number and epoch = :epoch and owner is not nu
 -- name: leave-lanes
 update postroom_lane set owner = null, epoch = epoch + 1 where owner = :owner;
 
--- name: has-epoch
+-- name: owned
 select 1 from postroom_lane
 where route = ? and number = ? and epoch = ? and owner is not null;
 
