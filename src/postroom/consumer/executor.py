@@ -125,10 +125,6 @@ def executor_for(options: ConsumerOptions) -> HandlerExecutor:
     return _TaskExecutor(options) if True in kinds else _ThreadExecutor(options)
 
 
-class _WrongBeginError(SettingsError):
-    """`begin` is async and the executor is not, or the reverse."""
-
-
 class _AdaptiveExecutor:
     """Follows the kind of `begin`, for a consumer none of whose handlers runs in it."""
 
@@ -144,9 +140,12 @@ class _AdaptiveExecutor:
     ) -> T:
         if len(self._candidates) > 1:
             try:
-                return await self._candidates[0].run(work, cause, span)
-            except _WrongBeginError:
+                result = await self._candidates[0].run(work, cause, span)
+            except SettingsError:  # `begin` is of the other kind
                 del self._candidates[:-1]
+            else:
+                del self._candidates[1:]
+                return result
         return await self._candidates[0].run(work, cause, span)
 
     def close(self) -> None:
@@ -284,7 +283,7 @@ class _TaskExecutor(_Executor):
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         block: Any = self._options.begin()
         if not hasattr(block, "__aenter__"):
-            raise _WrongBeginError(
+            raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
                 "`async with` cannot use; make the handlers plain functions, or use an async "
                 "`begin` or engine"
@@ -441,7 +440,7 @@ class _ThreadExecutor(_Executor):
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         block: Any = self._options.begin()
         if not hasattr(block, "__enter__"):
-            raise _WrongBeginError(
+            raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
                 "`with` cannot use; make the handlers coroutine functions (async def), or use a "
                 "sync `begin` or engine"
