@@ -10,7 +10,7 @@ from pathlib import Path
 from bench import console, held, latency, memory, put, rate, search, telemetry
 from bench.mysql import database as mysql_database
 from bench.mysql import server as mysql
-from bench.postgresql import full, inbox, relays, released, snapshot, stored, tenants
+from bench.postgresql import calls, full, inbox, relays, released, snapshot, stored, tenants
 from bench.postgresql import server as postgresql
 from bench.postgresql.database import PostgresqlDatabase, prepared
 from bench.report import Measure, Result
@@ -41,6 +41,7 @@ POSTGRESQL: Mapping[str, Callable[[PostgresqlDatabase, Scale], Iterator[Result]]
     "full": full.measure,
     "held": held.measure_postgresql,
     "stored": stored.measure,
+    "calls": calls.measure,
     "released": released.measure,
     "relays": relays.measure,
     "latency": latency.measure_postgresql,

@@ -58,6 +58,8 @@ class ProcessConfig:
     """How many times a handler may start on a message without finishing before it is dead."""
     pause: float = 0
     """Seconds that the handler sleeps per message."""
+    api_port: int = 0
+    """If set, the handler has no transaction and calls the API on this loopback port."""
 
     # lockers
     database: str = ""

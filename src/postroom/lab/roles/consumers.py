@@ -1,12 +1,17 @@
 """The shipping and billing consumers: write one effect per order, in the inbox transaction."""
 
 import asyncio
+import json
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import asdict
 from datetime import timedelta
+from functools import partial
+from http.client import HTTPConnection
 from typing import Any
 
-from postroom.consumer import AsyncContext, Consumer, Context
+from postroom.consumer import AsyncContext, CallContext, Consumer, Context
 from postroom.lab import shop
 from postroom.lab.databases.base import HandlerClient, Write
 from postroom.lab.faults import planted_bugs
@@ -14,7 +19,8 @@ from postroom.lab.faults.kill_points import Trigger
 from postroom.lab.journal import Journal
 from postroom.lab.roles.config import ProcessConfig
 from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on_sigterm
-from postroom.retry import Backoff, RetryPolicy
+from postroom.lab.servers.flaky_api import CLIENT_TIMEOUT
+from postroom.retry import Backoff, RetryAfter, RetryPolicy
 
 _MAX_IDLE = 1.0
 _NO_CHANGE: Sequence[Write] = (("DELETE FROM served WHERE 1 = ?", (0,)),)
@@ -45,7 +51,8 @@ async def _run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> Non
             lease=timedelta(seconds=config.lease),
             observers=(journal.observe, trigger.observe),
         )
-        consumer.on(shop.OrderPlaced)(_handler(config, access))
+        handler = partial(_call, config.api_port) if config.api_port else _handler(config, access)
+        consumer.on(shop.OrderPlaced, transaction=not config.api_port)(handler)
         journal.write("ready", client=access.client)
         try:
             await consumer.run(broker, stop)
@@ -70,6 +77,17 @@ def _handler(config: ProcessConfig, access: HandlerClient) -> Callable[[Any, Any
             access.write(context.connection, then)
 
     return handle_async if access.is_async else handle
+
+
+def _call(port: int, order: shop.OrderPlaced, context: CallContext) -> None:
+    body = json.dumps([context.consumer, context.message.id, asdict(order)])
+    with closing(HTTPConnection("127.0.0.1", port, timeout=CLIENT_TIMEOUT)) as connection:
+        connection.request("POST", "/", body, {"Idempotency-Key": context.idempotency_key("post")})
+        response = connection.getresponse()
+    if response.status == 429:
+        raise RetryAfter(response.headers["Retry-After"], "HTTP 429", count_attempt=False)
+    if response.status != 204:
+        raise RuntimeError(f"HTTP {response.status}")
 
 
 def _pauses(total: float) -> Iterator[tuple[float, Sequence[Write]]]:

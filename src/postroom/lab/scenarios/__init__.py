@@ -6,6 +6,7 @@ from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios import (
     broker_servers,
     brokers,
+    calls,
     clusters,
     consumers,
     contention,
@@ -28,6 +29,7 @@ SCENARIOS: Sequence[Scenario] = (
     *ordering.SCENARIOS,
     *contention.SCENARIOS,
     *consumers.SCENARIOS,
+    *calls.SCENARIOS,
     *partitions.SCENARIOS,
     *database_servers.SCENARIOS,
     *failover.SCENARIOS,
