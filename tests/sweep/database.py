@@ -24,7 +24,7 @@ _STORE_ERRORS = {
     "timeout": partial(StoreUnavailable, "injected timeout"),
     "refusal": partial(StoreError, "injected refusal"),
 }
-_READS = {"read", "find", "now", "inboxes", "located", "started"}
+_READS = {"read", "find", "now", "inboxes", "located", "started", "handled"}
 _WAKING = {"replay", "give", "leave"}
 
 

@@ -33,10 +33,11 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
 from postroom.consumer.threads import ThreadPool, Timeout
-from postroom.errors import printable
+from postroom.errors import StoreError, StoreUnavailable, printable
 from postroom.lane import Lane
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
+from postroom.store import InboxLookup
 from postroom.tracing import ProcessSpan
 
 _LEASE_CHECK = 1.0
@@ -71,6 +72,8 @@ class CallRunner:
         self._middleware = MiddlewareStack(options.name, options.handlers)
         self._outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
         self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")
+        self._inbox = options.store if isinstance(options.store, InboxLookup) else None
+        self._lookups = asyncio.Semaphore(2)  # the store must stay free for the lease
         self.unrecorded = BoundedCache[tuple[int, str], Puts]()
         """By seq and id: calls that succeeded, so that a database error does not repeat them."""
         self.running: set[object] = set()
@@ -102,9 +105,12 @@ class CallRunner:
         puts = self.unrecorded.get((claim.seq, message.id)) if claim else None
         if puts is None:
             handler, event = options.handlers.of(message, options.max_payload_bytes)
-            checked = await persistently_async(lambda: record(None, is_head=is_head), options.clock)
-            if checked is not Result.DONE:
-                return checked
+            # Only a transaction checks versions, and waits for the commit of a former owner.
+            is_routine = claim is not None and not suspect and options.versions is None
+            if not (is_routine and await self._is_new(message)):
+                check = partial(record, None, is_head=is_head)
+                if (checked := await persistently_async(check, options.clock)) is not Result.DONE:
+                    return checked
         try:
             if puts is None:
                 puts = await self._call(handler, event, message, attempt, claim=claim, span=span)
@@ -115,6 +121,18 @@ class CallRunner:
             if result is not Result.DONE:
                 self._emit(events.RolledBack(consumer=options.name, message=message))
         return result
+
+    async def _is_new(self, message: Message) -> bool:
+        """Return True if the store sees no inbox row, which is cheaper than a transaction."""
+        if self._inbox is None:
+            return False
+        try:
+            async with self._lookups:
+                return self._options.name not in await self._inbox.handled(message.id)
+        except StoreError as error:
+            if not isinstance(error, StoreUnavailable):
+                self._inbox = None  # its role may not read the inbox
+            return False
 
     async def _call(
         self,
