@@ -62,6 +62,7 @@ nav:
       - guides/debezium.md
   - Consuming:
       - guides/consumers.md
+      - guides/external-calls.md
       - guides/middleware.md
       - guides/slow-handlers.md
       - guides/partitions.md
