@@ -77,6 +77,8 @@ nav:
       - guides/console.md
       - guides/failures.md
       - guides/incident.md
+      - guides/reconcile.md
+      - guides/restore.md
       - guides/runbook.md
   - Extending:
       - guides/drivers.md

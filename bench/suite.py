@@ -10,7 +10,17 @@ from pathlib import Path
 from bench import console, held, latency, memory, put, rate, search, telemetry
 from bench.mysql import database as mysql_database
 from bench.mysql import server as mysql
-from bench.postgresql import calls, full, inbox, relays, released, snapshot, stored, tenants
+from bench.postgresql import (
+    calls,
+    full,
+    inbox,
+    reconcile,
+    relays,
+    released,
+    snapshot,
+    stored,
+    tenants,
+)
 from bench.postgresql import server as postgresql
 from bench.postgresql.database import PostgresqlDatabase, prepared
 from bench.report import Measure, Result
@@ -42,6 +52,7 @@ POSTGRESQL: Mapping[str, Callable[[PostgresqlDatabase, Scale], Iterator[Result]]
     "held": held.measure_postgresql,
     "stored": stored.measure,
     "calls": calls.measure,
+    "reconcile": reconcile.measure,
     "released": released.measure,
     "relays": relays.measure,
     "latency": latency.measure_postgresql,

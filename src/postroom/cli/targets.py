@@ -125,6 +125,16 @@ class Targets:
             self.warn(about([name], failure.reason), failure.code)
         return results.done
 
+    async def in_turn(
+        self, work: Callable[[Postroom], Awaitable[T]], names: Iterable[str] | None = None
+    ) -> dict[str, T]:
+        """Work on one outbox at a time, because each opens and closes the stores they share."""
+        everything = [""] if isinstance(self._application, Postroom) else sorted(self._application)
+        results: dict[str, T] = {}
+        for name in everything if names is None else names:
+            results |= await self.on([name], work)
+        return results
+
     def document(
         self, results: Mapping[str, T], convert: Callable[[T], Mapping[str, object]]
     ) -> dict[str, object]:

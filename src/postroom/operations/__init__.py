@@ -22,6 +22,8 @@ from postroom.operations.dead.oldest import DeadMessages
 from postroom.operations.dead.sources import DeadMessage
 from postroom.operations.lists import DeadListing, Listing, Lists
 from postroom.operations.notices import Notice
+from postroom.operations.reconcile.candidates import MissingMessage
+from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult
 from postroom.operations.selection import Selection
@@ -40,6 +42,7 @@ __all__ = [
     "Change",
     "ChangeResult",
     "CheckReport",
+    "ConsumerBalance",
     "ConsumerForecast",
     "ConsumerOutcome",
     "ConsumerStatus",
@@ -52,6 +55,7 @@ __all__ = [
     "HealthReport",
     "Listing",
     "Lists",
+    "MissingMessage",
     "Monitor",
     "Notice",
     "Operations",
@@ -60,6 +64,7 @@ __all__ = [
     "PreviewedMessage",
     "Prune",
     "PruneResult",
+    "Reconciliation",
     "Repair",
     "ReplayControl",
     "ReplayProgress",

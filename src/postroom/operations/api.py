@@ -26,6 +26,9 @@ from postroom.operations.dead.oldest import DeadMessages, oldest_dead
 from postroom.operations.dead.scan import MessageScan, Scope
 from postroom.operations.lists import Listing, Lists
 from postroom.operations.members import AnyConsumer
+from postroom.operations.reconcile.compare import compare
+from postroom.operations.reconcile.model import Reconciliation
+from postroom.operations.reconcile.repair import plan_repair
 from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, checked_limit, find_message
@@ -228,6 +231,22 @@ class Operations:
         """Return the audit log, newest first; `consumers` are as for `blocked_keys`."""
         return _complete(await Lists(self._postroom, consumers).audit(limit=limit))
 
+    async def reconcile(
+        self,
+        selection: Selection | None = None,
+        *,
+        consumers: Sequence[Consumer] = (),
+        progress: Callable[[int, float], object] | None = None,
+    ) -> Reconciliation:
+        """Compare the sent messages with the inboxes of `consumers`, by default the application's.
+
+        `since` and `until` select by the time of sending. `progress` gets the number of messages
+        so far, and their estimated fraction. If some have no record, it watches the consumer's
+        queue for a few seconds.
+        """
+        selection = Selection() if selection is None else _checked(selection)
+        return await compare(await self._sources(consumers), selection, progress)
+
     async def _sources(self, consumers: Sequence[Consumer]) -> Sources:
         return await Sources(
             self._postroom, consumers, passive=self._passive, groups=self._groups
@@ -341,6 +360,14 @@ class Operations:
         require_owner(scope, consumers or self._postroom.consumers)
         plan = partial(plan_unsent, action="discard", scope=scope)
         return self._change(plan, selection, consumers, limit)
+
+    def repair(self, report: Reconciliation) -> Change:
+        """Store the report's missing messages in their consumers' inboxes, each key in order.
+
+        A message that has arrived meanwhile is skipped, so it is safe to apply it again.
+        """
+        check_arguments(Operations.repair, InvalidOperation, report=report)
+        return Change(self._postroom, partial(plan_repair, report), Selection(), limit=None)
 
     def release(
         self, selection: Selection, *, limit: int | None = None, consumers: Sequence[Consumer] = ()

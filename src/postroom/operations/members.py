@@ -73,3 +73,11 @@ def for_reading(postroom: Postroom, consumer: AnyConsumer) -> Consumer:
             return consumer.for_outbox(postroom)  # raises the error that explains it
         consumer = consumer.template(postroom.name)
     return replace(consumer, store=postroom.store).within(postroom.routes)
+
+
+def receiving_from(postroom: Postroom, consumers: Iterable[AnyConsumer]) -> list[Consumer]:
+    """Return all consumers that this outbox can send to, without calling `begin_for`."""
+    return [
+        consumer if isinstance(consumer, Consumer) else for_reading(postroom, consumer)
+        for consumer in consumers
+    ]

@@ -15,6 +15,7 @@ from postroom.lab.brokers.base import (
     MANAGED_SERVER,
     PARTITIONS,
     PROXY,
+    PURGE,
     ROUTING,
     SIZE_LIMIT,
     STAND_IN,
@@ -53,7 +54,7 @@ BROKERS: Mapping[str, BrokerInfo] = {
     "rabbitmq": BrokerInfo(
         scheme="amqp",
         package="pamqp",
-        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, PARTITIONS}),
+        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, PARTITIONS, PURGE}),
         managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING, SIZE_LIMIT, CLUSTER}),
     ),
     "kafka": BrokerInfo(

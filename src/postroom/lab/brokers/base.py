@@ -28,7 +28,9 @@ STAND_IN = "stand-in"
 BLOCKING = "alarm"
 SIZE_LIMIT = "limit"
 PARTITIONS = "partitions"
+PURGE = "purge"
 SKIP_REASONS: Mapping[str, str] = {
+    PURGE: "needs a broker on which the lab can purge one queue",
     EMBEDDED_FILE: "needs the embedded broker",
     TOPOLOGY: "needs a broker whose topology must be created first",
     PROXY: "needs a broker that can be reached through a TCP proxy",
@@ -144,6 +146,14 @@ class Unbindable(Protocol):
 
     def bind(self) -> None:
         """Restore routing, atomically for all groups."""
+        ...
+
+
+class Purgeable(Protocol):
+    """A broker with a queue for each group (capability PURGE)."""
+
+    def purge(self, group: str) -> None:
+        """Delete the group's ready messages."""
         ...
 
 

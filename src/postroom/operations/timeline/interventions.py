@@ -10,7 +10,7 @@ from postroom.message import State
 from postroom.operations.timeline.evidence import Evidence
 from postroom.store import AuditRecord, consumer_of, inbox_route
 
-_ACTIONS = ("replay", "reprocess", "retry", "release", "discard")
+_ACTIONS = ("replay", "reprocess", "retry", "release", "discard", "repair")
 _FREES = {"dead": ("replay", "discard"), "retry": ("retry", "discard")}
 """The actions that apply to a message after a failure with this outcome."""
 _DISCARD_TIME = timedelta(seconds=5)

@@ -17,6 +17,7 @@ from postroom.store import Failure, consumer_of, inbox_route
 _DONE: Mapping[str, str] = {
     "replay": "replayed",
     "reprocess": "replayed",
+    "repair": "repaired",
     "retry": "retried",
     "release": "released",
     "discard": "discarded",

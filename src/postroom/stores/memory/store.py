@@ -6,8 +6,9 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
+from postroom._internal.reconciling import SentRow
 from postroom.lane import Lane, LeasedLanes
-from postroom.message import Entry, State
+from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
 from postroom.store import (
     KEPT_FAILURES,
@@ -15,12 +16,14 @@ from postroom.store import (
     AuditRecord,
     Failure,
     InboxStatus,
+    Kept,
     Query,
     RelayStatus,
     Stats,
     StoreFeatures,
     Swept,
     consumer_of,
+    inbox_route,
 )
 from postroom.stores.actions import (
     NO_CONSUMER,
@@ -245,6 +248,38 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             marks = self._tables.inbox.items()
             return {consumer: at for (consumer, marked), at in marks if marked == message_id}
+
+    async def sent_seqs(self, since: datetime | None) -> range:
+        """Return a range with the seqs of all rows."""
+        del since
+        with self._mutex:
+            return range(max(self._tables.outbox, default=0) + 1)
+
+    async def sent_rows(self, first_seq: int, *, limit: int) -> Sequence[SentRow]:
+        """Return the sent rows from this seq on, in order."""
+        query = Query(states=[State.SENT], after_seq=first_seq - 1)
+        return list(map(SentRow.of, await self.find(query, limit=limit)))
+
+    async def unmarked(self, consumer: str, message_ids: Sequence[str]) -> set[str]:
+        """Return those of the ids that the consumer's inbox does not have."""
+        with self._mutex:
+            return {given for given in message_ids if (consumer, given) not in self._tables.inbox}
+
+    async def audit_after(self, number: int, *, limit: int) -> Sequence[tuple[int, AuditRecord]]:
+        """Return the audit records after this number, oldest first."""
+        with self._mutex:
+            return list(enumerate(self._tables.audit, 1))[max(number, 0) :][:limit]
+
+    async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
+        """Store the messages that the consumer has neither marked nor stored; return how many."""
+        async with self.begin() as tx:
+            ids = [
+                message.id for message in messages if tx.run(self.keep([Kept(consumer, message)]))
+            ]
+        if ids:
+            detail = audit_detail(Query(route=inbox_route(consumer), ids=ids))
+            await self.record("repair", actor=actor, detail=detail, count=len(ids))
+        return len(ids)
 
     async def started(self, consumer: str, message_id: str) -> bool:
         """Return whether a `start` of this message is committed."""

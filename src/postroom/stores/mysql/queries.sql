@@ -154,6 +154,10 @@ where {one-key}
 -- name: retain
 update postroom_version force index (primary) set version = :version, gapless = 1 where {one-key};
 
+-- name: marked-among
+select message_key from postroom_inbox force index (primary)
+where consumer = :consumer and message_key in :keys;
+
 -- name: has-epoch
 select 1 from postroom_lane
 where route = unhex(:route) and number = :number and epoch = :epoch and owner is not null;

@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
+from typing import cast
 
 from postroom._internal.clock import Clock
 from postroom.diagnostics import Problem
@@ -26,6 +27,18 @@ _SAFE_PACKET = 1_000_000
 """Statements up to this size are sent without a check of `max_allowed_packet`."""
 
 
+def _in_hex(values: Values, now: int | None) -> Row:
+    bound: dict[str, Scalar] = {"now": now}
+    for name, value in values.items():
+        if isinstance(value, str):
+            bound[name] = value.encode().hex()
+        elif value is None or isinstance(value, int):
+            bound[name] = value
+        else:
+            bound[name] = value.hex()
+    return bound
+
+
 class _MysqlCaller(Caller):
     rows_per_insert = 100
 
@@ -37,15 +50,7 @@ class _MysqlCaller(Caller):
         await self.executor.change("rollback to savepoint postroom_snapshot", {})
 
     def bind(self, values: Values) -> Row:
-        bound: dict[str, Scalar] = {"now": self.now}
-        for name, value in values.items():
-            if isinstance(value, str):
-                bound[name] = value.encode().hex()
-            elif value is None or isinstance(value, int):
-                bound[name] = value
-            else:
-                bound[name] = value.hex()
-        return bound
+        return _in_hex(values, self.now)
 
     async def change(self, sql: str, values: Values) -> int:
         return await self.executor.change(sql, await self._bind_checked(sql, values))
@@ -116,6 +121,9 @@ class MysqlStore(PollingStore):
         """Return the SQL of all migrations, to be run manually."""
         begin = "start transaction"  # with sql_mode=ORACLE, BEGIN opens a block
         return migrations.script(self._migrations, self._sql["migrated"], begin=begin, now="null")
+
+    def _own_values(self, row: Row) -> Row:
+        return _in_hex(cast("Values", row), self._now())
 
     def early_snapshot(self, *, batched: bool) -> Statement:
         """Return a first statement that counts 1 if a snapshot may start before a handler does."""

@@ -197,6 +197,14 @@ insert into postroom_version (consumer, key_hash, key, version, gapless, changed
 values (:consumer, :key_hash, :key, :version, true, {now})
 on conflict (consumer, key_hash) do update set version = excluded.version;
 
+-- name: marked-among
+-- One index lookup for each key, whatever the statistics say.
+select marked.message_key from unnest(cast(:keys as bytea[])) as wanted (key)
+cross join lateral (
+    select message_key from postroom_inbox
+    where message_key = wanted.key and consumer || '' = cast(:consumer as text) limit 1
+) as marked;
+
 -- name: has-epoch
 select 1 from postroom_lane
 where route = cast(:route as text) and number = cast(:number as smallint)

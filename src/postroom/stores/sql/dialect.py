@@ -8,6 +8,7 @@ A dialect's `queries.sql` must define these, and may override any in `stores/sql
 - operators: `record`, and for `change_many`: `unblock`
 - search: `where-header_text`, `where-ranges`, `has-key-index`
 - lists: `blockers-of-entry` (the blocking rows with the route and key of the outer query's row)
+- reconcile: `marked-among`
 - history: `handled-by`, `has-failures`, and for `change_many`: `record-failure`, `trim-failures`
 - retention: `prune-sent`, `prune-inbox`, `prune-starts`, `prune-versions`, `prune-failures`,
   `may-prune-failures`

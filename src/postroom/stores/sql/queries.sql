@@ -239,6 +239,24 @@ select count(*) from postroom_inbox where consumer = :consumer and handled_at < 
 -- name: retention
 select version from postroom_version where consumer = :consumer and key_hash = :key_hash;
 
+-- name: first-seq
+select min(seq) from postroom_outbox;
+
+-- name: first-sent-since
+select min(seq + 0) from {by-state} where state = 'sent' and settled_at >= :since;
+
+-- name: sent-rows
+-- Only the primary key must match, or each page would sort all sent rows.
+select entry.seq, entry.id, entry.route, entry.key, entry.type, entry.topic, entry.created_at,
+    entry.deliver_at, entry.expires_at, coalesce(entry.settled_at, 0)
+from postroom_outbox as entry
+where entry.seq >= :first_seq and case when entry.state = 'sent' then 1 else 0 end <> 0
+order by entry.seq limit :limit;
+
+-- name: records-after
+select number, at, actor, action, detail, count from postroom_audit
+where number > :number order by number limit :limit;
+
 -- name: lock-bucket
 -- No prune deletes a gapless row.
 insert into postroom_version (consumer, key_hash, key, version, gapless, changed_at)

@@ -6,13 +6,41 @@ from functools import partial
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
+from postroom._internal.reconciling import SentRow
 from postroom.lane import Lane
-from postroom.message import Entry
-from postroom.store import Activity, AuditRecord, Failure, InboxStatus, Query, Stats
-from postroom.stores.actions import NO_CONSUMER, RELEASE, Action, Cutoffs, discard_of, replay_of
+from postroom.message import Entry, Message
+from postroom.statement import Row
+from postroom.store import (
+    Activity,
+    AuditRecord,
+    Failure,
+    InboxStatus,
+    Kept,
+    Query,
+    Stats,
+    inbox_route,
+)
+from postroom.stores.actions import (
+    NO_CONSUMER,
+    RELEASE,
+    Action,
+    Cutoffs,
+    audit_detail,
+    discard_of,
+    replay_of,
+)
 from postroom.stores.intervals import Intervals
 from postroom.stores.rows import seen_key
-from postroom.stores.sql import admin, browsing, history, leases, migrations, retention, search
+from postroom.stores.sql import (
+    admin,
+    browsing,
+    history,
+    leases,
+    migrations,
+    reconciling,
+    retention,
+    search,
+)
 from postroom.stores.sql.dialect import Dialect, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
@@ -265,6 +293,47 @@ class SqlStore(SqlWriter):
     async def participants(self) -> Participants:
         """Return the relays and consumers, without counting rows."""
         return await self._dialect.read(admin.participants, admin=True)
+
+    # The methods of `Reconcilable`
+
+    async def sent_seqs(self, since: datetime | None) -> range:
+        """Return a range with the seqs of all rows that were sent since then."""
+        return await self._dialect.read(lambda tx: reconciling.sent_seqs(tx, since), admin=True)
+
+    async def sent_rows(self, first_seq: int, *, limit: int) -> Sequence[SentRow]:
+        """Return the sent rows from this seq on, in order."""
+        read = partial(reconciling.sent_rows, first_seq=first_seq, limit=limit)
+        return await self._dialect.read(read, admin=True)
+
+    async def unmarked(self, consumer: str, message_ids: Sequence[str]) -> set[str]:
+        """Return those of the ids that the consumer's inbox does not have."""
+        read = partial(reconciling.unmarked, consumer=consumer, message_ids=message_ids)
+        return await self._dialect.read(read, admin=True)
+
+    async def audit_after(self, number: int, *, limit: int) -> Sequence[tuple[int, AuditRecord]]:
+        """Return the audit records after this number, oldest first."""
+        return await self._dialect.read(lambda tx: reconciling.audit_after(tx, number, limit))
+
+    async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
+        """Store the messages that the consumer has neither marked nor stored; return how many."""
+        ids, route = [message.id for message in messages], inbox_route(consumer)
+
+        async def write(tx: Transaction) -> int:
+            stored = await admin.find(tx, Query(route=route, ids=ids), len(ids))
+            absent = await reconciling.unmarked(tx, consumer, ids)
+            absent -= {row.message.id for row in stored}
+            kept = [Kept(consumer, message) for message in messages if message.id in absent]
+            rows = map(self._own_values, self.keep(kept).rows)
+            if count := sum([await tx.change("keep", **row) for row in rows]):
+                detail = audit_detail(Query(route=route, ids=[row.message.id for row in kept]))
+                await admin.record(tx, "repair", actor, detail, count)
+            return count
+
+        return await self._dialect.write(write, admin=True) if messages else 0
+
+    def _own_values(self, row: Row) -> Row:
+        """Return a `Statement`'s values in the form that the store's own connection needs."""
+        return row
 
     # The methods of `Browsable`
 

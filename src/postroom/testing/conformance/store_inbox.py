@@ -5,6 +5,7 @@ from functools import partial
 
 import pytest
 
+from postroom._internal.reconciling import Reconcilable, SentRow
 from postroom.message import State
 from postroom.outcome import Dead, Retry
 from postroom.store import HandlerChecks, Kept, Query, TokenBuckets, inbox_route
@@ -61,6 +62,38 @@ class InboxTests(StoreHooks):
         (new, *_) = await stage.lease()
 
         assert [await stage.run(store.owned(lane)) for lane in (old, new)] == [0, 1]
+
+    async def test_sent_rows_are_read_in_pages(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, Reconcilable):
+            pytest.skip("the store does not support reconcile")
+        lanes = await stage.lease()
+        await stage.put(message("1", "k"), message("ü'2"))
+        await stage.send_all(lanes)
+        await stage.put(message("unsent"))
+        first, second = map(SentRow.of, await stage.rows(State.SENT))
+
+        for since in (None, stage.clock.now()):
+            assert {first.seq, second.seq} <= set(await store.sent_seqs(since))
+        assert list(await store.sent_rows(0, limit=1)) == [first]
+        assert list(await store.sent_rows(second.seq, limit=9)) == [second]
+
+    async def test_only_messages_without_a_record_are_redelivered(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, Reconcilable):
+            pytest.skip("the store does not support reconcile")
+        ids = ["handled", "stored", "z", "ü'"]
+        messages = [message(message_id, "k") for message_id in ids]
+        await stage.mark("shipping", "handled")
+        await stage.mark("billing", "z")
+        await stage.run(stage.store.keep([Kept("shipping", messages[1])]))
+
+        assert await store.unmarked("shipping", ids) == set(ids[1:])
+        assert await store.redeliver("shipping", messages, actor="ops") == 2
+        assert await store.redeliver("shipping", messages, actor="ops") == 0
+
+        assert [row.message for row in await stage.rows(State.READY)] == messages[1:]
+        ((number, record),) = await store.audit_after(0, limit=9)
+        assert (record.action, record.actor, record.count) == ("repair", "ops", 2)
+        assert not await store.audit_after(number, limit=9)
 
     async def test_no_token_is_reserved_twice(self, stage: Stage) -> None:
         if not isinstance(store := stage.store, TokenBuckets):

@@ -149,6 +149,11 @@ class RabbitmqShop:
         """Return the dead letters of all groups."""
         return self._reader.read().dead_letters
 
+    def purge(self, group: str) -> None:
+        """Delete the group's ready messages."""
+        for queue in self._queues(group):
+            self._amqp.call(commands.Queue.Purge(queue=queue), commands.Queue.PurgeOk)
+
     def unbind(self) -> None:
         """Route all queues through one fanout exchange, then unbind that exchange."""
         queues = [self._audit, *map(self._queue, self._groups)]

@@ -1,0 +1,57 @@
+"""An internal addition to the store contract: compare an outbox with an inbox, page by page."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import NamedTuple, Protocol, runtime_checkable
+
+from postroom._internal.clock import to_micros
+from postroom.message import Entry, Message
+from postroom.store import AuditRecord
+
+
+class SentRow(NamedTuple):
+    """A sent row without its payload; times are microseconds since 1970."""
+
+    seq: int
+    id: str
+    route: str
+    key: str | None
+    type: str
+    topic: str
+    created_at: int
+    deliver_at: int | None
+    expires_at: int | None
+    sent_at: int
+
+    @classmethod
+    def of(cls, row: Entry) -> "SentRow":
+        """Return the columns of a whole row."""
+        message = row.message
+        times = (row.created_at, message.deliver_at, message.expires_at, row.settled_at)
+        names = (message.id, row.route, message.key, message.type, message.topic)
+        return cls._make((row.seq, *names, *(at and to_micros(at) for at in times)))
+
+
+@runtime_checkable
+class Reconcilable(Protocol):
+    """Optional: a store that `reconcile` can read and repair."""
+
+    async def sent_seqs(self, since: datetime | None) -> range:
+        """Return a range with the seqs of all rows that were sent since then."""
+        ...
+
+    async def sent_rows(self, first_seq: int, *, limit: int) -> Sequence[SentRow]:
+        """Return the sent rows from this seq on, in order."""
+        ...
+
+    async def unmarked(self, consumer: str, message_ids: Sequence[str]) -> set[str]:
+        """Return those of the ids that the consumer's inbox does not have."""
+        ...
+
+    async def audit_after(self, number: int, *, limit: int) -> Sequence[tuple[int, AuditRecord]]:
+        """Return the audit records after this number, with their numbers, oldest first."""
+        ...
+
+    async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
+        """Store the messages as `keep` does, in one audited transaction; return how many."""
+        ...

@@ -1,0 +1,158 @@
+"""The `reconcile` command: list the sent messages that never took effect, and deliver them."""
+
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import asdict
+from itertools import islice
+from typing import Annotated, Any
+
+import typer
+
+from postroom.app import Postroom
+from postroom.cli.confirmation import actor, confirm
+from postroom.cli.exit_codes import Exit
+from postroom.cli.filters import Key, Limit, NamedConsumers, Type, parse_selection
+from postroom.cli.loader import Consumers
+from postroom.cli.output import echo, eprint, format_time, print_json, print_table
+from postroom.cli.runtime import DryRun, Json, Yes, chosen_consumers, examples
+from postroom.cli.targets import Targets, outbox_field, run_on_targets
+from postroom.operations import Change, MissingMessage, Operations, Reconciliation
+from postroom.operations.members import receiving_from
+from postroom.operations.notices import counted
+
+app = typer.Typer()
+
+_PROGRESS_INTERVAL = 2.0
+_HINTS = {
+    "before_first_record": "if so, leave those out with --since",
+    "not_checked": "add them as MODULE:CONSUMER",
+    "out_of_order": "narrow the repair with --key, --type or --since if that does harm",
+}
+Reports = Mapping[str, Reconciliation]
+"""By outbox."""
+
+
+@app.command(
+    epilog=examples(
+        "postroom reconcile shop.billing:consumer shop.mail:consumer",
+        "postroom reconcile --since 1d --json",
+        "postroom reconcile --from billing --since 3h --repair",
+    )
+)
+def reconcile(  # noqa: PLR0913 - its parameters are its options
+    context: typer.Context,
+    arguments: Consumers = None,
+    *,
+    consumer: Annotated[
+        str | None, typer.Option("--from", metavar="GROUP", help="Check only this consumer.")
+    ] = None,
+    since: Annotated[
+        str | None, typer.Option("--since", help="Sent since: 2h ago, or a date.")
+    ] = None,
+    until: Annotated[
+        str | None, typer.Option("--until", help="Sent before: 1h ago, or a date.")
+    ] = None,
+    type_name: Type = None,
+    key: Key = None,
+    limit: Limit = 100,
+    repair: Annotated[
+        bool, typer.Option("--repair", help="Store all missing messages in their inboxes.")
+    ] = False,
+    paths: NamedConsumers = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    as_json: Json = False,
+) -> None:
+    """Compare the sent messages with each consumer's inbox, and list those that are missing.
+
+    Exits with 1 if any is missing and was not repaired, and with 3 if a database or broker is down.
+    """
+    named = [*(arguments or ()), *(paths or ())]
+    consumers = chosen_consumers(context, named)
+    selection = parse_selection(
+        consumer=consumer, type_name=type_name, key=key, since=since, until=until
+    )
+    progress = _progress_printer()
+
+    async def compare(postroom: Postroom) -> Reconciliation:
+        own = receiving_from(postroom, consumers)
+        return await Operations(postroom).reconcile(selection, consumers=own, progress=progress)
+
+    async def command(targets: Targets) -> None:
+        reports = await targets.in_turn(compare)
+        targets.print_notices({name: reports[name].warnings for name in reports}, _HINTS)
+        everything = ((name, row) for name in reports for row in reports[name].messages())
+        listed = list(islice(everything, limit))
+        missing, repaired = sum(report.missing for report in reports.values()), None
+        if not as_json:
+            _print(reports, listed)
+        if repair and missing:
+            repaired = await _repair(targets, reports, dry_run=dry_run, yes=yes)
+        if as_json:
+            outboxes = targets.document(reports, lambda report: {"missing": report.missing})
+            print_json({**_document(reports, listed), "repaired": repaired or 0, **outboxes})
+        elif repaired is not None:
+            echo(f"stored {counted(repaired, 'message')}; running consumers handle them now")
+        elif missing:
+            eprint("nothing was changed" if repair else "add --repair to deliver them")
+        if missing > (repaired or 0):
+            targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
+
+    run_on_targets(context, named, command, all_by_default=True)
+
+
+def _progress_printer() -> Callable[[int, float], None]:
+    printed_at = time.monotonic()
+
+    def progress(count: int, fraction: float) -> None:
+        nonlocal printed_at
+        if time.monotonic() - printed_at >= _PROGRESS_INTERVAL:
+            printed_at = time.monotonic()
+            eprint(f"compared {counted(count, 'message')} ({fraction:.0%})")
+
+    return progress
+
+
+async def _repair(targets: Targets, reports: Reports, *, dry_run: bool, yes: bool) -> int | None:
+    """Preview, confirm and apply; return the number of stored messages, or None for a dry run."""
+
+    def change(postroom: Postroom) -> Change:
+        return Operations(postroom).repair(reports[postroom.name or "" if targets.many else ""])
+
+    names = [name for name in reports if reports[name].missing]
+    previews = await targets.in_turn(lambda postroom: change(postroom).preview(), names)
+    targets.print_notices({name: previews[name].warnings for name in previews}, _HINTS)
+    if dry_run:
+        return None
+    count = sum(preview.count for preview in previews.values())
+    confirm(f"Deliver {counted(count, 'missing message')}?", yes=yes)
+    results = await targets.in_turn(lambda outbox: change(outbox).apply(actor=actor()), previews)
+    for name, result in results.items():
+        new = [notice for notice in result.warnings if notice not in previews[name].warnings]
+        targets.print_notices({name: new})
+    return sum(result.count for result in results.values())
+
+
+def _document(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> dict[str, Any]:
+    return {
+        "sent": sum(report.sent for report in reports.values()),
+        "missing": sum(report.missing for report in reports.values()),
+        "consumers": [
+            outbox_field(name) | asdict(row) for name in reports for row in reports[name].consumers
+        ],
+        "messages": [outbox_field(name) | asdict(message) for name, message in listed],
+    }
+
+
+def _print(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> None:
+    document = _document(reports, listed)
+    messages = [row | {"sent_at": format_time(row["sent_at"])} for row in document["messages"]]
+    for rows in filter(None, (document["consumers"], messages)):
+        print_table([name.replace("_", " ") for name in rows[0]], (row.values() for row in rows))
+        echo("")
+    missing, unknown = document["missing"], sum(row["unknown"] for row in document["consumers"])
+    echo(
+        f"{counted(document['sent'], 'sent message')}: {missing or 'none'} missing"
+        + (f", of which --limit lists {len(listed)}" if len(listed) < missing else "")
+        + (f"; {unknown} unknown" if unknown else "")
+    )

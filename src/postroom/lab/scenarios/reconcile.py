@@ -1,0 +1,152 @@
+"""Lose messages after they were sent, then find them with `reconcile` and repair them."""
+
+import asyncio
+import subprocess
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, nullcontext
+from datetime import timedelta
+from typing import cast
+
+from postroom._internal.tasks import task_group
+from postroom.app import Postroom
+from postroom.lab import inspection, shop
+from postroom.lab.brokers.base import PURGE, TOPOLOGY, Purgeable
+from postroom.lab.environment import create_topology
+from postroom.lab.faults.database_outages import server_of
+from postroom.lab.harness import MAX_WAIT, Harness
+from postroom.lab.scenario import Scenario
+from postroom.lab.scenarios.helpers import open_shop
+from postroom.lab.servers.postgresql import PostgresqlServer
+from postroom.operations import Operations
+from postroom.settings import Settings
+
+_RUNS = 20
+_TIMEOUT = timedelta(seconds=MAX_WAIT)
+
+
+async def queue_purged(harness: Harness) -> None:
+    """One consumer's queue is purged; later orders are still queued during the comparison."""
+    await _handle_orders(harness)
+    lost = await _send_orders(harness)
+    cast("Purgeable", harness.env.broker).purge("billing")
+    await _send_orders(harness)
+    await _repair(harness, lost, ["billing"])
+
+
+async def broker_wiped(harness: Harness) -> None:
+    """The broker loses its messages and its topology, as Redis does without persistence."""
+    await _handle_orders(harness)
+    lost = await _send_orders(harness)
+    await harness.stop(*harness.with_role("relay"))
+    await asyncio.to_thread(harness.env.broker.remove)
+    await create_topology(harness.env)
+    await _repair(harness, lost, harness.env.consumers)
+
+
+async def consumer_restored(harness: Harness) -> None:
+    """A consumer's schema is dropped, and restored from a dump that lacks the latest effects."""
+    server, schema = server_of(harness, PostgresqlServer), f"{harness.env.schema}_billing"
+
+    async def run(program: str, *arguments: str) -> None:
+        command = [server.binaries / program, f"--dbname={harness.database_url}", *arguments]
+        await asyncio.to_thread(subprocess.run, command, check=True)
+
+    dump = str(harness.env.root / "billing.dump")
+    await _handle_orders(harness)
+    await run("pg_dump", f"--schema={schema}", "--format=custom", f"--file={dump}")
+    lost = await _handle_orders(harness)
+    harness.env.effects("billing").remove()
+    await run("pg_restore", dump)
+    await _repair(harness, lost, ["billing"])
+
+
+async def nothing_missing(harness: Harness) -> None:
+    """`reconcile` runs repeatedly while four services place orders."""
+    await open_shop(harness, per_second=50)
+    harness.start("orders", per_second=20, flaky=0.1)
+    runs = []
+    # They overlap, because each may watch a backlog for many seconds.
+    async with _operations(harness) as operations, task_group() as group:
+        for _ in range(_RUNS):
+            await harness.wait_for_orders(30)
+            runs.append(group.create_task(operations.reconcile()))
+    balances = [balance for run in runs for balance in run.result().consumers]
+    doubtful = sum(balance.missing + balance.unknown for balance in balances)
+    sent = runs[-1].result().sent
+    text = f"{_RUNS} runs over up to {sent} messages reported {doubtful} as missing or unknown"
+    harness.check(text, sent > 0 and not doubtful)
+
+
+async def _send_orders(harness: Harness) -> Sequence[str]:
+    ids = [harness.place_order(number % harness.customers) for number in range(30)]
+    await harness.wait_until(
+        "the orders are sent",
+        lambda: harness.states()["sent"] == inspection.order_count(harness.env),
+    )
+    return ids
+
+
+async def _handle_orders(harness: Harness) -> Sequence[str]:
+    """Have some orders take effect, and leave only the relay running."""
+    await harness.restore()
+    ids = await _send_orders(harness)
+    await harness.drain()
+    await harness.stop(*harness.with_role("consumer"))
+    return ids
+
+
+async def _repair(harness: Harness, lost: Sequence[str], consumers: Sequence[str]) -> None:
+    expected = [(consumer, message_id) for consumer in consumers for message_id in lost]
+    async with _operations(harness) as operations:
+        report = await operations.reconcile()
+        listed = [(message.consumer, message.id) for message in report.messages()]
+        harness.check(f"it listed exactly the {len(expected)} missing messages", listed == expected)
+        await operations.repair(report).apply(actor="lab")
+        harness.check_consumer_order = True
+        harness.start_recovery()
+        await harness.restore()
+        await harness.drain()
+        report = await operations.reconcile()
+        handled = {balance.handled for balance in report.consumers}
+        harness.check("after the repair, all are handled", handled == {report.sent})
+
+
+@asynccontextmanager
+async def _operations(harness: Harness) -> AsyncIterator[Operations]:
+    env = harness.env
+    settings = Settings(routes=tuple(shop.routes(env.broker.topic)))
+    store, broker = env.shop.store(timeout=_TIMEOUT), env.broker.client()
+    async with Postroom(settings, store=store, broker=broker, observers=()) as app:
+        for name in env.consumers:
+            inbox = env.effects(name).store(timeout=_TIMEOUT)
+            app.consumer(name, begin=nullcontext, store=inbox).on(shop.OrderPlaced)(lambda _: None)
+        yield Operations(app)
+
+
+SCENARIOS: Sequence[Scenario] = (
+    Scenario(
+        name="queue-purged",
+        summary="a queue is purged; reconcile finds and repairs exactly its messages",
+        run=queue_purged,
+        needs_broker=PURGE,
+    ),
+    Scenario(
+        name="broker-wiped",
+        summary="the broker loses all its data; reconcile finds and repairs the messages",
+        run=broker_wiped,
+        needs_broker=TOPOLOGY,
+    ),
+    Scenario(
+        name="consumer-restored",
+        summary="a consumer's database is restored from a dump, and repaired by reconcile",
+        run=consumer_restored,
+        needs="own-postgresql",
+    ),
+    Scenario(
+        name="nothing-missing",
+        summary="under traffic with nothing lost, 20 runs of reconcile report nothing",
+        run=nothing_missing,
+        customers=100,
+        timed=True,
+    ),
+)

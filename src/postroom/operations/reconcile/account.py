@@ -1,0 +1,205 @@
+"""Account for each sent message at one consumer."""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Sequence
+from datetime import datetime, timedelta
+from functools import lru_cache
+from typing import cast
+
+from postroom import ids
+from postroom._internal.clock import to_micros
+from postroom._internal.reconciling import Reconcilable, SentRow
+from postroom.broker import Broker, Keeper
+from postroom.consumer import Consumer
+from postroom.errors import ListingUnavailable
+from postroom.message import Message, State
+from postroom.operations.dead.sources import BrokerSource
+from postroom.operations.groups import published_topic
+from postroom.operations.notices import Notice, counted
+from postroom.operations.passive import can_browse
+from postroom.operations.reconcile.candidates import Candidates
+from postroom.operations.reconcile.history import History
+from postroom.operations.reconcile.in_flight import Backlog, watch_backlog
+from postroom.operations.reconcile.model import ConsumerBalance
+from postroom.operations.selection import scan_rows
+from postroom.operations.sources import Sources
+from postroom.route import DEFAULT_BROKER
+from postroom.store import FailureLog, Query, inbox_route
+
+_CONNECTOR_LAG = timedelta(minutes=5)
+"""A row of an external route is sent from its put, so it counts as in flight for this long."""
+_RETRY_LAG = timedelta(minutes=5)
+_EXPECTED, _NOT_SUBSCRIBED = "expected", "not_subscribed"
+_DOWN = "its database cannot be used"
+
+
+class Account:
+    """Counts the messages with a known outcome, and keeps the others as candidates."""
+
+    def __init__(
+        self, sources: Sources, consumer: Consumer, histories: Sequence[History], now: datetime
+    ) -> None:
+        """`histories` are those of the consumer's database and of the outbox."""
+        self.name = consumer.name
+        self.candidates = Candidates(consumer.name)
+        self._sources = sources
+        self._consumer = consumer
+        self._home = sources.inbox(consumer.name)
+        store = self._home.store if consumer.name in sources.homes else None
+        self._inbox = store if isinstance(store, Reconcilable) else None
+        self._histories = histories
+        self._now = now
+        self._counts: Counter[str] = Counter()
+        self._unknown: Counter[str] = Counter()
+        self._first_arrived: int | None = None
+        self._kind_of = lru_cache(maxsize=4096)(self._classify)
+
+    def _classify(self, route_name: str, topic: str, kind: str) -> str:
+        """Return whether such a message should be in the inbox, or why that cannot tell."""
+        postroom, consumer = self._sources.postroom, self._consumer
+        route = postroom.routes.named(route_name)
+        message = Message(type=kind, topic=published_topic(postroom, route, topic), payload=b"")
+        broker = DEFAULT_BROKER if route is None else route.broker
+        subscribes = broker == consumer.broker and message.topic in consumer.topics
+        is_local = route is not None and consumer.name in route.consumers
+        if not ((subscribes or is_local) and consumer.handlers.name_and_timeout(message)[0]):
+            return _NOT_SUBSCRIBED
+        if self._inbox is None:
+            return "its store driver does not support reconcile"
+        if consumer.ids not in (ids.own, ids.native):
+            return "it sets `ids`, so its inbox may know them by other ids"
+        return _EXPECTED if consumer.handlers.uses_inbox(message) else "its handler has inbox=False"
+
+    async def add(self, rows: Sequence[SentRow]) -> None:
+        """Look up a page of sent rows."""
+        kinds: dict[str, list[SentRow]] = defaultdict(list)
+        for row in rows:
+            kinds[self._kind_of(row.route, row.topic, row.type)].append(row)
+        self._counts[_NOT_SUBSCRIBED] += len(kinds.pop(_NOT_SUBSCRIBED, ()))
+        expected = kinds.pop(_EXPECTED, [])
+        self._unknown.update({reason: len(others) for reason, others in kinds.items()})
+        if expected and self._inbox is not None and not self._home.down:
+            with self._sources.tolerating(self._home):
+                absent = await self._inbox.unmarked(self.name, [row.id for row in expected])
+                self._sort(expected, absent)
+                return
+        self._unknown[_DOWN] += len(expected)
+
+    def _sort(self, rows: Sequence[SentRow], absent: Collection[str]) -> None:
+        arrived = [row for row in rows if row.id not in absent]
+        # A discarded stored message leaves an inbox row too.
+        discards = self._histories[0].discarded[self.name]
+        handled = [row for row in arrived if row.id not in discards] if discards else arrived
+        external = {route.name for route in self._sources.postroom.routes.external}
+        recent = to_micros(self._now - _CONNECTOR_LAG)
+        unrecorded = [
+            row
+            for row in (rows if absent else ())
+            if row.id in absent and not (row.route in external and row.sent_at > recent)
+        ]
+        self._counts.update(
+            handled=len(handled),
+            discarded=len(arrived) - len(handled),
+            in_flight=len(rows) - len(arrived) - len(unrecorded),
+        )
+        self.candidates.add(unrecorded)
+        self.candidates.note_arrived(handled)
+        if arrived and self._first_arrived is None:
+            self._first_arrived = arrived[0].seq
+
+    async def close(self) -> ConsumerBalance:
+        """Explain as many candidates as possible; those that remain are missing."""
+        if self.candidates and not self._home.down:
+            with self._sources.tolerating(self._home):
+                await self._explain()
+        if self._home.down:
+            self._give_up(_DOWN)
+        for reason, count in (+self._unknown).items():
+            self._warn("unknown", f"{counted(count, 'message')} cannot be checked: {reason}")
+        if early := self.candidates.count_before(self._first_arrived or 2**63 - 1):
+            self._warn(
+                "before_first_record",
+                f"it has handled no message from before {counted(early, 'missing message')}, so it "
+                "may have been deployed later",
+            )
+        return ConsumerBalance(
+            consumer=self.name,
+            missing=len(self.candidates),
+            unknown=self._unknown.total(),
+            **self._counts,
+        )
+
+    async def _explain(self) -> None:
+        broker, backlog = self._sources.postroom.broker_of(self._consumer), Backlog(0)
+        problem = None
+        await self._recheck()
+        if self.candidates and broker is not None:
+            problem = "its broker is unreachable"
+            with self._sources.tolerating(self._consumer.broker or ""):
+                try:
+                    backlog, problem = await self._ask_broker(broker), None
+                except ListingUnavailable as error:
+                    problem = f"they may be in its broker: {error.reason}"
+        candidates, counts = self.candidates, self._counts
+        for history in self._histories:
+            await history.update()
+            counts["discarded"] += candidates.remove(history.discarded[self.name])
+        limit = len(candidates) if backlog.is_busy else backlog.size
+        if waiting := candidates.remove_newest(limit, sent_since=backlog.sent_since):
+            counts["in_flight"] += waiting
+            self._warn("backlog", "its backlog may hide missing messages until it has caught up")
+        # After the lookups, so that it covers a prune that ran beside them.
+        pruned_before = await self._histories[0].pruned_before(self._sources, self._consumer)
+        self._unknown["their ids may be pruned"] += candidates.remove_due_before(pruned_before)
+        counts["expired"] += candidates.remove_expired(to_micros(self._now))
+        if problem is not None:
+            self._give_up(problem)
+
+    async def _ask_broker(self, broker: Broker) -> Backlog:
+        consumer, candidates = self._consumer, self.candidates
+        backlog = await watch_backlog(broker, consumer, self._home.store, candidates, self._recheck)
+        can_read = not self._sources.passive or can_browse(broker)
+        keeper = broker if isinstance(broker, Keeper) and can_read else None
+        if candidates and backlog.has_dead and keeper is not None:
+            source = BrokerSource(keeper, consumer.broker or "", consumer.group, self.name)
+            letters = await source.letters()
+            self._counts["dead"] += candidates.remove(letter.message.id for letter in letters)
+        if consumer.mode == "broker":
+            await self._use_failures(unread_dead=backlog.has_dead and keeper is None)
+        await self._recheck()
+        return backlog
+
+    async def _use_failures(self, *, unread_dead: bool) -> None:
+        """Find the retries that a broker cannot count, and the dead letters that it cannot list."""
+        if not isinstance(store := self._home.store, FailureLog):
+            return
+        route = inbox_route(self.name)
+        retried_since = self._now - self._consumer.retry.backoff.maximum - _RETRY_LAG
+        for page in self.candidates.pages():
+            for message in page:
+                failures = [row for row in await store.failures(message.id) if row.route == route]
+                for last in failures[-1:]:
+                    if last.outcome == "dead" and unread_dead:
+                        self._counts["dead"] += self.candidates.remove([message.id])
+                    elif last.outcome == "retry" and last.at > retried_since:
+                        self._counts["in_flight"] += self.candidates.remove([message.id])
+
+    async def _recheck(self) -> None:
+        """Read the stored rows first: a message leaves them only after it has its inbox row."""
+        candidates, counts = self.candidates, self._counts
+        for page in candidates.pages():
+            wanted = [message.id for message in page]
+            rows = scan_rows(self._home.store, Query(route=inbox_route(self.name), ids=wanted))
+            states = {row.message.id: row.state async for row in rows}
+            absent = await cast("Reconcilable", self._inbox).unmarked(self.name, wanted)
+            for message_id in wanted:
+                state = states.get(message_id) if message_id in absent else State.SENT
+                if state is not None:
+                    outcome = {State.SENT: "handled", State.DEAD: "dead"}.get(state, "stored")
+                    counts[outcome] += candidates.remove([message_id], arrived=outcome != "dead")
+
+    def _give_up(self, reason: str) -> None:
+        self._unknown[reason] += self.candidates.remove_newest(len(self.candidates))
+
+    def _warn(self, code: str, text: str) -> None:
+        self._sources.warnings.append(Notice(code=code, message=f"{self.name}: {text}"))

@@ -1,0 +1,136 @@
+"""Keep the messages that a consumer has no record of in a temporary file, however many they are."""
+
+import sqlite3
+import weakref
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from postroom._internal.clock import nearest_moment
+from postroom._internal.reconciling import SentRow
+
+_PAGE = 500
+_SCHEMA = """
+pragma journal_mode = off;
+create table candidate (
+    seq integer primary key, id, key, type, sent_at, due_at, expires_at, overtaken_by
+);
+create index by_id on candidate (id);
+create index by_key on candidate (key, seq) where overtaken_by is null;
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class MissingMessage:
+    """A sent message that never took effect in one consumer."""
+
+    consumer: str
+    id: str
+    key: str | None
+    type: str
+    sent_at: datetime
+    overtaken_by: str | None
+    """The id of a later message of its key that the consumer has handled or stored."""
+
+
+class Candidates:
+    """The methods that remove messages return how many; times are microseconds."""
+
+    def __init__(self, consumer: str) -> None:
+        self._consumer = consumer
+        self._count = 0
+        self._file = sqlite3.connect("", check_same_thread=False)  # deleted when it is closed
+        self._file.executescript(_SCHEMA)
+        weakref.finalize(self, self._file.close)
+
+    def __len__(self) -> int:
+        """Return the number of messages."""
+        return self._count
+
+    def add(self, rows: Sequence[SentRow]) -> None:
+        """Add messages."""
+        self._count += len(rows)
+        self._file.executemany(
+            "insert into candidate values (?, ?, ?, ?, ?, ?, ?, null)",
+            (
+                (row.seq, row.id, row.key, row.type, row.sent_at, _due_at(row), row.expires_at)
+                for row in rows
+            ),
+        )
+
+    def note_arrived(self, rows: Iterable[SentRow]) -> None:
+        """Record that these messages have overtaken the earlier ones of their keys."""
+        if self._count:
+            self._file.executemany(
+                "update candidate set overtaken_by = ? "
+                "where key = ? and seq < ? and overtaken_by is null",
+                ((row.id, row.key, row.seq) for row in rows if row.key is not None),
+            )
+
+    def remove(self, ids: Iterable[str], *, arrived: bool = False) -> int:
+        """Remove these messages; if they have `arrived`, they overtake earlier ones."""
+        rows = [{"id": message_id} for message_id in ids]
+        self._file.executemany(
+            "update candidate set overtaken_by = :id where overtaken_by is null "
+            "and key = (select key from candidate where id = :id) "
+            "and seq < (select seq from candidate where id = :id)",
+            rows if arrived else (),
+        )
+        return self._removed(self._file.executemany("delete from candidate where id = :id", rows))
+
+    def remove_due_before(self, moment: int) -> int:
+        """Remove those that may have been published for the first time before then."""
+        return self._removed(self._file.execute("delete from candidate where due_at < ?", [moment]))
+
+    def remove_expired(self, now: int) -> int:
+        """Remove those that have expired."""
+        sql = "delete from candidate where expires_at <= ?"
+        return self._removed(self._file.execute(sql, [now]))
+
+    def remove_newest(self, limit: int, *, sent_since: int = 0) -> int:
+        """Remove those that are the most likely to be still in a queue."""
+        sql = (
+            "delete from candidate where seq in (select seq from candidate where sent_at >= ? "
+            "order by overtaken_by is not null, sent_at desc, seq desc limit ?)"
+        )
+        return self._removed(self._file.execute(sql, [sent_since, limit]))
+
+    def count_overtaken(self) -> int:
+        """Count those that a later message of their key has overtaken."""
+        return int(self._file.execute("select count(overtaken_by) from candidate").fetchone()[0])
+
+    def count_before(self, seq: int) -> int:
+        """Count those that precede this row."""
+        sql = "select count(*) from candidate where seq < ?"
+        return int(self._file.execute(sql, [seq]).fetchone()[0])
+
+    def pages(self, size: int = _PAGE) -> Iterator[list[MissingMessage]]:
+        """Yield the messages in the outbox's order; the caller may remove some in between."""
+        sql = (
+            "select seq, id, key, type, sent_at, overtaken_by from candidate "
+            "where seq > ? order by seq limit ?"
+        )
+        after = -1
+        while rows := self._file.execute(sql, [after, size]).fetchall():
+            after = rows[-1][0]
+            yield [
+                MissingMessage(
+                    consumer=self._consumer,
+                    id=message_id,
+                    key=key,
+                    type=kind,
+                    sent_at=nearest_moment(sent_at),
+                    overtaken_by=later,
+                )
+                for _, message_id, key, kind, sent_at, later in rows
+            ]
+
+    def _removed(self, cursor: sqlite3.Cursor) -> int:
+        count = max(cursor.rowcount, 0)
+        self._count -= count
+        return count
+
+
+def _due_at(row: SentRow) -> int:
+    """A replay renews `sent_at`, so that is no proof of a recent inbox row."""
+    return max(row.created_at, min(row.deliver_at or 0, row.sent_at))

@@ -1,0 +1,113 @@
+"""Compare an outbox's sent messages with the inboxes of its consumers."""
+
+from collections.abc import Callable, Sequence
+
+from postroom._internal.clock import to_micros
+from postroom._internal.reconciling import Reconcilable, SentRow
+from postroom._internal.tasks import task_group
+from postroom.consumer import Consumer
+from postroom.errors import ConsumerNotFound, InvalidOperation
+from postroom.operations.notices import Notice
+from postroom.operations.reconcile.account import Account
+from postroom.operations.reconcile.history import History
+from postroom.operations.reconcile.model import Reconciliation
+from postroom.operations.selection import Selection, with_spellings
+from postroom.operations.sources import Sources
+from postroom.settings import suggestion
+from postroom.store import consumer_of
+
+_PAGE = 2000
+Progress = Callable[[int, float], object]
+"""Takes the number of messages so far, and the estimated fraction of all."""
+
+
+async def compare(
+    sources: Sources, selection: Selection, progress: Progress | None
+) -> Reconciliation:
+    """Read the outbox once, with one page in memory."""
+    consumers = _chosen(sources, selection.consumer)
+    now = await sources.main.store.now()
+    if not isinstance(outbox := sources.main.store, Reconcilable):
+        raise InvalidOperation(f"the {outbox.name} store driver does not support reconcile")
+    histories = {database: History(database.store) for database in sources.databases}
+    await sources.each(lambda database: histories[database].update())
+    accounts = [
+        Account(sources, consumer, [histories[home] for home in (inbox, sources.main)], now)
+        for consumer in consumers
+        for inbox in [sources.inbox(consumer.name)]
+    ]
+    seqs, selection = await outbox.sent_seqs(selection.since), with_spellings(selection)
+    position, sent = seqs.start, 0
+    while position < seqs.stop and (page := await outbox.sent_rows(position, limit=_PAGE)):
+        rows = _matching(page, selection)
+        async with task_group() as group:
+            for account in accounts:
+                group.create_task(account.add(rows))
+        position, sent = page[-1].seq + 1, sent + len(rows)
+        if progress is not None:
+            progress(sent, min((position - seqs.start) / len(seqs), 1))
+    async with task_group() as group:
+        balances = [group.create_task(account.close()) for account in accounts]
+    await _note_gaps(sources)
+    return Reconciliation(
+        sent=sent,
+        consumers=tuple(task.result() for task in balances),
+        warnings=sources.notices,
+        incomplete=sources.incomplete,
+        _sources=sources,
+        _candidates={
+            account.name: account.candidates for account in accounts if account.candidates
+        },
+    )
+
+
+def _chosen(sources: Sources, name: str | None) -> Sequence[Consumer]:
+    if not sources.consumers:
+        raise InvalidOperation(
+            "reconcile needs the consumers, for their topics and databases",
+            fix="name the application with --app, or each consumer as MODULE:CONSUMER",
+        )
+    chosen = [consumer for consumer in sources.consumers if name in {None, consumer.name}]
+    if name is not None and not chosen:
+        names = [consumer.name for consumer in sources.consumers]
+        raise ConsumerNotFound(f"no given consumer is called {name!r}", fix=suggestion(name, names))
+    if len({consumer.name for consumer in chosen}) < len(chosen):
+        raise InvalidOperation("two consumers have the same name", fix="check one at a time")
+    return chosen
+
+
+def _matching(rows: Sequence[SentRow], selection: Selection) -> list[SentRow]:
+    routes = {
+        route
+        for route in {row.route for row in rows}
+        if consumer_of(route) is None and selection.route in {None, route}
+    }
+    since = to_micros(selection.since) if selection.since else 0
+    until = to_micros(selection.until) if selection.until else 2**63
+    ids, kind, key = frozenset(selection.ids or ()), selection.type, selection.key
+    return [
+        row
+        for row in rows
+        if row.route in routes
+        and since <= row.sent_at < until
+        and (kind is None or row.type == kind)
+        and (key is None or row.key == key)
+        and (not ids or row.id in ids)
+    ]
+
+
+async def _note_gaps(sources: Sources) -> None:
+    """Say what a clean result does not cover."""
+    postroom = sources.postroom
+    sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
+    if not postroom.settings.relay.keep_sent:
+        text = "relay.keep_sent is false, so sent messages are deleted and cannot be compared"
+        sources.warnings.append(Notice(code="not_kept", message=text))
+    for route in postroom.routes:
+        if route.at_most_once:
+            text = f"route {route.name} is at_most_once, and keeps no messages to compare"
+            sources.warnings.append(Notice(code="not_kept", message=text, level="note"))
+    given = {consumer.name for consumer in sources.consumers}
+    if others := sorted((await sources.inboxes()).keys() - given):
+        text = f"these consumers were not named, and are not checked: {', '.join(others)}"
+        sources.warnings.append(Notice(code="not_checked", message=text, level="note"))

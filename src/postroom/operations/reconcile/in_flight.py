@@ -1,0 +1,90 @@
+"""Estimate which unhandled messages a broker can still deliver; none tells their ids."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from datetime import timedelta
+
+from postroom._internal.clock import to_micros
+from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Keeper, QueueStatus
+from postroom.consumer import Consumer
+from postroom.errors import ListingUnavailable
+from postroom.observe.stalls import read_stalls
+from postroom.operations.reconcile.candidates import Candidates
+from postroom.operations.status.queue_ages import WATCH
+from postroom.store import Store
+
+_POLL = 0.25
+_QUIET = 1.0
+"""Seconds in which no candidate may arrive, if the broker counts unacknowledged messages."""
+_MAX_WAITS = 3
+"""A consumer that is not quiet after this many such periods is still catching up."""
+_SKEW = timedelta(minutes=1)
+"""How far a broker's clock may be ahead of the database's."""
+
+
+@dataclass(slots=True)
+class Backlog:
+    """The most that a consumer's broker can still have of the candidates."""
+
+    size: int
+    sent_since: int = 0
+    is_busy: bool = False
+    """Whether candidates kept arriving, or a handler holds up deliveries that are not counted."""
+    has_dead: bool = False
+
+
+async def watch_backlog(
+    broker: Broker,
+    consumer: Consumer,
+    inbox: Store,
+    candidates: Candidates,
+    recheck: Callable[[], Awaitable[None]],
+) -> Backlog:
+    """Read the queues and recheck the candidates in turn, until no more of them arrive.
+
+    All candidates were sent before the first reading, so the smallest reading bounds them.
+    """
+    backlog = Backlog(len(candidates))
+    began = arrived_at = time.monotonic()
+    while True:
+        queues, before = await _queues(broker, consumer), len(candidates)
+        waiting = [queue for queue in queues if _size(queue)]
+        backlog.size = min(backlog.size, sum(map(_size, waiting)))
+        backlog.has_dead = any(queue.dead for queue in queues)
+        times = [queue.oldest_at for queue in waiting if queue.oldest_at]
+        is_dated = bool(times) and len(times) == len(waiting)
+        backlog.sent_since = to_micros(min(times) - _SKEW) if is_dated else 0
+        await recheck()
+        if not candidates or all(queue.consumers == 0 for queue in queues):
+            return backlog
+        is_counted, now = broker.features.counts_in_flight, time.monotonic()
+        quiet = _QUIET if is_counted else WATCH
+        arrived_at = now if len(candidates) < before else arrived_at
+        if now - arrived_at >= quiet:
+            stalls = {} if is_counted else await read_stalls(inbox, [consumer.name])
+            backlog.is_busy = any(stalls.get(consumer.name, ()))
+            return backlog
+        if arrived_at - began >= _MAX_WAITS * quiet:
+            backlog.is_busy = True
+            return backlog
+        await asyncio.sleep(_POLL)
+
+
+def _size(queue: QueueStatus) -> int:
+    return queue.ready + queue.out + (queue.delayed or 0)
+
+
+async def _queues(broker: Broker, consumer: Consumer) -> list[QueueStatus]:
+    """Return the consumer's queues, and those that keep its topics for a first subscriber."""
+    group, topics = consumer.group, consumer.topics
+    if isinstance(broker, Keeper):
+        return [
+            queue
+            for queue in await broker.queues()
+            if queue.group in {group, ""} and queue.topic in {ALL_TOPICS, *topics}
+        ]
+    if isinstance(broker, BacklogReader) and (queues := await broker.backlog({group: topics})):
+        return list(queues)
+    raise ListingUnavailable(f"{broker.name} does not report the backlog of {group}")

@@ -1,0 +1,123 @@
+"""Plan to store each missing message in the inbox of the consumer that lacks it.
+
+No broker is involved, so no other consumer sees it. If the broker delivers it after all, the inbox
+drops that copy.
+"""
+
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import cast
+
+from postroom._internal.clock import to_micros
+from postroom._internal.cloudevents import event_of
+from postroom._internal.observers import Observers
+from postroom._internal.reconciling import Reconcilable
+from postroom.chain import OUTBOX
+from postroom.consumer import Consumer
+from postroom.events import DeskActed
+from postroom.message import Entry, Message
+from postroom.operations.changes.forecast import Replayed
+from postroom.operations.changes.model import ReplayProgress
+from postroom.operations.groups import published_topic
+from postroom.operations.notices import Notice, counted
+from postroom.operations.reconcile.candidates import Candidates, MissingMessage
+from postroom.operations.reconcile.history import History
+from postroom.operations.reconcile.model import Reconciliation
+from postroom.operations.selection import scan_rows
+from postroom.operations.sources import Sources
+from postroom.store import Query, consumer_of
+
+_BATCH = 100
+"""Messages per transaction; their payloads are in memory."""
+_FOLLOW_UPS = Notice(
+    code="follow_ups",
+    message="if a consumer's database was restored, its handlers put their messages a second time, "
+    "with new ids; see docs/guides/restore.md",
+    level="note",
+)
+
+
+@dataclass(slots=True)
+class RepairPlan:
+    """The `Plan` of a repair."""
+
+    sources: Sources
+    missing: Mapping[str, Candidates]
+    count: int
+    progress: ReplayProgress | None = None
+
+    async def refresh(self) -> None:
+        """Do nothing: an inbox refuses what has arrived meanwhile."""
+
+    async def risk(self) -> str | None:
+        """Return None: messages whose ids may be pruned are never repaired."""
+
+    async def replayed(self) -> AsyncIterator[Replayed]:
+        """Yield nothing, because nothing is published."""
+        for message in list[Replayed]():
+            yield message
+
+    async def run(self, actor: str) -> int:
+        """Store the messages in the outbox's order; a database that fails is left out."""
+        done = 0
+        for consumer in self.sources.consumers:
+            if consumer.name in self.missing:
+                with self.sources.tolerating(self.sources.inbox(consumer.name)):
+                    async for count in self._repair(consumer, actor):
+                        done += count
+        if done:
+            Observers(self.sources.postroom.observers).emit(DeskActed(action="repair", count=done))
+        if done < self.count and not self.sources.incomplete:
+            skipped = counted(self.count - done, "message")
+            text = (
+                f"skipped {skipped}: arrived, expired or pruned since the comparison, or unreadable"
+            )
+            self.sources.warnings.append(Notice(code="skipped", message=text))
+        return done
+
+    async def _repair(self, consumer: Consumer, actor: str) -> AsyncIterator[int]:
+        missing, store = self.missing[consumer.name], self.sources.inbox(consumer.name).store
+        # The report may be old.
+        missing.remove_due_before(await History(store).pruned_before(self.sources, consumer))
+        missing.remove_expired(to_micros(await self.sources.main.store.now()))
+        for page in missing.pages(_BATCH):
+            messages = await self._messages(page)
+            yield await cast("Reconcilable", store).redeliver(consumer.name, messages, actor=actor)
+
+    async def _messages(self, page: Sequence[MissingMessage]) -> list[Message]:
+        ids = [message.id for message in page]
+        rows = {
+            row.message.id: row
+            async for row in scan_rows(self.sources.main.store, Query(ids=ids))
+            if consumer_of(row.route) is None and not row.unreadable
+        }
+        return [self._as_published(rows[message_id]) for message_id in ids if message_id in rows]
+
+    def _as_published(self, row: Entry) -> Message:
+        postroom, message = self.sources.postroom, row.message
+        route = postroom.routes.named(row.route)
+        labels = {} if postroom.name is None else {OUTBOX: postroom.name}
+        topic = published_topic(postroom, route, message.topic)
+        message = replace(message, topic=topic, headers={**message.headers, **labels})
+        return event_of(message, route.cloudevents) if route and route.cloudevents else message
+
+
+async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
+    """Count the messages, and warn of those that would take effect out of order."""
+    missing, compared = report._candidates, report._sources  # noqa: SLF001
+    sources = await Sources(compared.postroom, compared.consumers).open()
+    sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
+    for consumer in sources.consumers:
+        if consumer.name in missing and (late := missing[consumer.name].count_overtaken()):
+            effect = (
+                "those with a version are skipped as stale"
+                if consumer.versions
+                else "they take effect out of order"
+            )
+            text = (
+                f"{consumer.name} already has later messages of the same key for "
+                f"{counted(late, 'missing message')}, so {effect}"
+            )
+            sources.warnings.append(Notice(code="out_of_order", message=text))
+    sources.warnings += [_FOLLOW_UPS] if missing else []
+    return RepairPlan(sources, missing, sum(map(len, missing.values())))

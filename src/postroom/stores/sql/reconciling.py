@@ -1,0 +1,39 @@
+"""Read the pages that `reconcile` compares."""
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from postroom._internal.reconciling import SentRow
+from postroom.store import AuditRecord
+from postroom.stores.rows import digest, micros, record_of
+from postroom.stores.sql.dialect import Transaction
+
+
+async def sent_seqs(tx: Transaction, since: datetime | None) -> range:
+    """Return a range with the seqs of all rows that were sent since then."""
+    query = "first-seq" if since is None else "first-sent-since"
+    first = await tx.value(query, since=micros(since))
+    last = await tx.value("last-seq-before", before_seq=2**63 - 1)
+    return range(0) if first is None or last is None else range(first, last + 1)
+
+
+async def sent_rows(tx: Transaction, first_seq: int, limit: int) -> list[SentRow]:
+    """Return the sent rows from this seq on."""
+    return list(map(SentRow._make, await tx.rows("sent-rows", first_seq=first_seq, limit=limit)))
+
+
+async def unmarked(tx: Transaction, consumer: str, message_ids: Sequence[str]) -> set[str]:
+    """Return those of the ids that the consumer's inbox does not have."""
+    if not (ids := {digest(message_id): message_id for message_id in message_ids}):
+        return set()
+    sql, keys = tx.sql["marked-among"], sorted(ids)  # in the order of the index
+    values = {"packed": b"".join(keys)} if ":packed" in sql else {"keys": keys}
+    for (key,) in await tx.fetch(sql, {"consumer": consumer, **values}):
+        ids.pop(key, None)
+    return set(ids.values())
+
+
+async def audit_after(tx: Transaction, number: int, limit: int) -> list[tuple[int, AuditRecord]]:
+    """Return the audit records after this number, oldest first."""
+    rows = await tx.rows("records-after", number=number, limit=limit)
+    return [(row[0], record_of(row[1:])) for row in rows]

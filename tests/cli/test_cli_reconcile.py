@@ -1,0 +1,63 @@
+"""`postroom reconcile`, on two tenants with their own inboxes and a consumer that they share."""
+
+import shutil
+import sys
+
+import pytest
+
+from postroom import SyncOutbox
+from postroom.connections import sqlite3_transactions
+from postroom.stores.sqlite import SqliteStore
+
+SETTINGS = """
+broker = "sqlite:///broker.db"
+outboxes = { acme = "sqlite:///acme.db", zeta = "sqlite:///zeta.db" }
+routes = [{ name = "default", per_outbox = %s }]
+"""
+CONSUMERS = """
+from postroom import Consumer, TenantConsumer
+from postroom.connections import sqlite3_transactions
+from postroom.stores.sqlite import SqliteStore
+
+shared = Consumer("mail", begin=sqlite3_transactions("mail.db"), store=SqliteStore("mail.db"))
+own = TenantConsumer("mail", begin_for=lambda name: sqlite3_transactions(f"{name}.db"))
+handled = []
+
+@shared.on("order")
+@own.on("order")
+def handle(message, context):
+    handled.append((context.tenant, message.topic, message.id))
+"""
+
+
+@pytest.mark.parametrize("kind", ["own", "shared"])
+def test_a_lost_broker_file_is_reported_and_repaired(empty_shop, monkeypatch, kind):
+    shop, consumer, sent = empty_shop, f"mailing:{kind}", []
+    monkeypatch.delitem(sys.modules, "mailing", raising=False)
+    (shop.path / "postroom.toml").write_text(SETTINGS % str(kind == "own").lower())
+    (shop.path / "mailing.py").write_text(CONSUMERS)
+    assert shop.cli("init").code == 0
+    shutil.copy("acme.db", "mail.db")
+    for name in ("acme", "zeta"):
+        with sqlite3_transactions(f"{name}.db")() as connection:
+            (message,) = SyncOutbox(SqliteStore(f"{name}.db")).put(connection, {}, type="order")
+        sent.append((name, f"{name}.order" if kind == "own" else "order", message.id))
+    assert shop.cli("relay", "--until-empty").code == 0
+    assert shop.cli("reconcile", consumer).code == 0
+    for file in shop.path.glob("broker.db*"):
+        file.unlink()
+
+    listed = shop.cli("reconcile", consumer, "--json")
+
+    assert listed.code == 1
+    assert [(row["outbox"], row["id"]) for row in listed.json["messages"]] == [
+        row[::2] for row in sent
+    ]
+    assert "2 missing, of which --limit lists 1" in shop.cli("reconcile", consumer, "--limit=1").out
+    assert shop.cli("reconcile", consumer, "--repair").code == 5
+    assert shop.cli("reconcile", consumer, "--repair", "--dry-run").code == 1
+    repaired = shop.cli("reconcile", consumer, "--repair", "--yes", "--json")
+    assert (repaired.code, repaired.json["repaired"]) == (0, 2)
+    assert shop.cli("consume", consumer, "--until-empty").code == 0
+    assert sorted(sys.modules["mailing"].handled) == sent
+    assert "2 sent messages: none missing" in shop.cli("reconcile", consumer).out

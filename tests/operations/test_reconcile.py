@@ -1,0 +1,244 @@
+"""Compare sent messages with inboxes, and repair the missing ones."""
+
+import sqlite3
+from contextlib import closing
+from dataclasses import asdict
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from postroom import Consumer, Message, Postroom, RetryAfter, Settings, ids
+from postroom.broker import ALL_TOPICS, QueueStatus
+from postroom.connections import run, sqlite3_transactions
+from postroom.errors import BrokerUnavailable, ConsumerNotFound, InvalidOperation, StoreUnavailable
+from postroom.operations import Operations, Selection
+from postroom.operations.reconcile import compare, in_flight
+from postroom.operations.status.draining import queues_empty
+from postroom.store import Addressed
+from postroom.stores.sqlite import SqliteStore
+from tests.support.waiting import until
+
+
+class Shop:
+    """A producer, and two consumers in another database. A message's key is its id's letter."""
+
+    def __init__(self, app, path):
+        self.app, self.path, self.operations = app, path, Operations(app)
+        self.inbox = SqliteStore(path / "inbox.db")
+        self.effects = {"billing": [], "mail": []}
+        self.errors = {}
+        self.consumers = [self.consumer("billing"), self.consumer("mail")]
+
+    def consumer(self, name, *, inbox=True, **options):
+        begin = sqlite3_transactions(self.path / "inbox.db")
+        consumer = Consumer(
+            name, begin=begin, store=self.inbox, errors={KeyError: "dead"}, **options
+        )
+
+        @consumer.on("order", inbox=inbox)
+        def handle(message):
+            if message.id in self.errors:
+                raise self.errors[message.id]
+            self.effects[name].append(message.id)
+
+        return consumer
+
+    async def send(self, *names, **options):
+        with sqlite3_transactions(self.path / "shop.db")() as connection:
+            for name in names:
+                fields = {"type": "order", "id": name, "key": name[0]} | options
+                message = Message(payload=b"{}", topic=fields["type"], **fields)
+                run(connection, self.app.store.insert([Addressed("default", message)]))
+        relay = self.app.relay()
+        while not (await relay.step()).idle:
+            pass
+        await relay.leave()
+
+    async def lose(self, *names, **options):
+        await self.send(*names, **options)
+        async with self.app.broker.subscribe(["order"], group="billing", prefetch=1) as deliveries:
+            for _ in names:
+                await (await anext(deliveries)).ack()
+
+    async def subscribe(self):
+        for group in self.effects:
+            async with self.app.broker.subscribe(["order"], group=group, prefetch=1):
+                pass
+
+    async def consume(self):
+        billing, mail = self.consumers
+        async with self.app.running_consumer(billing), self.app.running_consumer(mail):
+            await until(queues_empty(self.app, self.consumers))
+
+    async def report(self, **selection):
+        return await self.operations.reconcile(Selection(**selection), consumers=self.consumers)
+
+
+def counts(report):
+    return {name: n for name, n in asdict(report.consumers[0]).items() if n and name != "consumer"}
+
+
+def missing(report):
+    return [message.id for message in report.messages()]
+
+
+@pytest.fixture
+async def shop(tmp_path, monkeypatch):
+    monkeypatch.setattr(compare, "_PAGE", 3)
+    monkeypatch.setattr("postroom.operations.status.draining.POLL_INTERVAL", 0.01)
+    for name in ("_QUIET", "WATCH", "_POLL"):
+        monkeypatch.setattr(in_flight, name, 0.01)
+    async with Postroom(Settings(store=f"sqlite:///{tmp_path}/shop.db", broker="memory:")) as app:
+        shop = Shop(app, tmp_path)
+        await app.open_store(shop.inbox)
+        for store in (app.store, shop.inbox):
+            await store.migrate()
+        await shop.subscribe()
+        yield shop
+
+
+@pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
+async def test_a_repair_delivers_only_the_missing_messages_in_key_order(shop, mode):
+    shop.consumers[0] = shop.consumer("billing", mode=mode)
+    await shop.send("a1")
+    await shop.consume()
+    await shop.lose("a2", "b1", "a3", "a4")
+    await shop.send("b2")
+    await shop.consume()
+    published = len(shop.app.broker.published)
+
+    report = await shop.report()
+    repair = shop.operations.repair(report)
+    preview = await repair.preview()
+
+    assert [(m.id, m.overtaken_by) for m in report.messages()] == [
+        ("a2", None),
+        ("b1", "b2"),
+        ("a3", None),
+        ("a4", None),
+    ]
+    assert "for 1 missing message, so they take effect out of order" in preview.warnings[0].message
+    assert [(await repair.apply(actor="ops")).count for _ in range(2)] == [4, 0]
+    assert counts(await shop.report()) == {"handled": 2, "stored": 4}
+    await shop.consume()
+    by_key = sorted(shop.effects["billing"], key=lambda name: name[0])
+    assert by_key == ["a1", "a2", "a3", "a4", "b2", "b1"]
+    assert len(shop.app.broker.published) == published
+    assert counts(await shop.report()) == {"handled": 6}
+    timeline = await shop.operations.timeline("a2", *shop.consumers)
+    assert "repaired by ops" in [step.text for step in timeline.steps]
+
+
+@pytest.mark.parametrize("mode", ["direct", "broker"])
+async def test_each_message_has_one_outcome(shop, mode):
+    shop.consumers[0] = shop.consumer("billing", mode=mode)
+    await shop.lose("missing")
+    await shop.lose("expired", expires_at=datetime.now(UTC) + timedelta(hours=1))
+    shop.errors = {"dead": KeyError(), "x": KeyError()}
+    await shop.send("handled", "dead", "x")
+    await shop.send("other", type="refund")
+    await shop.consume()
+    unwanted = Selection(ids=["x"], consumer="billing")
+    await shop.operations.discard_dead(unwanted, consumers=shop.consumers).apply(actor="ops")
+    await shop.send("queued")
+    sql(shop.path / "shop.db", "update postroom_outbox set expires_at = 1 where id = 'expired'")
+
+    report = await shop.report()
+
+    outcomes = "handled missing in_flight dead expired discarded not_subscribed"
+    assert counts(report) == dict.fromkeys(outcomes.split(), 1)
+    assert missing(report) == ["missing"]
+
+
+def sql(path, statement):
+    with closing(sqlite3.connect(path)) as connection, connection:
+        connection.execute(statement)
+
+
+async def test_a_retry_and_the_messages_behind_it_are_stored(shop):
+    shop.errors = {"a1": RetryAfter("1h")}
+    await shop.send("a1", "a2")
+    await shop.consume()
+
+    assert counts(await shop.report()) == {"stored": 2}
+
+
+@pytest.mark.parametrize("how", ["all", "named", "own job"])
+async def test_a_pruned_id_is_unknown_even_after_a_replay(shop, how):
+    await shop.send("a1")
+    await shop.consume()
+    if how == "own job":
+        sql(shop.path / "shop.db", "update postroom_outbox set created_at = 1")
+        sql(shop.path / "inbox.db", "delete from postroom_inbox")
+    else:
+        await prune(shop, named=how == "named")
+    sql(shop.path / "shop.db", "update postroom_outbox set settled_at = settled_at + 9000000")
+
+    assert counts(await shop.report()) == {"unknown": 1}
+
+
+async def prune(shop, *, named=False):
+    now = datetime.now(UTC)
+    before = {"a, b": now, "billing": now} if named else now
+    await shop.inbox.prune(sent_before=now, inbox_before=before, limit=9, actor="", dry_run=False)
+
+
+async def test_an_old_report_repeats_nothing_after_a_prune(shop):
+    await shop.lose("a1")
+    repair = shop.operations.repair(await shop.report())
+    await repair.apply(actor="ops")
+    await shop.consume()
+    await prune(shop)
+
+    assert (await repair.apply(actor="ops")).count == 0
+
+
+@pytest.mark.parametrize("options", [{"inbox": False}, {"ids": ids.every_delivery}])
+async def test_without_inbox_ids_the_outcome_is_unknown(shop, options):
+    shop.consumers[0] = shop.consumer("billing", **options)
+    await shop.send("a1")
+    await shop.consume()
+
+    assert counts(await shop.report()) == {"unknown": 1}
+
+
+@pytest.mark.parametrize("method", ["queues", "unmarked", "find", "audit_after", "inboxes"])
+async def test_an_outage_makes_the_outcome_unknown(shop, monkeypatch, method):
+    async def fail(*_args, **_options):
+        raise (BrokerUnavailable if method == "queues" else StoreUnavailable)("down")
+
+    await shop.lose("a1")
+    monkeypatch.setattr(shop.app.broker if method == "queues" else shop.inbox, method, fail)
+
+    report = await shop.report()
+
+    assert (counts(report), report.incomplete) == ({"unknown": 1}, True)
+
+
+async def test_uncounted_deliveries_of_a_working_consumer_are_not_missing(shop, monkeypatch):
+    names = [f"a{number}" for number in range(20)]
+    await shop.lose(*names)
+
+    async def queues():
+        with shop.consumers[0].begin() as connection:
+            run(connection, shop.inbox.mark("billing", names.pop(0)))
+        empty = {"ready": 0, "out": 0, "delayed": None, "dead": 0, "oldest_at": None}
+        return [QueueStatus(group="billing", topic=ALL_TOPICS, consumers=1, **empty)]
+
+    monkeypatch.setattr(shop.app.broker, "queues", queues)
+
+    assert counts(await shop.report(consumer="billing")).keys() == {"handled", "in_flight"}
+
+
+async def test_filters(shop):
+    await shop.lose("a1", "b1")
+    middle = datetime.now(UTC)
+    await shop.lose("a2")
+
+    assert missing(await shop.report(since=middle)) == ["a2"]
+    assert missing(await shop.report(until=middle, key="b")) == ["b1"]
+    assert missing(await shop.report(type="refund")) == []
+    with pytest.raises(ConsumerNotFound, match="billing"):
+        await shop.report(consumer="biling")
+    with pytest.raises(InvalidOperation, match="MODULE:CONSUMER"):
+        await shop.operations.reconcile()
