@@ -22,6 +22,7 @@ from postroom.cli.commands import (
     monitor,
     prune,
     reconcile,
+    rehearse,
     replay,
     setup,
     show,
@@ -61,7 +62,7 @@ app = typer.Typer(
 )
 for part in (setup.app, topology.app, workers.app, dev.app, monitor.app, status.app, doctor.app):
     app.add_typer(part)
-for part in (console.app, find.app, show.app, reconcile.app):
+for part in (console.app, find.app, show.app, reconcile.app, rehearse.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")

@@ -24,6 +24,7 @@ from postroom.operations.lists import DeadListing, Listing, Lists
 from postroom.operations.notices import Notice
 from postroom.operations.reconcile.candidates import MissingMessage
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
+from postroom.operations.rehearsal import Rehearsal, RehearsedType
 from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult
 from postroom.operations.selection import Selection
@@ -65,6 +66,8 @@ __all__ = [
     "Prune",
     "PruneResult",
     "Reconciliation",
+    "Rehearsal",
+    "RehearsedType",
     "Repair",
     "ReplayControl",
     "ReplayProgress",

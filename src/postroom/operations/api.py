@@ -29,10 +29,11 @@ from postroom.operations.members import AnyConsumer
 from postroom.operations.reconcile.compare import compare
 from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.reconcile.repair import plan_repair
+from postroom.operations.rehearsal import Rehearsal, Rehearser
 from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, checked_limit, find_message
-from postroom.operations.sources import Sources
+from postroom.operations.sources import Sources, require_consumers
 from postroom.operations.status.doctor import Checker, CheckReport
 from postroom.operations.status.model import Status
 from postroom.operations.status.reader import StatusReader
@@ -246,6 +247,26 @@ class Operations:
         """
         selection = Selection() if selection is None else _checked(selection)
         return await compare(await self._sources(consumers), selection, progress)
+
+    async def rehearse(
+        self,
+        *,
+        consumers: Sequence[Consumer] = (),
+        sample: int = 1000,
+        ignore: Collection[str] = (),
+        receivers: Sequence[Consumer] = (),
+    ) -> Rehearsal:
+        """Decode all unfinished messages and the newest sent ones as `consumers` would.
+
+        No handler runs. `ignore` has patterns of types to leave out. A loop over many outboxes
+        passes a shared consumer in `consumers` once, and all consumers in `receivers` each time.
+        """
+        check_arguments(
+            Operations.rehearse, InvalidOperation, sample=sample, ignore=ignore, receivers=receivers
+        )
+        sources = await self._sources(consumers)
+        require_consumers(receivers := receivers or sources.consumers, "rehearse")
+        return await Rehearser(sources, receivers, ignore).run(sample)
 
     async def _sources(self, consumers: Sequence[Consumer]) -> Sources:
         return await Sources(

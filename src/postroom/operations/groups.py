@@ -6,7 +6,7 @@ from dataclasses import replace
 from postroom.app import Postroom
 from postroom.broker import Broker, QueueStatus, TopicsIntroduced
 from postroom.consumer import Consumer
-from postroom.route import Route, Routes
+from postroom.route import DEFAULT_BROKER, Route, Routes
 
 
 def tenant_of_group(group: str) -> str | None:
@@ -76,3 +76,11 @@ def published_topic(postroom: Postroom, route: Route | None, topic: str) -> str:
     """Return the topic in the broker of an outbox row with this topic."""
     per_outbox = route is not None and route.per_outbox and postroom.name is not None
     return f"{postroom.name}.{topic}" if per_outbox else topic
+
+
+def receives(consumer: Consumer, route: Route | None, topic: str) -> bool:
+    """Return whether the consumer gets what this route publishes to this topic."""
+    if route is not None and consumer.name in route.consumers:
+        return True
+    broker = DEFAULT_BROKER if route is None else route.broker
+    return broker == consumer.broker and topic in consumer.topics

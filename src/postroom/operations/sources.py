@@ -234,3 +234,12 @@ class Sources:
             f"{searched} consumer {consumer!r}",
             fix=f"{_OTHER_DATABASE}; {suggestion(consumer, names)}" if names else _OTHER_DATABASE,
         )
+
+
+def require_consumers(consumers: Sequence[Consumer], operation: str) -> None:
+    """Refuse a check that would pass only because it has nothing to check."""
+    if not consumers:
+        raise InvalidOperation(
+            f"{operation} needs the consumers, for their handlers and databases",
+            fix="name the application with --app, or each consumer as MODULE:CONSUMER",
+        )

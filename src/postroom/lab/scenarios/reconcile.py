@@ -48,7 +48,7 @@ async def consumer_restored(harness: Harness) -> None:
     server, schema = server_of(harness, PostgresqlServer), f"{harness.env.schema}_billing"
 
     async def run(program: str, *arguments: str) -> None:
-        command = [server.binaries / program, f"--dbname={harness.database_url}", *arguments]
+        command = [str(server.binaries / program), f"--dbname={harness.database_url}", *arguments]
         await asyncio.to_thread(subprocess.run, command, check=True)
 
     dump = str(harness.env.root / "billing.dump")

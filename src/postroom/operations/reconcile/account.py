@@ -14,7 +14,7 @@ from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
 from postroom.message import Message, State
 from postroom.operations.dead.sources import BrokerSource
-from postroom.operations.groups import published_topic
+from postroom.operations.groups import published_topic, receives
 from postroom.operations.notices import Notice, counted
 from postroom.operations.passive import can_browse
 from postroom.operations.reconcile.candidates import Candidates
@@ -23,7 +23,6 @@ from postroom.operations.reconcile.in_flight import Backlog, watch_backlog
 from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
-from postroom.route import DEFAULT_BROKER
 from postroom.store import FailureLog, Query, inbox_route
 
 _CONNECTOR_LAG = timedelta(minutes=5)
@@ -59,10 +58,8 @@ class Account:
         postroom, consumer = self._sources.postroom, self._consumer
         route = postroom.routes.named(route_name)
         message = Message(type=kind, topic=published_topic(postroom, route, topic), payload=b"")
-        broker = DEFAULT_BROKER if route is None else route.broker
-        subscribes = broker == consumer.broker and message.topic in consumer.topics
-        is_local = route is not None and consumer.name in route.consumers
-        if not ((subscribes or is_local) and consumer.handlers.name_and_timeout(message)[0]):
+        handler, _ = consumer.handlers.name_and_timeout(message)
+        if not (handler and receives(consumer, route, message.topic)):
             return _NOT_SUBSCRIBED
         if self._inbox is None:
             return "its store driver does not support reconcile"

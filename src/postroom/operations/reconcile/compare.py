@@ -12,7 +12,7 @@ from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.history import History
 from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.selection import Selection, with_spellings
-from postroom.operations.sources import Sources
+from postroom.operations.sources import Sources, require_consumers
 from postroom.settings import suggestion
 from postroom.store import consumer_of
 
@@ -62,11 +62,7 @@ async def compare(
 
 
 def _chosen(sources: Sources, name: str | None) -> Sequence[Consumer]:
-    if not sources.consumers:
-        raise InvalidOperation(
-            "reconcile needs the consumers, for their topics and databases",
-            fix="name the application with --app, or each consumer as MODULE:CONSUMER",
-        )
+    require_consumers(sources.consumers, "reconcile")
     chosen = [consumer for consumer in sources.consumers if name in {None, consumer.name}]
     if name is not None and not chosen:
         names = [consumer.name for consumer in sources.consumers]

@@ -1,0 +1,88 @@
+"""The `rehearse` command: check that this code can read the messages that are stored."""
+
+from dataclasses import fields
+from typing import Annotated, Any
+
+import typer
+
+from postroom.cli.exit_codes import Exit
+from postroom.cli.filters import NamedConsumers
+from postroom.cli.loader import Consumers
+from postroom.cli.output import echo, eprint, print_json, print_table
+from postroom.cli.runtime import Json, chosen_consumers, examples
+from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
+from postroom.operations import Rehearsal, RehearsedType
+from postroom.operations.members import receiving_from
+
+app = typer.Typer()
+
+
+@app.command(
+    epilog=examples(
+        "postroom rehearse shop.billing:consumer",
+        "postroom rehearse --sample 10000 --ignore 'analytics.*' --json",
+    )
+)
+def rehearse(
+    context: typer.Context,
+    arguments: Consumers = None,
+    *,
+    sample: Annotated[
+        int, typer.Option("--sample", min=0, help="How many of the newest sent messages to add.")
+    ] = 1000,
+    ignore: Annotated[
+        list[str] | None,
+        typer.Option("--ignore", metavar="TYPE", help="Leave out a type or pattern; repeatable."),
+    ] = None,
+    paths: NamedConsumers = None,
+    as_json: Json = False,
+) -> None:
+    """Decode the waiting, scheduled, dead and recent messages with this code, before a deploy.
+
+    It changes nothing and runs no handler. Exits with 1 if a message would fail or has no handler.
+    """
+    named = [*(arguments or ()), *(paths or ())]
+    consumers = chosen_consumers(context, named)
+
+    async def check(target: Target) -> Rehearsal:
+        return await target.operations.rehearse(
+            consumers=target.consumers,
+            receivers=receiving_from(target.postroom, consumers),
+            sample=sample,
+            ignore=ignore or (),
+        )
+
+    async def command(targets: Targets) -> None:
+        results = await targets.each(check)
+        targets.print_notices({name: results[name].warnings for name in results})
+        rows = [outbox_field(name) | _row(row) for name in results for row in results[name].types]
+        if failures := sum(result.failures for result in results.values()):
+            targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
+        if as_json:
+            outboxes = targets.document(results, lambda result: {"failures": result.failures})
+            print_json({"failures": failures, "types": rows, **outboxes})
+        else:
+            _print(rows, failures)
+
+    run_on_targets(context, named, command, all_by_default=True)
+
+
+def _row(row: RehearsedType) -> dict[str, Any]:
+    return {field.name: getattr(row, field.name) for field in fields(row)}
+
+
+def _print(rows: list[dict[str, Any]], failures: int) -> None:
+    if not rows:
+        echo("there are no messages to decode")
+        return
+    columns = [name for name in rows[0] if name not in {"example_id", "error"}]
+    total = sum(row["states"].total() for row in rows)
+    for row in rows:
+        row["states"] = ", ".join(f"{count} {state}" for state, count in row["states"].items())
+    print_table(columns, ([row[name] for name in columns] for row in rows))
+    echo("")
+    for row in (row for row in rows if row["error"]):
+        echo(f"{row['type']}, as in {row['example_id']}: {row['error']}")
+    echo(f"{failures or 'none'} of {total} would fail")
+    if any(row["consumer"] is None for row in rows):
+        eprint("leave out the types that only other services handle with --ignore TYPE")
