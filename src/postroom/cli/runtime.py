@@ -89,8 +89,8 @@ class GlobalOptions:
     program: str = "postroom"
     """How suggested commands start."""
     app_path: str | None = None
-    consumers: Sequence[str] = ()
-    """The `MODULE:CONSUMER` paths in a framework's settings."""
+    consumers: Sequence[str | AnyConsumer] = ()
+    """The consumers of a framework's settings, or their `MODULE:CONSUMER` paths."""
     app: Postroom | Outboxes | None = None
     """The user's application; `global_options` imports it."""
 
@@ -139,7 +139,9 @@ def consumers_by_argument(
     own = (
         options.app.consumers
         if options.app is not None
-        else [*map(load_consumer, options.consumers)]
+        else [
+            load_consumer(given) if isinstance(given, str) else given for given in options.consumers
+        ]
     )
     pairs: list[tuple[str, AnyConsumer]] = []
     names = [consumer.name for consumer in own]
