@@ -1,0 +1,199 @@
+"""Celery tasks through the outbox, on kombu's memory transport."""
+
+import socket
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from uuid import uuid4
+
+import pytest
+from celery import Celery, chord, group
+from flask import Flask
+from flask_sqlalchemy import SQLAlchemy
+from kombu import Exchange, Queue, binding
+from sqlalchemy import NullPool
+
+from postroom import Postroom
+from postroom.errors import InvalidMessage, PutRefused, Undecodable
+from postroom.integrations.celery import CeleryOutbox
+from postroom.integrations.flask import FlaskPostroom
+from postroom.testing.harness import Harness
+from tests.integrations.conftest import OrderPlaced
+
+pytestmark = pytest.mark.filterwarnings(r"ignore:\s*The 'priority' task attribute")
+VALUES = [datetime(2030, 1, 2, tzinfo=UTC), uuid4(), Decimal("1.10"), b"\xff\0", "é"]
+
+
+@pytest.fixture
+def celery():
+    with Celery(broker="memory://", set_as_current=False, fixups=[]) as celery:
+        celery.conf.task_default_queue = uuid4().hex
+        yield celery
+
+
+@pytest.fixture
+def ship(celery):
+    @celery.task(name="ship", priority=4, time_limit=9, shared=False, calls=[])
+    def ship(order):
+        ship.calls.append(order)
+
+    return ship
+
+
+@pytest.fixture
+def app(simple):
+    return Postroom.from_engine(simple.engine(poolclass=NullPool), broker="memory:")
+
+
+@pytest.fixture
+def tasks(app, celery):
+    return CeleryOutbox(app, celery)
+
+
+def send(app, tasks, signature, **options):
+    with Harness(app) as harness:
+        with app.begin() as session:
+            task_id = tasks.send(session, signature, **options)
+        harness.drain()
+    return task_id
+
+
+def received(celery, queue=None):
+    with celery.connection() as connection:
+        bound = Queue(queue or celery.conf.task_default_queue)(connection.default_channel)
+        return list(iter(lambda: bound.get(no_ack=True, accept={"application/json"}), None))
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"serializer": "pickle"}, {"compression": "zlib", "ignore_result": True}]
+)
+def test_the_message_equals_that_of_apply_async(app, tasks, celery, ship, options):
+    name = uuid4().hex
+    exchange = Exchange(name, "topic")
+    celery.conf.task_queues = [Queue(name, [binding(exchange, "eu.*")])]
+    celery.conf.task_routes = {"ship": {"queue": name, "exchange": exchange, "routing_key": "eu.a"}}
+    celery.conf.task_send_sent_event = True
+    options = {**options, "link": ship.s(), "headers": {"tenant": "eu"}, "expires": VALUES[0]}
+
+    task_id = send(app, tasks, ship.s(VALUES), **options)
+    ship.apply_async((VALUES,), task_id=task_id, **options)
+
+    ours, theirs = received(celery, name)
+    assert (ours.body, ours.content_type) == (theirs.body, theirs.content_type)
+    assert ours.headers == theirs.headers
+    varying = {"delivery_tag": None, "expiration": None}
+    assert {**theirs.properties, **ours.properties, **varying} == theirs.properties | varying
+    assert ours.properties["priority"] == 4
+
+
+def test_rollbacks_handlers_and_countdowns(app, tasks, celery, ship):
+    @app.consumer("billing").on(OrderPlaced)
+    def bill(order, context):
+        context.put(tasks.message(celery.signature("elsewhere", [order.order_id])))
+
+    with Harness(app) as harness:
+        with suppress(KeyError), app.begin() as session:
+            tasks.send(session, ship.s("rolled back"))
+            raise KeyError
+        with app.begin() as session:
+            app.put(session, OrderPlaced("42"))
+            later = tasks.send(session, ship.s("later").set(countdown=3600))
+            cancelled = tasks.send(session, ship.s("x"), eta=datetime.now(UTC) + timedelta(days=1))
+        with app.begin() as session:
+            assert app.cancel(session, cancelled) == 1
+
+        harness.drain()
+        assert [message.decode()[0] for message in received(celery)] == [["42"]]
+        harness.drain(scheduled=True)
+
+    (message,) = received(celery)
+    assert (message.headers["id"], message.headers["eta"]) == (later, None)
+
+
+def test_invalid_tasks_fail_at_the_call(tasks, celery, ship):
+    @celery.task(shared=False, apply_async=lambda *_, **__: None)
+    def overridden():
+        pass
+
+    other = Celery(broker="memory://", set_as_current=False, fixups=[])
+    for signature, reason in [
+        (ship, "pass a signature"),
+        (ship.s(), "missing 1 required"),
+        (ship.s(object()), "not JSON serializable"),
+        (ship.s(1).set(eta=5), "use countdown"),
+        (ship.s(1) | ship.s(), "a chain cannot"),
+        (group(ship.s(1)), "a group cannot"),
+        (chord([ship.s(1)], ship.s()), "a chord cannot"),
+        (overridden.s(), "did not publish"),
+        (other.signature("ship"), "another Celery app"),
+    ]:
+        with pytest.raises(InvalidMessage, match=reason):
+            tasks.message(signature)
+
+
+def test_properties_that_rabbitmq_would_refuse_fail_at_the_call(tasks, celery, ship):
+    with socket.create_server(("127.0.0.1", 0)) as broker:
+        celery.conf.broker_url = f"amqp://127.0.0.1:{broker.getsockname()[1]}"
+
+        tasks.message(ship.s(1), headers={"a": "b"})
+        for options in ({"a": "b" * 200_000}, {"a": uuid4()}):
+            with pytest.raises(InvalidMessage, match="ship cannot be sent"):
+                tasks.message(ship.s(1), headers=options)
+
+
+def test_a_frozen_result_backend_is_not_contacted(app, tasks, celery, ship):
+    with socket.create_server(("127.0.0.1", 0)) as backend:
+        celery.conf.result_backend = f"redis://127.0.0.1:{backend.getsockname()[1]}"
+        backend.settimeout(0)
+
+        send(app, tasks, ship.s(1))
+
+        with pytest.raises(BlockingIOError):
+            backend.accept()
+    assert [message.headers["ignore_result"] for message in received(celery)] == [False]
+
+
+def test_eager_tasks_run_in_the_consumer_if_their_content_is_accepted(app, tasks, celery, ship):
+    celery.conf.task_always_eager = True
+
+    tasks.message(ship.s("never put"))
+    send(app, tasks, ship.s(VALUES))
+    with pytest.raises(Undecodable, match="accept_content"):
+        send(app, tasks, ship.s("refused"), serializer="pickle")
+    celery.conf.accept_content = ["pickle"]
+    send(app, tasks, ship.s({1}), serializer="pickle")
+
+    assert ship.calls == [VALUES, {1}]
+
+
+async def test_async_sessions_and_connections(simple, celery, ship):
+    engine = simple.async_engine(poolclass=NullPool)
+    app = Postroom.from_engine(engine, broker="memory:")
+    tasks = CeleryOutbox(app, celery)
+
+    with Harness(app) as harness:
+        async with app.begin() as session:
+            tasks.send(session, ship.s(1))
+        async with engine.begin() as connection:
+            with pytest.raises(PutRefused, match="await app"):
+                tasks.send(connection, ship.s(2))
+            await app.put(connection, tasks.message(ship.s(3)))
+        await harness.drain_async()
+
+    assert sorted(message.decode()[0] for message in received(celery)) == [[1], [3]]
+
+
+def test_flask(simple, celery, ship):
+    db, flask = SQLAlchemy(engine_options={"poolclass": NullPool}), Flask("shop")
+    postroom = FlaskPostroom(db)
+    tasks = CeleryOutbox(postroom, celery)
+    flask.config.update(SQLALCHEMY_DATABASE_URI=simple.engine().url, POSTROOM_BROKER="memory:")
+    db.init_app(flask)
+    postroom.init_app(flask)
+
+    with Harness(postroom.for_app(flask)) as harness, flask.app_context():
+        task_id = tasks.send(db.session, ship.s(1))
+        db.session.commit()
+        harness.drain()
+
+    assert [message.headers["id"] for message in received(celery)] == [task_id]
