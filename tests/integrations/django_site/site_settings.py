@@ -5,6 +5,8 @@ import os
 import sys
 from pathlib import Path
 
+import django
+
 given = json.loads(os.environ["SITE_SETTINGS"])
 if given.pop("psycopg2", False):
     sys.modules["psycopg"] = None  # Django prefers psycopg 3 if it can import it
@@ -40,4 +42,6 @@ if given.pop("admin", False):
             "OPTIONS": {"context_processors": processors},
         }
     ]
+if "TASKS" in given and django.VERSION < (6,):
+    INSTALLED_APPS += ["django_tasks"]
 globals().update(given)

@@ -9,11 +9,13 @@ from postroom.app import Postroom
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import databases, settings_of
 from postroom.integrations.django.store_url import IN_MEMORY, UnsupportedEngine
+from postroom.integrations.django.task_consumers import celery_consumers
 
 
 def check_settings(**_: object) -> list[CheckMessage]:
     """Check POSTROOM, and the databases that have an outbox."""
     try:
+        celery_consumers()
         return [found for alias in databases() for found in _check_database(alias)]
     except UnsupportedEngine as error:
         return [Error(error.reason, id="postroom.E002")]

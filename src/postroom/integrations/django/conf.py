@@ -8,12 +8,14 @@ from typing import Any
 from django.conf import settings as django_settings
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from postroom.consumer.options import ConsumerArguments
 from postroom.errors import SettingsError
 from postroom.integrations.django.isolation import environment, in_test_run, isolated
 from postroom.integrations.django.store_url import store_url, with_backend_login
 from postroom.settings import PREFIX, Settings, resolve_sqlite_url, suggestion
 
 _DATABASES = 'POSTROOM["databases"]'
+_DJANGO_KEYS = {"databases", "consumers", "celery"}
 _STORE = f"{PREFIX}STORE"
 
 
@@ -45,11 +47,23 @@ def consumer_paths() -> tuple[str, ...]:
     return tuple(dict.fromkeys(paths))
 
 
+def celery_setting() -> object:
+    """Return POSTROOM["celery"], or None."""
+    return _document().get("celery")
+
+
+def check_consumer_options(setting: str, options: Mapping[str, object], *others: str) -> None:
+    """Raise SettingsError for a key that is neither a local consumer's option nor in `others`."""
+    fixed = {"begin", "store", "broker", "handlers"}
+    known = {*ConsumerArguments.__annotations__, *others} - fixed
+    for key in options.keys() - known:
+        hint = suggestion(str(key).lower(), sorted(known))
+        raise SettingsError(f"{setting}: {key!r} is unknown; {hint}")
+
+
 def load_settings() -> Settings:
     """Return the settings, with an outbox for each of `databases`."""
-    document = {
-        key: value for key, value in _document().items() if key not in {"databases", "consumers"}
-    }
+    document = {key: value for key, value in _document().items() if key not in _DJANGO_KEYS}
     consumer_paths()  # checks them
     if "store" in document:
         raise SettingsError(

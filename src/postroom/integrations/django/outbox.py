@@ -4,11 +4,12 @@ from functools import lru_cache
 from typing import Unpack
 
 from django.core.signals import setting_changed
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.dispatch import receiver
 
 from postroom.app import Postroom
 from postroom.codecs import PutOptions
+from postroom.errors import NoTransaction
 from postroom.integrations.django.conf import settings_of
 from postroom.integrations.django.isolation import guard_opening
 from postroom.message import Message
@@ -24,6 +25,26 @@ def put(
     """
     alias = using or DEFAULT_DB_ALIAS
     return get_postroom(alias).sync_outbox.put(connections[alias], *events, **options)
+
+
+def put_task(message: Message, alias: str, *, fix: str) -> None:
+    """Put the message into the open atomic block, or commit it if no database has one."""
+    in_block = [
+        connection.alias
+        for connection in connections.all(initialized_only=True)
+        if not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+    ]
+    if alias in in_block:
+        put(message, using=alias)
+    elif in_block:
+        raise NoTransaction(
+            f"the task is stored in the database {alias!r}, so it would not roll back with the "
+            f"open atomic block on {in_block[0]!r}: {fix}, or accept that by opening "
+            f"transaction.atomic(using={alias!r}) too"
+        )
+    else:
+        with transaction.atomic(using=alias):
+            put(message, using=alias)
 
 
 def get_postroom(using: str | None = None) -> Postroom:

@@ -15,9 +15,11 @@ from postroom.cli.loader import IMPORT_CONSUMERS
 from postroom.cli.main import app
 from postroom.cli.output import rewording
 from postroom.cli.runtime import GlobalOptions
+from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import command_settings, consumer_paths
 from postroom.integrations.django.store_url import IN_MEMORY
+from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.settings import Settings
 
 _WITHOUT_SETTINGS = {"--help", "--version"}
@@ -78,7 +80,7 @@ class Command(BaseCommand):
         """Run the command; under `call_command`, an exit code becomes a CommandError."""
         settings = _settings() if args and _WITHOUT_SETTINGS.isdisjoint(args) else None
         given = GlobalOptions(
-            given=settings, consumers=consumer_paths() if settings else (), program=self._program
+            given=settings, consumers=_consumers() if settings else (), program=self._program
         )
         args = ("--debug", *args) if options.get("traceback") else args
         with ExitStack() as stack:
@@ -117,6 +119,13 @@ def _launcher(script: str) -> Sequence[str]:
     if Path(script).name in {"__main__.py", "python -m django"}:
         return "python", "-m", "django"
     return ("python", script) if script.endswith(".py") else (Path(script).name,)
+
+
+def _consumers() -> tuple[str | Consumer, ...]:
+    try:
+        return (*consumer_paths(), *celery_consumers(), *backend_consumers())
+    except SettingsError as error:
+        raise CommandError(error.reason, returncode=Exit.USAGE) from error
 
 
 def _settings() -> Settings:

@@ -1,0 +1,49 @@
+import django
+from celery import Celery
+from django.db import connection
+
+from postroom import RetryAfter
+from shop.models import Invoice
+
+if django.VERSION < (6,):
+    from django_tasks import task
+else:
+    from django.tasks import task
+
+celery = Celery(broker="memory://", task_cls="postroom.integrations.django.celery:OutboxTask")
+calls = []
+
+
+@celery.task
+def ship(order):
+    calls.append(order)
+
+
+@task
+def bill(order, *, fail=False):
+    calls.append(connection.in_atomic_block)
+    Invoice.objects.create(order=f"{order}{len(calls)}")
+    if fail:
+        raise ValueError("declined")
+    return object()  # not JSON, which must not repeat the task
+
+
+@task
+async def bill_async(order, *, fail=False):
+    await Invoice.objects.acreate(order=order)
+    if fail:
+        raise ValueError("declined")
+
+
+@task(takes_context=True, queue_name="mail")
+def throttled(context):
+    calls.append((context.task_result.id, context.attempt))
+    if len(calls) < 3:
+        raise RetryAfter(0.01, count_attempt=len(calls) == 1)
+
+
+def plain(*_):
+    calls.append("plain")
+
+
+misnamed = task(plain)
