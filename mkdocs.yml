@@ -50,6 +50,8 @@ nav:
       - guides/fastapi.md
       - guides/flask.md
       - guides/django.md
+      - guides/django-tasks.md
+      - guides/celery.md
       - guides/sqlalchemy.md
       - guides/alembic.md
   - Publishing:
