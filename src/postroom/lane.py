@@ -2,6 +2,7 @@
 
 from collections.abc import Container, Iterable
 from dataclasses import dataclass
+from datetime import datetime
 from zlib import crc32
 
 LANES = 64
@@ -17,11 +18,26 @@ class Lane:
     epoch: int
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pause:
+    """An operator's pause of a route or, on its inbox route, of a consumer."""
+
+    route: str
+    since: datetime
+    actor: str
+    reason: str = ""
+
+
 class LeasedLanes(list[Lane]):
     """Optional: a result of `Store.lease` that also tells how lanes are changing owners."""
 
     def __init__(
-        self, lanes: Iterable[Lane], *, abandoned: Container[tuple[str, int]], surplus: int
+        self,
+        lanes: Iterable[Lane],
+        *,
+        abandoned: Container[tuple[str, int]],
+        surplus: int,
+        pauses: Iterable[Pause] = (),
     ) -> None:
         """`abandoned` holds routes and lane numbers."""
         super().__init__(lanes)
@@ -29,6 +45,8 @@ class LeasedLanes(list[Lane]):
         """The lanes that this renewal took from an owner whose lease had expired."""
         self.surplus = surplus
         """How many lanes above its share the owner keeps, because they are busy."""
+        self.pauses = tuple(pauses)
+        """The pauses of a `Pausable` store, so that a relay needs no query for them."""
 
 
 def lane_of(key: str | None, message_id: str) -> int:

@@ -7,7 +7,7 @@ from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from postroom._internal.arguments import check_fields
-from postroom.lane import Lane
+from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Dead, Retry, Settled
 from postroom.statement import Statement
@@ -28,6 +28,8 @@ __all__ = [
     "Kept",
     "Local",
     "Located",
+    "Pausable",
+    "Pause",
     "Query",
     "QuickStats",
     "RelayStatus",
@@ -49,6 +51,8 @@ _INBOX = "inbox:"
 NO_KEYS: Mapping[str, str] = MappingProxyType({})
 KEPT_FAILURES = 20
 """How many failures of one message and route a `FailureLog` keeps."""
+MAX_PAUSE_REASON = 400
+"""The most bytes of a pause's reason."""
 
 
 def inbox_route(consumer: str) -> str:
@@ -59,6 +63,11 @@ def inbox_route(consumer: str) -> str:
 def consumer_of(route: str) -> str | None:
     """Return the consumer that an inbox route belongs to; None for an outbox route."""
     return route.removeprefix(_INBOX) if route.startswith(_INBOX) else None
+
+
+def route_title(route: str) -> str:
+    """Return `route NAME` or, for an inbox route, `consumer NAME`."""
+    return f"route {route}" if (name := consumer_of(route)) is None else f"consumer {name}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -152,6 +161,8 @@ class RelayStatus:
     """Routes that it serves."""
     paused_routes: tuple[str, ...]
     """Routes whose broker it cannot reach."""
+    obeys_pauses: bool = True
+    """False for a release before 0.3, which ignores an operator's pause."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -711,6 +722,26 @@ class ActivityReader(Protocol):
         `until` is exclusive, and may shorten the last interval. Use whole seconds: an inbox may
         record its times only to the second. Raises ValueError unless `step` is positive.
         """
+        ...
+
+
+@runtime_checkable
+class Pausable(Protocol):
+    """Optional: a store that keeps operators' pauses; `lease` returns them in `LeasedLanes`.
+
+    The actor and the reason are single lines. Each change is audited in its own transaction.
+    """
+
+    async def pause(self, route: str, *, actor: str, reason: str) -> bool:
+        """Record a pause; return False, and change nothing, if the route has one."""
+        ...
+
+    async def resume(self, route: str, *, actor: str, reason: str) -> bool:
+        """Remove the route's pause; return False if it has none."""
+        ...
+
+    async def pauses(self) -> Sequence[Pause]:
+        """Return the current pauses; an actor may be cut after 200 bytes."""
         ...
 
 

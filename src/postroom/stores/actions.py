@@ -69,6 +69,11 @@ def set_back(last: int, replayed: Collection[int], *, gapless: bool) -> int | No
     return last
 
 
+def pause_detail(route: str, reason: str) -> str:
+    """Return the audit log's detail of a pause or a resume."""
+    return json.dumps({"route": route} | ({"reason": reason} if reason else {}), ensure_ascii=False)
+
+
 def audit_detail(query: Query) -> str:
     """Return the query's given fields as JSON, for the audit log."""
     fields: dict[str, object] = {

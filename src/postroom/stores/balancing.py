@@ -23,7 +23,7 @@ class Shares:
 
 def share(
     relay: str,
-    live: Mapping[str, Mapping[str, bool]],
+    live: Mapping[str, Mapping[str, int]],
     owners: Mapping[LaneId, str | None],
     busy: Collection[LaneId] = (),
 ) -> Shares:
@@ -51,7 +51,7 @@ def share(
     return Shares(give=tuple(give), take=tuple(take), abandoned=abandoned, surplus=surplus)
 
 
-def _limit(relay: str, route: str, live: Mapping[str, Mapping[str, bool]]) -> int:
+def _limit(relay: str, route: str, live: Mapping[str, Mapping[str, int]]) -> int:
     """Return how many lanes of the route this relay may keep."""
     able = [name for name, routes in live.items() if routes.get(route)]
     serving: Sequence[str] = able or [name for name, routes in live.items() if route in routes]

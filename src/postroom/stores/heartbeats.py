@@ -19,7 +19,8 @@ class Heartbeat:
     lease: int
     suspected_at: int | None
     """When another relay first found the lease expired; a renewal clears it."""
-    routes: Mapping[str, bool]
+    routes: Mapping[str, int]
+    """Whether it can reach each route: 1 or 0, but a bool from a release before 0.3."""
 
     def expired(self, now: int) -> bool:
         """Whether the lease has expired, or the clock was set back to before the heartbeat."""
@@ -44,6 +45,7 @@ class Heartbeat:
             lanes=lanes,
             routes=tuple(self.routes),
             paused_routes=tuple(route for route, able in self.routes.items() if not able),
+            obeys_pauses=not any(isinstance(able, bool) for able in self.routes.values()),
         )
 
 

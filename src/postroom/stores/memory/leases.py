@@ -15,8 +15,9 @@ def renew(
     tables: Tables, relay: str, routes: Mapping[str, bool], lease: timedelta, now: int
 ) -> None:
     """Record the relay's heartbeat and the routes it can reach."""
+    served = {route: int(reachable) for route, reachable in routes.items()}
     tables.relays[relay] = Heartbeat(
-        name=relay, seen_at=now, lease=span_micros(lease), suspected_at=None, routes=dict(routes)
+        name=relay, seen_at=now, lease=span_micros(lease), suspected_at=None, routes=served
     )
     for route in routes:
         for number in range(LANES):

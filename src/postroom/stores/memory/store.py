@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
-from postroom.lane import Lane, LeasedLanes
+from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, State
 from postroom.outcome import Settled
 from postroom.store import (
@@ -28,6 +28,7 @@ from postroom.stores.actions import (
     Cutoffs,
     audit_detail,
     discard_of,
+    pause_detail,
     replay_of,
 )
 from postroom.stores.balancing import LaneId
@@ -125,7 +126,12 @@ class MemoryStore(MemoryWriter):
             leases.forget(self._tables, gone)
             owned = leases.owned_by(self._tables, relay)
             lanes = [Lane(*lane_id, self._tables.lanes[lane_id].epoch) for lane_id in owned]
-            return LeasedLanes(lanes, abandoned=shares.abandoned, surplus=shares.surplus)
+            return LeasedLanes(
+                lanes,
+                abandoned=shares.abandoned,
+                surplus=shares.surplus,
+                pauses=self._tables.pauses.values(),
+            )
 
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
@@ -377,6 +383,26 @@ class MemoryStore(MemoryWriter):
         """Add a change that was made elsewhere to the audit log."""
         with self._mutex:
             self._acted(action, actor, detail, count, dry_run=False)
+
+    async def pause(self, route: str, *, actor: str, reason: str) -> bool:
+        """Record a pause; return False if the route has one."""
+        pause = Pause(route=route, since=self._clock.now(), actor=actor, reason=reason)
+        with self._mutex:
+            changed = self._tables.pauses.setdefault(route, pause) is pause
+            self._acted("pause", actor, pause_detail(route, reason), int(changed), dry_run=False)
+        return changed
+
+    async def resume(self, route: str, *, actor: str, reason: str) -> bool:
+        """Remove the route's pause; return False if it has none."""
+        with self._mutex:
+            changed = self._tables.pauses.pop(route, None) is not None
+            self._acted("resume", actor, pause_detail(route, reason), int(changed), dry_run=False)
+        return changed
+
+    async def pauses(self) -> Sequence[Pause]:
+        """Return the current pauses."""
+        with self._mutex:
+            return list(self._tables.pauses.values())
 
     def _ready(self, lane_ids: set[LaneId], per_lane: int, skip: Collection[int]) -> list[Entry]:
         """Return ready rows: the first of each lane, then the second of each, and so on."""

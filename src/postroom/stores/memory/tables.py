@@ -6,7 +6,7 @@ from datetime import datetime
 from itertools import islice
 from typing import assert_never
 
-from postroom.lane import Lane
+from postroom.lane import Lane, Pause
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Outcome, Retry, Sent
 from postroom.store import AuditRecord, Failure, Query, consumer_of
@@ -60,6 +60,7 @@ class Tables:
         self.versions: dict[Mark, Version] = {}
         self.lanes: dict[LaneId, LaneRow] = {}
         self.relays: dict[str, Heartbeat] = {}
+        self.pauses: dict[str, Pause] = {}
         self.audit: list[AuditRecord] = []
         self.failures: dict[str, list[Failure]] = {}
         """By message id."""

@@ -8,6 +8,7 @@ from postroom._internal.clock import span_micros
 from postroom.lane import LANES, Lane, LeasedLanes
 from postroom.stores.balancing import LaneId, share
 from postroom.stores.heartbeats import Heartbeat, classify
+from postroom.stores.sql import pauses
 from postroom.stores.sql.dialect import Transaction
 
 
@@ -22,7 +23,9 @@ async def renew(
 ) -> list[Lane]:
     """Renew the lease and rebalance; return the relay's lanes."""
     await _lock(tx)
-    await tx.change("renew", name=relay, lease=span_micros(lease), routes=json.dumps(dict(routes)))
+    # Releases that ignore pauses write true and false, and read 1 and 0 alike.
+    served = json.dumps({route: int(reachable) for route, reachable in routes.items()})
+    await tx.change("renew", name=relay, lease=span_micros(lease), routes=served)
     known, now = await heartbeats(tx)
     others = [other for other in known if other.name != relay]
     gone, suspects = classify(others, now, span_micros(renewal))
@@ -40,7 +43,8 @@ async def renew(
     for name in gone - {owner for _, owner in lanes.values()}:
         await tx.change("delete-relay", name=name)
     owned = [Lane(*lane_id, epoch) for lane_id, (epoch, owner) in lanes.items() if owner == relay]
-    return LeasedLanes(owned, abandoned=shares.abandoned, surplus=shares.surplus)
+    paused = pauses.among((route, *row) for (route, number), row in lanes.items() if number == 0)
+    return LeasedLanes(owned, abandoned=shares.abandoned, surplus=shares.surplus, pauses=paused)
 
 
 async def give(tx: Transaction, lanes: Iterable[Lane]) -> None:

@@ -145,6 +145,16 @@ delete from postroom_relay where name = :name;
 -- name: lanes
 select route, number, epoch, owner from postroom_lane order by route, number;
 
+-- name: first-lanes
+select route, epoch, owner from postroom_lane where number = 0;
+
+-- name: pause
+update postroom_lane set owner = :owner, epoch = {now}
+where route = :route and number = 0 and owner is null;
+
+-- name: resume
+update postroom_lane set owner = null where route = :route and number = 0 and owner is not null;
+
 -- name: count-rows
 select route, 'ready', count(*), min(created_at)
 from postroom_outbox where state = 'ready' group by route

@@ -6,13 +6,30 @@ from functools import partial
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
-from postroom.lane import Lane
+from postroom.lane import Lane, Pause
 from postroom.message import Entry
 from postroom.store import Activity, AuditRecord, Failure, InboxStatus, Query, Stats
-from postroom.stores.actions import NO_CONSUMER, RELEASE, Action, Cutoffs, discard_of, replay_of
+from postroom.stores.actions import (
+    NO_CONSUMER,
+    RELEASE,
+    Action,
+    Cutoffs,
+    discard_of,
+    pause_detail,
+    replay_of,
+)
 from postroom.stores.intervals import Intervals
 from postroom.stores.rows import seen_key
-from postroom.stores.sql import admin, browsing, history, leases, migrations, retention, search
+from postroom.stores.sql import (
+    admin,
+    browsing,
+    history,
+    leases,
+    migrations,
+    pauses,
+    retention,
+    search,
+)
 from postroom.stores.sql.dialect import Dialect, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
@@ -234,6 +251,30 @@ class SqlStore(SqlWriter):
         await self._dialect.write(
             lambda tx: admin.record(tx, action, actor, detail, count), admin=True
         )
+
+    # The methods of `Pausable`
+
+    async def pause(self, route: str, *, actor: str, reason: str) -> bool:
+        """Record a pause; return False if the route has one."""
+        add = partial(pauses.add, route=route, actor=actor, reason=reason)
+        return await self._audited(add, "pause", actor, pause_detail(route, reason))
+
+    async def resume(self, route: str, *, actor: str, reason: str) -> bool:
+        """Remove the route's pause; return False if it has none."""
+        remove = partial(pauses.remove, route=route)
+        return await self._audited(remove, "resume", actor, pause_detail(route, reason))
+
+    async def pauses(self) -> Sequence[Pause]:
+        """Return the current pauses."""
+        return await self._dialect.read(pauses.current)
+
+    async def _audited(self, change: Procedure[bool], action: str, actor: str, detail: str) -> bool:
+        async def change_and_record(tx: Transaction) -> bool:
+            if changed := await change(tx):
+                await admin.record(tx, action, actor, detail, 1)
+            return changed
+
+        return await self._dialect.write(change_and_record, admin=True)
 
     # The methods of `RangeSearchable`
 

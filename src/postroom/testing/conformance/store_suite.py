@@ -11,6 +11,7 @@ from postroom.testing.conformance.store_inbox import InboxTests
 from postroom.testing.conformance.store_leases import LeasingTests
 from postroom.testing.conformance.store_lifecycle import LifecycleTests, WaitingTests
 from postroom.testing.conformance.store_ordering import OrderTests
+from postroom.testing.conformance.store_pauses import PausingTests
 from postroom.testing.conformance.store_reading import ReadingTests
 from postroom.testing.conformance.store_retention import PruningTests
 from postroom.testing.conformance.store_search import SearchingTests
@@ -33,6 +34,7 @@ class StoreSuite(
     FindingTests,
     SearchingTests,
     ChangingTests,
+    PausingTests,
     PruningTests,
     LifecycleTests,
     WaitingTests,
