@@ -450,10 +450,26 @@ class Warned(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeskActed(Event):
-    """An operator replayed, discarded, released or pruned rows."""
+    """An operator replayed, discarded, released or pruned rows, or changed a pause."""
 
     action: str
     count: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OperatorPaused(Event):
+    """This process obeys an operator's pause; a consumer's `route` is `inbox:NAME`."""
+
+    route: str
+    actor: str
+    reason: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OperatorResumed(Event):
+    """This process continues after an operator's pause."""
+
+    route: str
 
 
 Observer = Callable[[Event], None]

@@ -13,6 +13,7 @@ from postroom import events
 from postroom._internal.redact import redacted
 from postroom.observe.probe_server import Response, Routes, json_response, served
 from postroom.observe.stalls import Stall
+from postroom.store import route_title
 
 _HUNG_FACTOR = 3
 """A loop that takes this many times its expected interval counts as permanently hung."""
@@ -104,13 +105,16 @@ class _Component:
     pauses: dict[bool, tuple[float, str]] = field(default_factory=dict)
     """By `ConsumerPaused.stored`: until when the last pause counts, and its reason."""
     repeats_pause: bool = False
+    operator_pause: str = ""
     last_problem: tuple[float, str] = (-math.inf, "")
     last_warning: tuple[float, str] = (-math.inf, "")
     """Each with its expiry: these are reported again while they last, and have no end event."""
 
     def reasons(self, now: float, longest_handler: float) -> Iterator[str]:
         """Yield the current problems."""
-        yield from self.problems.values()
+        for subject, problem in self.problems.items():
+            if not (self.operator_pause and subject == "broker"):  # it needs none meanwhile
+                yield problem
         if now < self.last_problem[0]:
             yield self.last_problem[1]
         if self.lease is not None and now > self.lease[1]:
@@ -135,6 +139,8 @@ class _Component:
 
     def notes(self, now: float) -> Iterator[str]:
         """Yield the warnings."""
+        if self.operator_pause:
+            yield self.operator_pause
         yield from self.warnings
         if now < self.last_warning[0]:
             yield self.last_warning[1]
@@ -183,6 +189,8 @@ class Health:
             **dict.fromkeys(_OF_OUTAGES, self._note_outage),
             **dict.fromkeys(_OF_HANDLERS, self._note_message),
             **dict.fromkeys(_OF_CONSUMERS, self._note_consumer),
+            events.OperatorPaused: self._note_operator_pause,
+            events.OperatorResumed: self._note_operator_resume,
             events.LockWait: self._note_lock_wait,
             events.Retried: self._note_refusal,
             events.AcknowledgeFailed: self._note_failed_reply,
@@ -368,6 +376,13 @@ class Health:
             part.pauses = {
                 side: pause for side, pause in part.pauses.items() if pause[0] == math.inf
             }
+
+    def _note_operator_pause(self, event: events.OperatorPaused) -> None:
+        text = ": ".join(filter(None, (f"paused by {event.actor}", event.reason)))
+        self._part(route_title(event.route)).operator_pause = text
+
+    def _note_operator_resume(self, event: events.OperatorResumed) -> None:
+        self._part(route_title(event.route)).operator_pause = ""
 
     def _note_lock_wait(self, event: events.LockWait) -> None:
         part = self._part(f"consumer {event.consumer}")

@@ -54,6 +54,8 @@ _LEVELS: Mapping[type[events.Event], int] = {
     events.ConsumerPaused: _WARNING,
     events.ConsumerResumed: _INFO,
     events.DeskActed: _INFO,
+    events.OperatorPaused: _WARNING,
+    events.OperatorResumed: _INFO,
 }
 """Log levels by event. The events not listed here are frequent, and are logged at DEBUG."""
 

@@ -76,6 +76,9 @@ HELD_KEYS = _metric("gauge", "held_keys", "route consumer", "Keys whose later me
 RELAYS = _metric("gauge", "relays", "route", "Live relays.")
 ROUTE_PAUSED = _metric("gauge", "route.paused", "route", "1 if a relay cannot use the broker.")
 CONSUMER_PAUSED = _metric("gauge", "consumer.paused", "consumer", "1 if an outage pauses retries.")
+OPERATOR_PAUSED = _metric(
+    "gauge", "operator.paused", "route consumer", "1 during `postroom pause`."
+)
 CONSUMER_LAG = _metric(
     "gauge", "consumer.lag_messages", "consumer broker", "Unacknowledged messages in the broker."
 )

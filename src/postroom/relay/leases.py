@@ -11,6 +11,7 @@ from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
 from postroom.lane import Lane, LeasedLanes
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
+from postroom.relay.pauses import PauseState
 from postroom.store import Store
 
 
@@ -53,6 +54,8 @@ class LaneLeases:
         self._report: LeasedLanes | None = None
         self.abandoned: set[Lane] = set()
         """The owned lanes whose previous owner may have died."""
+        self.pauses: dict[str, PauseState] = {}
+        """By route; each renewal updates them."""
 
     @property
     def surplus(self) -> int:
@@ -78,10 +81,14 @@ class LaneLeases:
         return self._valid_until - self._clock.elapsed()
 
     def lanes(self, route: str) -> Sequence[Lane]:
-        """Return a route's owned lanes; none if the lease expired locally or during shutdown."""
-        if self.remaining <= 0 or self._closing:
+        """Return a route's lanes to work on; none without a lease, at shutdown or in a pause."""
+        if self.remaining <= 0 or self._closing or self.is_paused(route):
             return ()
         return [lane for lane in self._lanes.values() if lane.route == route]
+
+    def is_paused(self, route: str) -> bool:
+        """Return whether an operator has paused the route; its lanes stay owned."""
+        return route in self.pauses and self.pauses[route].current is not None
 
     def owns(self, lane: Lane) -> bool:
         """Return whether the lane is still owned with the same epoch and a valid lease."""
@@ -133,7 +140,8 @@ class LaneLeases:
             remaining = timedelta(seconds=max(self.remaining, 0))
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
             acquired = self._replace(lanes, lapsed=lapsed)
-            return acquired or lapsed or self.surplus != had_surplus
+            toggled = self._update_pauses(reachable)
+            return acquired or toggled or lapsed or self.surplus != had_surplus
 
     def rename(self, relay: str) -> None:
         """Continue as a new relay, which owns no lanes."""
@@ -149,6 +157,7 @@ class LaneLeases:
             self._lanes.clear()
             self._valid_until = 0.0
             self._renew_at = None
+            self.pauses.clear()  # another run reports them again
             self._closing = False
             if silently:
                 return
@@ -172,6 +181,14 @@ class LaneLeases:
         """Treat the lease as expired until the next renewal confirms which lanes are owned."""
         self._valid_until = 0.0
         self._renew_at = None
+
+    def _update_pauses(self, routes: Iterable[str]) -> bool:
+        changed = False
+        if self._report is not None:
+            for route in routes:
+                state = self.pauses.setdefault(route, PauseState(route, self._observers))
+                changed |= state.update(self._report.pauses)
+        return changed
 
     def _replace(self, lanes: Sequence[Lane], *, lapsed: bool) -> bool:
         if list(lanes) == list(self._lanes.values()):

@@ -187,7 +187,7 @@ class Relay:
     async def drain(self) -> bool:
         """While `run` runs, wait until any relay has settled the messages that are ready now.
 
-        Returns False if some wait for a broker that is down. The caller sets the deadline.
+        Returns False if some are paused or their broker is down. The caller sets the deadline.
         """
         began, drained = await self._store.now(), True
         self._wake_all()
@@ -196,7 +196,7 @@ class Relay:
             while oldest := await self._store.find(ready, limit=1):
                 if (oldest[0].created_at or began) > began:
                     break
-                if not dispatcher.reachable:
+                if not dispatcher.reachable or self._leases.is_paused(dispatcher.route.name):
                     drained = False
                     break
                 await asyncio.sleep(_DRAIN_POLL)
