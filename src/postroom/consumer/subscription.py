@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from postroom import events
+from postroom._internal.tasks import unless_stopped
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.ack import Acknowledger
 from postroom.consumer.catch_up import CatchUp
@@ -17,6 +18,7 @@ from postroom.consumer.failures import warning
 from postroom.consumer.identity import IdResolver
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks, Job, KeyScheduler, slot_of
+from postroom.consumer.pause import ConsumerPause
 from postroom.errors import BrokerUnavailable
 from postroom.store import driver_of
 
@@ -28,6 +30,7 @@ _SHRINK_AFTER = 60.0
 _NEXT_CHECK = 0.005
 """Seconds until the next check after messages were moved; doubles while there are none."""
 _FIX = "set `timeout` on the handler if it can hang"
+_BY_OPERATOR = "an operator paused the consumer"
 
 
 class Subscription:
@@ -44,6 +47,7 @@ class Subscription:
         capacity: asyncio.Semaphore,
         active: ActiveTasks,
         catch_up: CatchUp,
+        pause: ConsumerPause,
     ) -> None:
         """Limit concurrent handlers with the semaphore `capacity`."""
         self._options = options
@@ -58,6 +62,8 @@ class Subscription:
         self._observers = acks.observers
         self._stalls = StallMonitor(options, database, acks, active)
         self._catch_up = catch_up
+        self._operator_pause = pause
+        self._has_subscribed = False
         self._paused = False
 
     async def run(self, broker: Subscriber, stop: asyncio.Event) -> None:
@@ -69,6 +75,8 @@ class Subscription:
         while not stop.is_set():
             if (reason := await self._consume(broker, checks, stop)) is None:
                 break
+            if reason == _BY_OPERATOR:
+                continue
             failures = 1 if self._state.progressed else failures + 1
             failures = await self._pause(reason, failures, stop)
 
@@ -77,7 +85,7 @@ class Subscription:
 
         A pool can wait half a minute for a connection, which must not delay the shutdown.
         """
-        probing = asyncio.ensure_future(self._database.probe())
+        probing = asyncio.ensure_future(self._probe())
         stopping = asyncio.ensure_future(stop.wait())
         try:
             await asyncio.wait((probing, stopping), return_when=asyncio.FIRST_COMPLETED)
@@ -86,6 +94,9 @@ class Subscription:
             for task in (probing, stopping):
                 task.cancel()
             await asyncio.wait((probing, stopping))
+
+    async def _probe(self) -> str | None:
+        return await self._database.probe() or await self._operator_pause.read()
 
     async def _consume(
         self, broker: Subscriber, checks: SubscriptionChecks, stop: asyncio.Event
@@ -117,17 +128,18 @@ class Subscription:
         self, broker: Subscriber, checks: SubscriptionChecks, stop: asyncio.Event
     ) -> None:
         warnings = await checks.before_subscribing()
+        while self._operator_pause.current:
+            await self._wait_for_resume(broker)
         prefetch = self._stalls.prefetch
         subscription = broker.subscribe(
             self._options.topics, group=self._options.group, prefetch=prefetch
         )
         async with subscription as deliveries:
-            self._observers.emit(events.Subscribed(consumer=self._consumer, warnings=warnings))
-            if self._paused:
-                self._paused = False
-                self._observers.emit(events.ConsumerResumed(consumer=self._consumer))
+            self._report_subscribed(warnings)
+            self._report_recovery()
             worker = self._worker()
             watching = asyncio.create_task(self._watch(worker))
+            pausing = asyncio.create_task(self._end_at_pause())
             try:
                 with self._catch_up.receiving(broker, worker.pending) as position:
                     async for delivery in deliveries:
@@ -136,9 +148,37 @@ class Subscription:
                         worker.add(self._identify(delivery))
             finally:
                 watching.cancel()
+                pausing.cancel()
+                if self._operator_pause.current:
+                    await unless_stopped(worker.end(), self._operator_pause.resumed)
                 # Within the subscription, so that running handlers can acknowledge. A hung one
                 # must not hold up the next subscription.
                 await worker.end(within=None if stop.is_set() else self._options.stalled_after)
+
+    async def _end_at_pause(self) -> None:
+        """Unsubscribe, because a broker's locks and timeouts would expire on held messages."""
+        await self._operator_pause.paused.wait()
+        self._state.end(_BY_OPERATOR)
+
+    async def _wait_for_resume(self, broker: Subscriber) -> None:
+        if not self._has_subscribed:
+            # Without its queue and bindings, the group would miss what is published meanwhile.
+            async with broker.subscribe(
+                self._options.topics, group=self._options.group, prefetch=1
+            ):
+                pass
+            self._report_subscribed(())
+        self._report_recovery()
+        await self._operator_pause.resumed.wait()
+
+    def _report_subscribed(self, warnings: tuple[str, ...]) -> None:
+        self._has_subscribed = True
+        self._observers.emit(events.Subscribed(consumer=self._consumer, warnings=warnings))
+
+    def _report_recovery(self) -> None:
+        if self._paused:
+            self._paused = False
+            self._observers.emit(events.ConsumerResumed(consumer=self._consumer))
 
     def _worker(self) -> KeyScheduler | StoreFirstWriter:
         """Return a new worker for the deliveries of one subscription."""
