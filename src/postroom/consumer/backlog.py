@@ -19,6 +19,7 @@ from postroom.consumer.gaps import GapScheduler
 from postroom.consumer.inbox_worker import InboxWorker
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.stored_attempts import StoredAttempts
 from postroom.consumer.versions import (
     VersionTracker,
@@ -54,6 +55,7 @@ class Backlog(Relay):
         capacity: asyncio.Semaphore,
         active: ActiveTasks,
         catch_up: CatchUp,
+        pause: ConsumerPause,
         observers: Observers,
     ) -> None:
         """Handle stored messages like deliveries, sharing the concurrency limit `capacity`."""
@@ -68,6 +70,7 @@ class Backlog(Relay):
         )
         listeners = [_event_translator(name, observers), self._gaps.observe]
         self._set_up(store, _relay_options(options), listeners, options.clock)
+        self._leases.pauses[inbox_route(name)] = pause
         handlers = StoredAttempts(options, database, attempts, self._gaps, observers)
         self._worker = InboxWorker(
             options,

@@ -18,6 +18,7 @@ from postroom.consumer.failures import reason_of
 from postroom.consumer.identity import IdResolver
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.result import Result
 from postroom.consumer.subscription import Subscription
 from postroom.consumer.versions import VersionTracker
@@ -91,6 +92,7 @@ class _Runtime:
         self._versions = VersionTracker(options.store, options.name, options.versions)
         self._database = ConsumerDatabase(options, self._observers, stepping=stepping)
         self._catch_up = CatchUp(options)
+        self._pause = ConsumerPause(options, self._observers)
         self._attempts = AttemptRunner(
             options,
             self._database,
@@ -173,9 +175,7 @@ class _Runtime:
 
     async def _run_backlog(self) -> None:
         """Process stored messages; in the mode `broker`, only once there are some."""
-        if self._options.mode != "broker" or await wait_for_stored_messages(
-            self._options, self._stop
-        ):
+        if self._options.mode != "broker" or await self._wait_for_stored_messages():
             await Backlog(
                 self._options,
                 self._database,
@@ -184,8 +184,13 @@ class _Runtime:
                 capacity=self._capacity,
                 active=self._active,
                 catch_up=self._catch_up,
+                pause=self._pause,
                 observers=self._observers,
             ).run(self._stop)
+
+    async def _wait_for_stored_messages(self) -> bool:
+        async with self._pause.polling():
+            return await wait_for_stored_messages(self._options, self._stop)
 
     async def _run_subscription(self, broker: Subscriber) -> None:
         await Subscription(
@@ -197,4 +202,5 @@ class _Runtime:
             capacity=self._capacity,
             active=self._active,
             catch_up=self._catch_up,
+            pause=self._pause,
         ).run(broker, self._stop)

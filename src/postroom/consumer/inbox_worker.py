@@ -124,7 +124,8 @@ class InboxWorker(RouteWorker):
 
     @property
     def _paused(self) -> bool:
-        return self._database.stopping or self._outage.active
+        by_operator = self._leases.is_paused(self.route.name)
+        return self._database.stopping or self._outage.active or by_operator
 
     async def round(self) -> Step:
         """Settle, sweep and read as needed, without waiting for any handler."""
