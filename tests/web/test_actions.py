@@ -225,3 +225,23 @@ async def test_an_invalid_canary_changes_nothing(system, visitor):
         await visitor.submit(await visitor.get("preview", action=action), canary=canary, status=400)
 
     assert not await audited(system)
+
+
+async def test_an_operator_pauses_and_resumes_a_consumer(system, visitor, monkeypatch):
+    monkeypatch.setattr("postroom.operations.status.history._REUSE", 0)
+    monkeypatch.setattr("postroom.operations.status.history._SHORT_WAIT", 60)
+    system.stored()
+    form = await visitor.follow(await visitor.get("/"), "Pause")
+    assert not await audited(system)
+
+    paused = await visitor.submit(form, reason="bad release")
+    overview = await visitor.get("/")
+    await visitor.submit(await visitor.follow(overview, "Resume"))
+
+    assert "Consumer billing is paused" in paused.text
+    assert "paused by web:alice" in overview.text
+    assert "bad release" in (await visitor.get("audit")).text
+    assert await audited(system) == [("web:alice", "resume", 1), ("web:alice", "pause", 1)]
+    async with visiting(console_of(system.postroom, role="viewer")) as viewer:
+        await viewer.submit(form, status=403)
+        assert "./pause" not in (await viewer.get("/")).response.text

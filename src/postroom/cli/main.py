@@ -20,6 +20,7 @@ from postroom.cli.commands import (
     held,
     lab,
     monitor,
+    pause,
     prune,
     replay,
     setup,
@@ -64,7 +65,7 @@ for part in (console.app, find.app, show.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")
-for part in (replay.app, waiting.app, prune.app, audit.app, debezium.app, lab.app):
+for part in (pause.app, replay.app, waiting.app, prune.app, audit.app, debezium.app, lab.app):
     app.add_typer(part)
 
 

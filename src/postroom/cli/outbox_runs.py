@@ -12,6 +12,7 @@ from postroom.cli.outboxes import Results, on_each, on_member
 from postroom.cli.run_summary import (
     Summary,
     consumer_counts,
+    left_paused,
     relay_counts,
     with_outboxes,
 )
@@ -21,6 +22,8 @@ from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.status.draining import (
     count_stored,
     outbox_empty,
+    paused_consumers,
+    paused_routes,
     queues_empty,
     remaining,
 )
@@ -43,6 +46,7 @@ async def relay_outbox(
     done = {"relay": instance.name, **relay_counts(counter)}
     if until_empty:
         done["waiting"], done["unserved"] = await remaining(postroom)
+        done |= left_paused(await paused_routes(postroom))
     return done
 
 
@@ -57,8 +61,11 @@ async def consume_outbox(
     empty = queues_empty(postroom, prepared) if until_empty else None
     with postroom.observing(counter):
         await until.run(partial(run_consumers, postroom, prepared), empty, counter)
-    stored = {"stored": await count_stored(prepared)} if until_empty else {}
-    return {**consumer_counts(consumers, counter), **stored}
+    done = consumer_counts(consumers, counter)
+    if until_empty:
+        done["stored"] = await count_stored(prepared)
+        done |= left_paused(await paused_consumers(postroom, prepared))
+    return done
 
 
 async def consume_outboxes(
@@ -86,6 +93,7 @@ async def consume_outboxes(
         results.others.append(rest)
     else:
         done["stored"] += rest.get("stored", 0)
+        done |= _only(rest, "paused")
     return done, results
 
 
@@ -104,7 +112,9 @@ async def empty_outbox(
 
     await until.run(partial(run_together, postroom, prepared), empty, counter)
     waiting, unserved = await remaining(postroom)
-    return {"stored": await count_stored(prepared), "waiting": waiting, "unserved": unserved}
+    pauses = [*await paused_routes(postroom), *await paused_consumers(postroom, prepared)]
+    left = {"stored": await count_stored(prepared), "waiting": waiting, "unserved": unserved}
+    return left | left_paused(pauses)
 
 
 async def empty_outboxes(
@@ -118,7 +128,7 @@ async def empty_outboxes(
 
     async def send(postroom: Postroom) -> Summary:
         done = await relay_outbox(postroom, until, None, once=False, until_empty=True)
-        return {key: done[key] for key in ("waiting", "unserved")}
+        return _only(done, "waiting", "unserved", "paused")
 
     while True:
         before, is_last = _progress(counter), until.is_over
@@ -128,7 +138,15 @@ async def empty_outboxes(
             break
     results.failed |= inboxes.failed
     results.others = inboxes.others  # includes the failures of the discovery
-    return with_outboxes({"stored": consumed["stored"], "waiting": 0}, results, "waiting"), results
+    for name, summary in results.done.items():
+        if paused := inboxes.done.get(name, {}).get("paused"):
+            summary.setdefault("paused", []).extend(paused)
+    totals = {**_only(consumed, "stored", "paused"), "waiting": 0}
+    return with_outboxes(totals, results, "waiting"), results
+
+
+def _only(summary: Summary, *keys: str) -> Summary:
+    return {key: summary[key] for key in keys if key in summary}
 
 
 async def _once(relay: Relay, counter: EventCounter) -> None:

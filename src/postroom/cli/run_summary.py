@@ -9,7 +9,9 @@ from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.outboxes import Results
 from postroom.cli.output import eprint, print_json
 from postroom.operations.members import AnyConsumer
+from postroom.operations.notices import paused_by
 from postroom.operations.status.health import unserved_problems
+from postroom.store import Pause, route_title
 
 Summary = dict[str, Any]
 
@@ -41,6 +43,12 @@ def run_counts(counter: EventCounter) -> Summary:
     return {**relayed, **consumed, "dead": relayed["dead"] + consumed["dead"]}
 
 
+def left_paused(pauses: Sequence[Pause]) -> Summary:
+    """Return the key `paused`, if pauses have left messages behind."""
+    sentences = [f"{route_title(pause.route)} is {paused_by(pause)}" for pause in pauses]
+    return {"paused": sentences} if sentences else {}
+
+
 def with_outboxes(totals: Summary, results: Results[Summary], summed: str) -> Summary:
     """Add each outbox's summary, and the sum of one of their keys."""
     counts = [one[summed] for one in results.done.values() if summed in one]
@@ -52,18 +60,19 @@ def with_outboxes(totals: Summary, results: Results[Summary], summed: str) -> Su
 
 
 def finish(done: Summary, results: Results[Summary], *, as_json: bool) -> None:
-    """Print the summary; fail if an outbox has failed, or has messages that no relay serves."""
+    """Print the summary; fail if an outbox has failed, or has unserved or paused messages."""
     _print_summary(done, as_json=as_json)
     for outbox, summary in results.done.items():
-        if failure := _unserved(summary):
+        if failure := _not_empty(summary):
             results.failed[outbox] = failure
     results.exit_if_failed()
-    if failure := _unserved(done):
+    if failure := _not_empty(done):
         raise failure
 
 
-def _unserved(done: Summary) -> CommandFailed | None:
+def _not_empty(done: Summary) -> CommandFailed | None:
     left = [finding.sentence() for finding in unserved_problems(done.get("unserved", {}))]
+    left += done.get("paused", ())
     return CommandFailed(Exit.PROBLEM, f"not empty: {'; '.join(left)}") if left else None
 
 

@@ -16,6 +16,7 @@ from postroom.operations.changes.model import (
     ReplayProgress,
 )
 from postroom.operations.changes.pacing import ReplayControl
+from postroom.operations.changes.pause import PauseResult
 from postroom.operations.changes.prune import Prune, PruneResult
 from postroom.operations.dead.groups import DeadGroup, DeadGroups
 from postroom.operations.dead.oldest import DeadMessages
@@ -56,6 +57,7 @@ __all__ = [
     "Notice",
     "Operations",
     "Outcome",
+    "PauseResult",
     "Preview",
     "PreviewedMessage",
     "Prune",

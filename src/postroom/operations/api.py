@@ -17,6 +17,7 @@ from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.guard import require_owner
 from postroom.operations.changes.model import MAX_PREVIEWED, Action, Applied, Outcome, Preview
 from postroom.operations.changes.pacing import ReplayControl
+from postroom.operations.changes.pause import PauseResult, change_pause
 from postroom.operations.changes.prune import Prune
 from postroom.operations.changes.sent import plan_sent
 from postroom.operations.changes.token import decode
@@ -42,9 +43,10 @@ T = TypeVar("T")
 class Operations:
     """Operator queries and guarded changes on an open `Postroom`.
 
-    The async methods other than `apply` are queries, which change no message and take no write
-    lock. The others return a change to `preview` and `apply`; its `limit` takes the oldest matches,
-    and None takes all. `consumers` add their own databases; one that is down is a warning.
+    The async methods other than `apply`, `pause` and `resume` are queries, which change no message
+    and take no write lock. The others return a change to `preview` and `apply`; its `limit` takes
+    the oldest matches, and None takes all. `consumers` add their own databases; one that is down is
+    a warning.
 
         async with Postroom.from_settings() as postroom:
             change = Operations(postroom).replay_dead(Selection(consumer="billing"))
@@ -299,6 +301,42 @@ class Operations:
         """Count where the messages of a preview are now; always passive."""
         check_arguments(Operations.outcome, InvalidOperation, token=token, consumers=consumers)
         return await track.outcome(await self._sources(consumers), decode(self._postroom, token))
+
+    # Pauses
+
+    async def pause(
+        self,
+        consumer: str | None = None,
+        *,
+        route: str | None = None,
+        actor: str,
+        reason: str = "",
+        consumers: Sequence[Consumer] = (),
+    ) -> PauseResult:
+        """Pause a consumer or a route in all its processes, until `resume`.
+
+        Returns once that is recorded; processes notice it within seconds, and finish running work.
+        Raises ConsumerNotFound, or InvalidOperation for a route that no relay publishes.
+        """
+        sources = await self._sources(consumers)
+        return await change_pause(
+            sources, "pause", consumer=consumer, route=route, actor=actor, reason=reason
+        )
+
+    async def resume(
+        self,
+        consumer: str | None = None,
+        *,
+        route: str | None = None,
+        actor: str,
+        reason: str = "",
+        consumers: Sequence[Consumer] = (),
+    ) -> PauseResult:
+        """End a `pause`, whose arguments these are."""
+        sources = await self._sources(consumers)
+        return await change_pause(
+            sources, "resume", consumer=consumer, route=route, actor=actor, reason=reason
+        )
 
     # Changes
 

@@ -7,10 +7,11 @@ from typing import Literal
 
 from postroom._internal.redact import redacted
 from postroom.route import DEFAULT_BROKER
+from postroom.store import Pause
 
 _COMMAND = re.compile(
     r"(?:(?<=[`(])|(?<=: ))postroom (?=(?:init(?!` in an empty|` writes)|relay|consume|status"
-    r"|doctor|topology|find|show|dead|held|replay|retry|discard|prune|audit|debezium)\b)"
+    r"|doctor|topology|find|show|dead|held|replay|retry|discard|prune|audit|resume|debezium)\b)"
 )
 
 
@@ -48,6 +49,17 @@ def with_outbox_option(text: str, outbox: str | None) -> str:
 def of_outbox(name: str, error: str) -> str:
     """Return an error with the outbox's name, also in the commands that it suggests."""
     return f"outbox {name}: {with_outbox_option(error, name)}"
+
+
+def paused_by(pause: Pause) -> str:
+    """Return who made the pause, when, and why."""
+    text = f"paused by {pause.actor} since {pause.since:%Y-%m-%d %H:%M:%SZ}"
+    return f"{text}: {pause.reason}" if pause.reason else text
+
+
+def pause_ignored(process: str) -> str:
+    """Return the sentence about a process of an older release."""
+    return f"process {process} ignores the pause, because it is older than 0.3; stop or upgrade it"
 
 
 def broker_title(name: str) -> str:

@@ -9,7 +9,17 @@ from uuid import UUID
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry, State
-from postroom.store import Query, QuickStats, RelayStatus, Stats, Store, consumer_of, inbox_route
+from postroom.store import (
+    Pausable,
+    Pause,
+    Query,
+    QuickStats,
+    RelayStatus,
+    Stats,
+    Store,
+    consumer_of,
+    inbox_route,
+)
 
 ALL = 1_000_000_000
 """A limit that no database reaches."""
@@ -163,3 +173,14 @@ async def quick_stats(store: Store) -> Stats:
 def live_relays(relays: Iterable[RelayStatus], route: str) -> list[RelayStatus]:
     """Return the live processes that serve a route or, for an inbox route, run its consumer."""
     return [one for one in relays if one.alive and route in one.routes]
+
+
+async def pauses_of(store: object) -> dict[str, Pause]:
+    """Return the operators' pauses, sorted by route; none if the store keeps none."""
+    pauses = await store.pauses() if isinstance(store, Pausable) else ()
+    return {pause.route: pause for pause in sorted(pauses, key=lambda pause: pause.route)}
+
+
+def ignoring_pauses(relays: Iterable[RelayStatus], route: str) -> list[str]:
+    """Return the names of the route's live processes that are too old to obey a pause."""
+    return [relay.name for relay in live_relays(relays, route) if not relay.obeys_pauses]

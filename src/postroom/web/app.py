@@ -89,6 +89,8 @@ class Console:
             "scheduled": lists.scheduled,
             "audit": lists.audit,
             "message": partial(message.message, redact),
+            "pause": actions.pause_or_resume,
+            "resume": actions.pause_or_resume,
             "preview": actions.preview,
             "apply": partial(actions.apply, self._jobs),
             "progress": partial(actions.progress, self._jobs),

@@ -13,6 +13,7 @@ from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, Status
 from postroom.route import DEFAULT_BROKER
+from postroom.store import Pause
 
 
 def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]:
@@ -30,6 +31,7 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
                     **{state.value: count for state, count in route.counts.items()},
                     "oldest_unsent_at": route.oldest_at,
                     "oldest_unsent_seconds": _seconds(route.oldest_at, status.at),
+                    "operator_pause": pause_document(route.operator_pause),
                 }
                 for route in status.routes
             },
@@ -53,6 +55,7 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
                 "running": consumer.running,
                 "paused": consumer.paused,
                 "pause_reason": consumer.pause_reason,
+                "operator_pause": pause_document(consumer.operator_pause),
                 "handled_ids": consumer.handled_ids,
             }
             for consumer in status.consumers
@@ -63,6 +66,11 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
         "warnings": _notices(status, "warning"),
         "notes": _notices(status, "note"),
     }
+
+
+def pause_document(pause: Pause | None) -> dict[str, Any] | None:
+    """Return an operator's pause as a JSON document."""
+    return {"since": pause.since, "actor": pause.actor, "reason": pause.reason} if pause else None
 
 
 def status_screen(status: Status, outbox: str | None = None) -> RenderableType:

@@ -189,7 +189,8 @@ class Checker:
         try:
             async with aclosing(reader):
                 status = (await reader.overview()).shared
-            self._health = status.findings
+            self._health = [health for health in status.findings if health.severity == "problem"]
+            self._findings += [health for health in status.findings if health.severity != "problem"]
             if not self._sources.main.down:  # its consumers would be paused
                 self._findings += unconsumed_queues(status, self._postroom.name)
         except PostroomError as error:

@@ -10,9 +10,9 @@ from postroom.consumer import Consumer
 from postroom.consumer.backlog import STILL_RUNNING
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
 from postroom.message import State
-from postroom.operations.selection import ALL
+from postroom.operations.selection import ALL, pauses_of
 from postroom.operations.status.model import PENDING
-from postroom.store import Query, Store, consumer_of, inbox_route
+from postroom.store import Pause, Query, Store, consumer_of, inbox_route
 
 POLL_INTERVAL = 0.1
 """Seconds between two checks."""
@@ -21,11 +21,14 @@ Empty = Callable[[], Awaitable[bool]]
 
 
 def outbox_empty(postroom: Postroom) -> Empty:
-    """Return an emptiness check for this relay's routes only; others might never drain."""
+    """Return an emptiness check for this relay's unpaused routes; others might never drain."""
 
     async def empty() -> bool:
         store = postroom.store
+        pauses = await pauses_of(store)
         for route in postroom.routes:
+            if route.name in pauses:
+                continue
             # A held row can become ready during the second check, so the first is repeated.
             for check in (_has_work, _has_freed_rows, _has_work):
                 if await check(store, route.name):
@@ -77,7 +80,32 @@ async def remaining(postroom: Postroom) -> tuple[int, Mapping[str, int]]:
     return sum(unsent.values()) - sum(unserved.values()), unserved
 
 
-def queues_empty(postroom: Postroom, consumers: Sequence[Consumer]) -> Empty:
+async def paused_routes(postroom: Postroom) -> list[Pause]:
+    """Return the pauses that keep this relay's routes from becoming empty."""
+    return [
+        pause
+        for route, pause in (await pauses_of(postroom.store)).items()
+        if postroom.routes.named(route) and await _has_work(postroom.store, route)
+    ]
+
+
+async def paused_consumers(postroom: Postroom, consumers: Sequence[Consumer]) -> list[Pause]:
+    """Return the pauses that keep these consumers' queues and inboxes from becoming empty."""
+    return [
+        pause
+        for consumer in consumers
+        if (pause := await _pause_of(consumer))
+        and not await queues_empty(postroom, [consumer], skip_paused=False)()
+    ]
+
+
+async def _pause_of(consumer: Consumer) -> Pause | None:
+    return (await pauses_of(consumer.store)).get(inbox_route(consumer.name))
+
+
+def queues_empty(
+    postroom: Postroom, consumers: Sequence[Consumer], *, skip_paused: bool = True
+) -> Empty:
     """Return an emptiness check for these consumers' queues and inboxes."""
     keepers: dict[str, Keeper] = {}
     for consumer in consumers:
@@ -90,11 +118,15 @@ def queues_empty(postroom: Postroom, consumers: Sequence[Consumer]) -> Empty:
     postroom.know(consumer.group for consumer in consumers)
 
     async def empty() -> bool:
+        active = [
+            consumer for consumer in consumers if not (skip_paused and await _pause_of(consumer))
+        ]
         for name, keeper in keepers.items():
-            if not await _broker_empty([one for one in consumers if one.broker == name], keeper):
+            subscribed = [consumer for consumer in active if consumer.broker == name]
+            if subscribed and not await _broker_empty(subscribed, keeper):
                 return False
         # Check the inboxes last: failed messages move from a queue to an inbox, never back.
-        return not any([await _has_stored_work(consumer) for consumer in consumers])
+        return not any([await _has_stored_work(consumer) for consumer in active])
 
     async def empty_twice() -> bool:
         """Check twice, because one check can miss a message that is moving between two places."""

@@ -126,6 +126,7 @@ class _Values:
         self.add(metrics.HELD_KEYS, (name, ""), route.blocked_keys)
         self.add(metrics.RELAYS, (name,), len(relays))
         self.add(metrics.ROUTE_PAUSED, (name,), paused)
+        self.add(metrics.OPERATOR_PAUSED, (name, ""), route.operator_pause is not None)
 
     def add_consumer(self, consumer: ConsumerStatus) -> None:
         name = self._consumer(consumer.name)
@@ -136,6 +137,7 @@ class _Values:
         self._dead(("", name, ""), consumer.counts[State.DEAD], consumer.dead_since)
         self.add(metrics.HELD_KEYS, ("", name), consumer.blocked_keys)
         self.add(metrics.CONSUMER_PAUSED, (name,), consumer.paused)
+        self.add(metrics.OPERATOR_PAUSED, ("", name), consumer.operator_pause is not None)
 
     def add_queues(self, broker: BrokerStatus) -> None:
         with_dead = {queue.group for queue in broker.queues or () if queue.dead}

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from postroom._internal.clock import span
 from postroom._internal.external import ReplicationStatus
@@ -22,19 +22,23 @@ from postroom.message import State
 from postroom.operations.groups import (
     consumer_of_group,
 )
-from postroom.operations.notices import Notice, broker_title, counted
+from postroom.operations.notices import Notice, broker_title, counted, pause_ignored, paused_by
 from postroom.operations.passive import can_ping
 from postroom.operations.sources import Sources
 from postroom.operations.status.model import (
     PENDING,
     BrokerStatus,
     ConsumerStatus,
+    RouteStatus,
     Status,
 )
 from postroom.outboxes import Outboxes
 from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
-from postroom.store import inbox_route
+from postroom.store import Pause, inbox_route, route_title
+
+_PAUSE_DELAY = timedelta(minutes=1)
+"""The time in which a paused consumer should have left its broker."""
 
 
 def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> Iterator[Finding]:
@@ -90,7 +94,9 @@ def unconsumed_queues(status: Status, outbox: str | None) -> Iterator[Finding]:
 def _has_no_consumer(queue: QueueStatus, status: Status, outbox: str | None) -> bool:
     """A consumer also unsubscribes while it is paused, as it is while its database is down."""
     name = consumer_of_group(outbox, queue.group)
-    is_paused = any(inbox.name == name and inbox.paused for inbox in status.consumers)
+    is_paused = any(
+        inbox.name == name and (inbox.paused or inbox.operator_pause) for inbox in status.consumers
+    )
     return queue.consumers == 0 and not is_paused and not status.consumer_databases.get(name)
 
 
@@ -110,6 +116,34 @@ def _because(about: str, effect: str, error: str, route: str | None = None) -> F
     return Finding(about=about, problem=f"{effect}, because {error}", quoted=error, route=route)
 
 
+def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iterator[Finding]:
+    """A pause degrades the status, so that it is not forgotten, but does not fail `doctor`."""
+    if (pause := part.operator_pause) is not None:
+        about = route_title(pause.route)
+        finding = _problem(about, paused_by(pause), "resume", *arguments, route=pause.route)
+        yield replace(finding, severity="warning")
+        yield from (_problem(about, pause_ignored(name)) for name in part.pause_ignored_by)
+
+
+def _still_subscribed(
+    status: Status, broker: BrokerStatus, outbox: str | None
+) -> Iterator[Finding]:
+    """Find the processes that miss a pause and have no heartbeat, as in the mode `broker`."""
+    for group in sorted({queue.group for queue in broker.queues or () if queue.consumers}):
+        if (pause := _pause_of(group, status, outbox)) and status.at - pause.since > _PAUSE_DELAY:
+            yield Finding(
+                about=f"group {group}",
+                problem="a process is still subscribed, although the consumer is paused",
+                fix="unless its handler is still running, it is older than 0.3 or cannot read "
+                "this database; see its log",
+            )
+
+
+def _pause_of(group: str, status: Status, outbox: str | None) -> Pause | None:
+    name = consumer_of_group(outbox, group)
+    return next((inbox.operator_pause for inbox in status.consumers if inbox.name == name), None)
+
+
 def _outbox_problems(
     status: Status, configured: Collection[str], limits: HealthOptions
 ) -> Iterator[Finding]:
@@ -119,6 +153,9 @@ def _outbox_problems(
             yield _problem(
                 about, f"{dead} dead", "dead", "list", "--route", route.name, route=route.name
             )
+        if route.operator_pause:
+            yield from _pause_findings(route, "--route", route.name)
+            continue
         for error in route.errors:
             yield _because(about, "messages wait", error, route.name)
         if route.oldest_at and (age := status.at - route.oldest_at) > limits.max_age:
@@ -142,11 +179,10 @@ def _consumer_problems(
     inbox: ConsumerStatus, now: datetime, sources: Sources, limits: HealthOptions
 ) -> Iterator[Finding]:
     about, route = f"consumer {inbox.name}", inbox_route(inbox.name)
+    is_local = sources.inbox(inbox.name) is sources.main
+    option = () if is_local or inbox.name in sources.discovered else ("--consumer", CONSUMER_PATH)
+    yield from _pause_findings(inbox, inbox.name, *option)
     if dead := inbox.counts[State.DEAD]:
-        is_local = sources.inbox(inbox.name) is sources.main
-        option = (
-            () if is_local or inbox.name in sources.discovered else ("--consumer", CONSUMER_PATH)
-        )
         yield _problem(
             about, f"{dead} dead", "dead", "list", "--from", inbox.name, *option, route=route
         )
@@ -161,10 +197,10 @@ def _consumer_problems(
     if (stored := sum(inbox.counts[state] for state in PENDING)) and not inbox.running:
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
         yield _problem("", f"{are} stored for {about}, which is not running")
-    for error in inbox.errors:
-        yield _because(about, "messages wait", error, route)
-    if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
-        yield _problem(about, f"the oldest stored message has waited for {span(age)}")
+    if not inbox.operator_pause:
+        yield from (_because(about, "messages wait", error, route) for error in inbox.errors)
+        if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
+            yield _problem(about, f"the oldest stored message has waited for {span(age)}")
     if inbox.paused:
         reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
         yield _because(about, "paused", reason)
@@ -188,7 +224,10 @@ def _queue_problems(
         yield finding if isinstance(driver, Keeper) else replace(finding, command=(), fix=fix)
     groups = [consumer.group for consumer in sources.consumers if consumer.broker == broker.name]
     yield from missing_queues(driver, broker.queues, groups)
+    yield from _still_subscribed(status, broker, outbox)
     for queue in broker.queues:
+        if _pause_of(queue.group, status, outbox):
+            continue
         about, ready = f"group {queue.group}", counted(queue.ready, "message")
         unconsumed = " and no consumer is alive" if _has_no_consumer(queue, status, outbox) else ""
         of_topic = f" of {queue.topic}" if queue.topic != ALL_TOPICS else ""

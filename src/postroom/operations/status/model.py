@@ -10,7 +10,7 @@ from postroom.broker import QueueStatus
 from postroom.checks.finding import Finding
 from postroom.message import State
 from postroom.operations.notices import Notice, with_outbox_option
-from postroom.store import RelayStatus
+from postroom.store import Pause, RelayStatus
 
 UNSENT = (State.READY, State.WAITING, State.HELD)
 PENDING = (*UNSENT, State.SCHEDULED)
@@ -31,6 +31,10 @@ class RouteStatus:
     dead_since: datetime | None = None
     """When the oldest dead message became dead."""
     blocked_keys: int = 0
+    operator_pause: Pause | None = None
+    """Set from `postroom pause` until `resume`."""
+    pause_ignored_by: Sequence[str] = ()
+    """The live processes that are too old to obey `operator_pause`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +63,10 @@ class ConsumerStatus:
     """When its slowest running handler began, if it has reported a slow one."""
     silent_since: datetime | None = None
     """Its last heartbeat, if no process is alive and one did not stop cleanly."""
+    operator_pause: Pause | None = None
+    """Set from `postroom pause` until `resume`."""
+    pause_ignored_by: Sequence[str] = ()
+    """The live processes that are too old to obey `operator_pause`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,7 +109,7 @@ class Status:
     """The store's URL, without passwords."""
     schema_version: int
     routes: Sequence[RouteStatus]
-    """The routes that have rows, by name."""
+    """The routes that have rows or a pause, by name."""
     blocked_keys: int
     """Keys of the outbox and the inboxes whose head is waiting or parked."""
     relays: Sequence[RelayStatus]

@@ -97,7 +97,7 @@ class QueueAges:
         key = sources.postroom.name, broker, queue.group, queue.topic
         earlier = self._backlogs.pop(key, None)
         inbox = next((inbox for inbox in status.consumers if inbox.name == name), None)
-        if inbox is None or queue.oldest_at or queue.consumers == 0:
+        if inbox is None or inbox.operator_pause or queue.oldest_at or queue.consumers == 0:
             return queue
         given = next((consumer for consumer in sources.consumers if consumer.name == name), None)
         has_heartbeat = given is not None and given.mode != "broker"

@@ -37,7 +37,13 @@ from postroom.operations.members import (
 )
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.passive import can_browse, ping
-from postroom.operations.selection import known_consumers, live_relays, quick_stats
+from postroom.operations.selection import (
+    ignoring_pauses,
+    known_consumers,
+    live_relays,
+    pauses_of,
+    quick_stats,
+)
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import health
 from postroom.operations.status.model import (
@@ -53,7 +59,7 @@ from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.settings import HealthOptions
-from postroom.store import Query, Stats, Store, consumer_of, inbox_route
+from postroom.store import Pause, Query, Stats, Store, consumer_of, inbox_route
 
 _BROKER_TIMEOUT = 3.0
 """Seconds for a broker to answer a monitor."""
@@ -256,7 +262,9 @@ class StatusReader:
             await postroom.__aenter__()
         await postroom.open_store(store, wait=False)
         stats = await (quick_stats(store) if self.monitoring else store.stats())
-        stalls = await read_stalls(store, {*known_consumers(stats), *sources.homes})
+        pauses = await pauses_of(store)
+        paused = filter(None, map(consumer_of, pauses))
+        stalls = await read_stalls(store, {*known_consumers(stats), *sources.homes, *paused})
         names = [name for name in sorted(stalls) if sources.homes.get(name, database) is database]
         introduce(postroom, names)
         probes = [
@@ -264,13 +272,13 @@ class StatusReader:
             for consumer in (self._given(postroom) if self.probe else ())
             if sources.inbox(consumer.name) is database
         ]
-        routes = [route for route in sorted(stats.counts) if consumer_of(route) is None]
+        routes = [route for route in sorted({*stats.counts, *pauses}) if consumer_of(route) is None]
         connector = await replication_status(store, postroom.routes) if is_main else None
         return Status(
             at=datetime.now(UTC),
             store=redacted(postroom.settings.store) if is_main else database.url or "URL",
             schema_version=stats.schema_version,
-            routes=tuple([await _route_status(store, stats, route) for route in routes]),
+            routes=tuple([await _route_status(store, stats, pauses, route) for route in routes]),
             blocked_keys=stats.blocked_keys,
             # Leave out the relays that only serve a consumer's inbox.
             relays=tuple(
@@ -279,7 +287,7 @@ class StatusReader:
                 if not relay.routes or None in map(consumer_of, relay.routes)
             ),
             consumers=tuple(
-                [await _consumer_status(store, stats, name, stalls[name]) for name in names]
+                [await _consumer_status(store, stats, pauses, name, stalls[name]) for name in names]
             ),
             brokers=(),
             warnings=tuple(health.replication_notices(postroom, connector)),
@@ -435,7 +443,9 @@ def _divide(
     )
 
 
-async def _route_status(store: Store, stats: Stats, route: str) -> RouteStatus:
+async def _route_status(
+    store: Store, stats: Stats, pauses: Mapping[str, Pause], route: str
+) -> RouteStatus:
     counts = {state: stats.counts.get(route, {}).get(state, 0) for state in State}
     waiting = Query(states=(State.WAITING,), route=route)
     rows = await store.find(waiting, limit=_SAMPLED) if counts[State.WAITING] else ()
@@ -451,16 +461,20 @@ async def _route_status(store: Store, stats: Stats, route: str) -> RouteStatus:
         dead_since=stats.dead_since.get(route),
         blocked_keys=stats.blocked_by_route.get(route, 0),
         errors=tuple(sorted({first_line(row.error) for row in rows if row.error})[:_MAX_ERRORS]),
+        operator_pause=pauses.get(route),
+        pause_ignored_by=tuple(ignoring_pauses(stats.relays, route) if route in pauses else ()),
     )
 
 
-async def _consumer_status(store: Store, stats: Stats, name: str, stall: Stall) -> ConsumerStatus:
-    route = await _route_status(store, stats, inbox_route(name))
+async def _consumer_status(
+    store: Store, stats: Stats, pauses: Mapping[str, Pause], name: str, stall: Stall
+) -> ConsumerStatus:
+    route = await _route_status(store, stats, pauses, inbox_route(name))
     processes = live_relays(stats.relays, route.name)
     heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]
     reason, seconds = stall
     return ConsumerStatus(
-        **asdict(replace(route, name=name)),
+        **asdict(route) | {"name": name, "operator_pause": route.operator_pause},
         running=len(processes),
         pause_reason=reason or None,
         handling_since=datetime.now(UTC) - timedelta(seconds=seconds) if seconds else None,

@@ -14,7 +14,7 @@ from starlette.responses import Response
 from postroom.errors import PostroomError
 from postroom.operations import Operations, ReplayControl
 from postroom.operations.changes.model import Action, Applied
-from postroom.store import consumer_of
+from postroom.store import consumer_of, route_title
 from postroom.web.context import Context
 from postroom.web.errors import PageError
 from postroom.web.jobs import Job, Jobs
@@ -149,6 +149,23 @@ async def apply(jobs: Jobs, context: Context) -> Response:
     # Servers wait for a response's background task before they shut down.
     response.background = BackgroundTask(job.ended.wait)
     return response
+
+
+async def pause_or_resume(context: Context) -> Response:
+    """Ask for a confirmation and a reason, then make the change that the page is named for."""
+    context.require_operator()
+    if (route := context.text("route")) is None:
+        raise PageError(400, "Invalid request", "route is missing; a consumer's is inbox:NAME")
+    target, result = await context.target(), None
+    if context.posted:
+        operations = context.operations(target)
+        result = await (operations.pause if context.page == "pause" else operations.resume)(
+            route=route,
+            actor=f"web:{context.user.name}",
+            reason=context.form.get("reason", ""),
+            consumers=target.consumers,
+        )
+    return context.render("pause.html", route=route, subject=route_title(route), result=result)
 
 
 def _canary(form: Mapping[str, str]) -> int:

@@ -65,6 +65,11 @@ async def overview(context: Context) -> Response:
         unread=list(_unread(status)),
         consumers=list(consumer_rows(parts, None if postroom is None else postroom.name)),
         routes=() if postroom is None else _routes(postroom, parts),
+        unrelayed={
+            route.name
+            for route in (postroom.routes if postroom else ())
+            if route.external or not route.uses_broker
+        },
         outboxes=None if isinstance(status, Status) else list(_outbox_rows(status)),
     )
 

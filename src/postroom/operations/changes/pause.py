@@ -1,0 +1,136 @@
+"""Pause and resume a consumer or a route."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Literal
+
+from postroom._internal.arguments import check_arguments
+from postroom._internal.observers import Observers
+from postroom._internal.redact import redacted
+from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
+from postroom.events import DeskActed
+from postroom.operations.changes.execute import checked_actor
+from postroom.operations.notices import Notice, pause_ignored
+from postroom.operations.selection import ignoring_pauses, live_relays, pauses_of, quick_stats
+from postroom.operations.sources import Database, Sources
+from postroom.settings import suggestion
+from postroom.store import MAX_PAUSE_REASON, Pausable, Pause, consumer_of, inbox_route, route_title
+
+PauseAction = Literal["pause", "resume"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PauseResult:
+    """The result of `Operations.pause` or `resume`."""
+
+    route: str
+    """`inbox:NAME` for a consumer."""
+    changed: bool
+    """False if it was in that state already."""
+    pause: Pause | None
+    """The pause that now applies."""
+    warnings: Sequence[Notice] = ()
+
+
+async def change_pause(
+    sources: Sources,
+    action: PauseAction,
+    *,
+    consumer: str | None,
+    route: str | None,
+    actor: str,
+    reason: str,
+) -> PauseResult:
+    """Record the change in the database that the processes of the consumer or route read."""
+    check_arguments(change_pause, InvalidOperation, consumer=consumer, route=route, reason=reason)
+    if (consumer is None) == (route is None):
+        raise InvalidOperation(f"{action} needs either a consumer or a route")
+    actor, reason = _one_line("actor", checked_actor(actor)), redacted(_one_line("reason", reason))
+    if len(reason.encode()) > MAX_PAUSE_REASON:
+        raise InvalidOperation(f"the reason is too long: at most {MAX_PAUSE_REASON} bytes")
+    route = inbox_route(consumer or "") if route is None else route
+    database = sources.main
+    if (consumer := consumer_of(route)) is not None:
+        database = await _home_of(sources, consumer)
+    elif route not in await pauses_of(database.store):
+        await _check_route(sources, route)
+    if not isinstance(store := database.store, Pausable):
+        raise _unsupported(route)
+    warnings = await _warnings(sources, database, route) if action == "pause" else []
+    change = store.pause if action == "pause" else store.resume
+    if changed := await change(route, actor=actor, reason=reason):
+        Observers(sources.postroom.observers).emit(DeskActed(action=action, count=1))
+    pause = (await pauses_of(store)).get(route)
+    return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
+
+
+def _one_line(name: str, text: str) -> str:
+    if not (line := " ".join(text.split())).isprintable():
+        raise InvalidOperation(f"the {name} has a character that cannot be printed: {line!r:.80}")
+    return line
+
+
+def _unsupported(route: str) -> InvalidOperation:
+    problem = f"the store of {route_title(route)} keeps no pauses"
+    return InvalidOperation(f"{problem}; stop its processes instead")
+
+
+async def _home_of(sources: Sources, consumer: str) -> Database:
+    """A group in a broker does not count: it does not tell which database its consumer reads."""
+    routes, homes = sources.postroom.routes, sources.homes
+    if consumer not in homes:
+        if any(given.name == consumer for given in sources.consumers):
+            raise _unsupported(inbox_route(consumer))
+        homes = {name: sources.main for route in routes for name in route.consumers}
+        homes |= await sources.inboxes()
+        for database, pauses in (await sources.each(lambda home: pauses_of(home.store))).items():
+            homes |= dict.fromkeys(filter(None, map(consumer_of, pauses)), database)
+    home = homes.get(consumer)
+    if home is not None and not home.down:
+        return home
+    if outages := [note.message for note in sources.notices if note.code == "store_unreachable"]:
+        raise StoreUnavailable("; ".join(outages))
+    problem = f"the database has no consumer {consumer!r:.80}"
+    if routes.named(consumer) is not None:
+        problem += ", but there is a route of that name"
+    elif homes:
+        problem += f" ({suggestion(consumer, sorted(homes))})"
+    raise ConsumerNotFound(problem, fix="if it is new or has its own database, pass `consumers`")
+
+
+async def _check_route(sources: Sources, name: str) -> None:
+    routes = sources.postroom.routes
+    if (route := routes.named(name)) is None:
+        stats = await quick_stats(sources.main.store)
+        served = (served for relay in stats.relays for served in relay.routes)
+        known = {*(route.name for route in routes), *stats.counts, *served}
+        if name not in known:
+            hint = suggestion(name, sorted(other for other in known if not consumer_of(other)))
+            raise InvalidOperation(f"there is no route {name!r:.80}; {hint}")
+    elif route.external:
+        raise InvalidOperation(f"route {name} is external; pause or resume its connector instead")
+    elif not route.uses_broker:
+        consumers = ", ".join(route.consumers)
+        raise InvalidOperation(
+            f"route {name} has no relay; name its consumers instead: {consumers}"
+        )
+
+
+async def _warnings(sources: Sources, database: Database, route: str) -> list[Notice]:
+    relays = (await quick_stats(database.store)).relays
+    warnings = [
+        Notice(code="pause_ignored", message=pause_ignored(process))
+        for process in ignoring_pauses(relays, route)
+    ]
+    if not live_relays(relays, route):
+        text = f"no process of {route_title(route)} has a heartbeat in {database.title}"
+        if consumer_of(route):
+            text += ", which is normal if it is stopped or in the mode `broker`"
+        warnings.append(Notice(code="no_heartbeat", message=text, level="note"))
+    if (configured := sources.postroom.routes.named(route)) and configured.consumers:
+        text = f"its local consumers continue: {', '.join(configured.consumers)}"
+        warnings.append(Notice(code="local_consumers", message=text, level="note"))
+    if database.owner and sources.postroom.name:
+        text = f"{database.title} belongs to no outbox, so the pause covers the messages of all"
+        warnings.append(Notice(code="shared_inbox", message=text))
+    return warnings
