@@ -378,6 +378,15 @@ APPLY = "`postroom topology MODULE:CONSUMER --apply` creates what is missing"
 
 
 @runtime_checkable
+class GroupPreparer(Protocol):
+    """For a broker on which even a subscription that is left at once takes messages (optional)."""
+
+    async def prepare_group(self, topics: Sequence[str], *, group: str) -> None:
+        """Create what `subscribe` would create, and receive nothing."""
+        ...
+
+
+@runtime_checkable
 class Builder(Protocol):
     """For a broker whose topology must be created beforehand (optional)."""
 

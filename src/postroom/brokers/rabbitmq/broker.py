@@ -336,6 +336,14 @@ class RabbitmqBroker:
         await self._bindings.unmark(group, topics)
         return await self._admin.drop(group, topics)
 
+    async def prepare_group(self, topics: Sequence[str], *, group: str) -> None:
+        """Declare the group's queue and bindings, if the option `declare` is set.
+
+        A short subscription would reorder: a quorum queue requeues behind earlier requeues.
+        """
+        if self._declare:
+            await self._apply({group: topics}, move=False)
+
     async def _restore_discard_route(self) -> None:
         """Declare the route, if permitted: an older topology or a restarted server lacks it."""
         connection = await self._consuming().connection()
@@ -366,8 +374,7 @@ class RabbitmqBroker:
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         connection = await self._consuming().connection()
-        if self._declare:
-            await self._apply({group: topics}, move=False)
+        await self.prepare_group(topics, group=group)
         subscription = (
             Subscription(self._names, group, self._copy)
             if self._names.partitions is None
