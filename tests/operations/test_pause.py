@@ -72,16 +72,24 @@ async def test_a_consumer_that_starts_paused_is_ready_and_handles_nothing(system
     assert [pair for pair in handled if pair[0] not in stored] == [(id_, 1) for id_ in published]
 
 
-@pytest.mark.parametrize("mode", MODES)
-async def test_a_running_handler_finishes_and_the_next_one_waits(mode):
+@pytest.mark.parametrize(
+    ("mode", "transaction"),
+    [
+        ("direct", True),
+        ("broker", True),
+        pytest.param("store-first", False, marks=pytest.mark.soak),
+    ],
+)
+async def test_a_running_handler_finishes_and_the_next_one_waits(mode, transaction):
     log, started, finish = [], [], asyncio.Event()
     async with Postroom(Settings(store="memory:", broker="memory:"), observers=[log.append]) as app:
         operations, messages = Operations(app), [order(), order(), order()]
+        lease = "300ms" if transaction else "15s"  # an expired lease would repeat a call
         consumer = Consumer(
-            "billing", begin=app.store.begin, store=app.store, lease="300ms", mode=mode
+            "billing", begin=app.store.begin, store=app.store, lease=lease, mode=mode
         )
 
-        @consumer.on("order")
+        @consumer.on("order", transaction=transaction)
         async def handle(message, context):
             started.append((message.id, context.attempt))
             await finish.wait()
@@ -92,7 +100,7 @@ async def test_a_running_handler_finishes_and_the_next_one_waits(mode):
             await until(lambda: started)
             await operations.pause("billing", actor=ACTOR, consumers=[consumer])
             await until(lambda: seen(log, events.OperatorPaused))
-            await asyncio.sleep(2 * consumer.stalled_after)  # an outage would not wait that long
+            await asyncio.sleep(0.1)  # after a fifth of the lease, an outage would unsubscribe
             finish.set()
             await until(lambda: seen(log, events.Committed))
             await asyncio.sleep(0.02)

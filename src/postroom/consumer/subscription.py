@@ -8,7 +8,7 @@ from functools import partial
 
 from postroom import events
 from postroom._internal.tasks import unless_stopped
-from postroom.broker import Delivery, Subscriber
+from postroom.broker import Delivery, GroupPreparer, Subscriber
 from postroom.consumer.ack import Acknowledger
 from postroom.consumer.catch_up import CatchUp
 from postroom.consumer.checks import SubscriptionChecks
@@ -163,10 +163,12 @@ class Subscription:
     async def _wait_for_resume(self, broker: Subscriber) -> None:
         if not self._has_subscribed:
             # Without its queue and bindings, the group would miss what is published meanwhile.
-            async with broker.subscribe(
-                self._options.topics, group=self._options.group, prefetch=1
-            ):
-                pass
+            group, topics = self._options.group, self._options.topics
+            if isinstance(broker, GroupPreparer):
+                await broker.prepare_group(topics, group=group)
+            else:
+                async with broker.subscribe(topics, group=group, prefetch=1):
+                    pass
             self._report_subscribed(())
         self._report_recovery()
         await self._operator_pause.resumed.wait()

@@ -228,6 +228,8 @@ async def attend(staff: RestrictedRole) -> None:
     assert inbox_rows
     assert not await desk.failures("m")
     assert await desk.audit(limit=9)
+    assert await desk.pause(route := uuid4().hex, actor="ada", reason="")
+    assert await desk.resume(route, actor="ada", reason="")
 
 
 REFUSED = (
