@@ -36,7 +36,7 @@ from postroom.cli.output import rewording, suggesting_outbox
 from postroom.cli.runtime import APP_IS_NAMED, EPILOG_BREAK, GlobalOptions, examples
 
 _COMMAND = re.compile(r"(?<=[`(])postroom (?!--app |init` in an empty folder)")
-_PLACEHOLDER = re.compile(r" MODULE:CONSUMER(?=[`)]| --apply)")
+_PLACEHOLDER = re.compile(r"(?: --consumer)? MODULE:CONSUMER(?=[`)]| --apply)")
 _EPILOG = EPILOG_BREAK.join(
     [
         examples(
