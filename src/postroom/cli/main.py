@@ -20,6 +20,7 @@ from postroom.cli.commands import (
     held,
     lab,
     monitor,
+    pause,
     prune,
     reconcile,
     rehearse,
@@ -37,7 +38,7 @@ from postroom.cli.output import rewording, suggesting_outbox
 from postroom.cli.runtime import APP_IS_NAMED, EPILOG_BREAK, GlobalOptions, examples
 
 _COMMAND = re.compile(r"(?<=[`(])postroom (?!--app |init` in an empty folder)")
-_PLACEHOLDER = re.compile(r" MODULE:CONSUMER(?=[`)]| --apply)")
+_PLACEHOLDER = re.compile(r"(?: --consumer)? MODULE:CONSUMER(?=[`)]| --apply)")
 _EPILOG = EPILOG_BREAK.join(
     [
         examples(
@@ -66,7 +67,7 @@ for part in (console.app, find.app, show.app, reconcile.app, rehearse.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")
-for part in (replay.app, waiting.app, prune.app, audit.app, debezium.app, lab.app):
+for part in (pause.app, replay.app, waiting.app, prune.app, audit.app, debezium.app, lab.app):
     app.add_typer(part)
 
 

@@ -65,6 +65,11 @@ async def overview(context: Context) -> Response:
         unread=list(_unread(status)),
         consumers=list(consumer_rows(parts, None if postroom is None else postroom.name)),
         routes=() if postroom is None else _routes(postroom, parts),
+        unrelayed={
+            route.name
+            for route in (postroom.routes if postroom else ())
+            if route.external or not route.uses_broker
+        },
         outboxes=None if isinstance(status, Status) else list(_outbox_rows(status)),
     )
 
@@ -170,6 +175,9 @@ def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Re
     link, url = partial(context.url, route=finding.route, outbox=outbox or context.outbox), None
     if finding.route and finding.quoted:
         url = link("search", state="waiting")
+    elif finding.store is None and finding.command[:1] == ("resume",):
+        if context.can_act and (outbox or context.outbox or context.targets.names is None):
+            url, finding = link("resume"), replace(finding, command=())
     elif finding.store is None and finding.command[1:2] == ("list",):
         url, finding = link(finding.command[0]), replace(finding, command=())
     problem = finding.problem.removesuffix(finding.quoted) + context.error_text(finding.quoted)
