@@ -81,6 +81,7 @@ nav:
       - guides/incident.md
       - guides/reconcile.md
       - guides/restore.md
+      - guides/archive.md
       - guides/runbook.md
   - Extending:
       - guides/drivers.md

@@ -80,7 +80,7 @@ class Desk:
         return sent, inbox
 
     async def prune_old(
-        self, *, sent: timedelta, inbox: timedelta, limit: int = 1000, dry_run: bool = False
+        self, *, sent: timedelta | None, inbox: timedelta, limit: int = 1000, dry_run: bool = False
     ) -> tuple[int, int]:
         """Delete sent messages and inbox rows that are older than this; return how many of each.
 
@@ -94,7 +94,7 @@ class Desk:
             cutoffs = {row.consumer: row.old_before for row in await self.inboxes(window=window)}
             old |= {name: cutoffs.get(name) for name in longer if longer[name] == window}
         return await self.prune(
-            sent_before=datetime.now(UTC) - sent,
+            sent_before=None if sent is None else datetime.now(UTC) - sent,
             inbox_before={consumer: before for consumer, before in old.items() if before},
             limit=limit,
             dry_run=dry_run,

@@ -14,6 +14,8 @@ def test_a_run_until_empty_ends_and_names_the_paused_tenants(shop):
 
     paused = shop.cli("run", "tenants:billing", "--until-empty", "--json")
     status = shop.cli("--outbox", "acme", "status", "--json").json
+    (row,) = shop.cli("--outbox", "acme", "find", "--json").json["messages"]
+    assert "it is paused by cli" in shop.cli("--outbox", "acme", "show", row["id"]).out
     resumed = shop.cli("resume", "--route", "orders", "--json").json["outboxes"]
 
     assert (paused.code, paused.json["sent"], paused.json["handled"]) == (1, 1, 0)

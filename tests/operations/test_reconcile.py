@@ -1,21 +1,25 @@
 """Compare sent messages with inboxes, and repair the missing ones."""
 
+import re
 import sqlite3
 from contextlib import closing
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 
+import httpx
 import pytest
+from prometheus_client import CollectorRegistry
 
 from postroom import Consumer, Message, Postroom, RetryAfter, Settings, ids
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.connections import run, sqlite3_transactions
 from postroom.errors import BrokerUnavailable, ConsumerNotFound, InvalidOperation, StoreUnavailable
-from postroom.operations import Operations, Selection
+from postroom.operations import Monitor, Operations, Selection
 from postroom.operations.reconcile import compare, in_flight
 from postroom.operations.status.draining import queues_empty
 from postroom.store import Addressed
 from postroom.stores.sqlite import SqliteStore
+from postroom.web import Console, User
 from tests.support.waiting import until
 
 
@@ -242,3 +246,41 @@ async def test_filters(shop):
         await shop.report(consumer="biling")
     with pytest.raises(InvalidOperation, match="MODULE:CONSUMER"):
         await shop.operations.reconcile()
+
+
+async def test_the_gauge_follows_a_loss_and_its_repair(shop):
+    monitor = Monitor(shop.app, *shop.consumers, registry=CollectorRegistry(), reconcile=0.01)
+
+    async def shows(count):
+        return (
+            f'postroom_missing_messages{{consumer="billing"}} {count}'.encode()
+            in await monitor.metrics()
+        )
+
+    await shop.lose("a1", "a2")
+    async with monitor.running():
+        await until(lambda: shows(2))
+        await shop.operations.repair(await shop.report()).apply(actor="ops")
+        await until(lambda: shows(0))
+
+
+async def test_the_console_repairs_only_what_it_has_shown(shop):
+    await shop.lose("<b>1")
+    console = Console(shop.app, *shop.consumers, authorize=lambda _: User("ann", "operator"))
+    transport = httpx.ASGITransport(console)
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as browser:
+
+        async def page_with(text):
+            page = (await browser.get("/reconcile")).text
+            return text in page and dict(re.findall(r'name="(csrf|repair)" value="(.+?)"', page))
+
+        await browser.post("/reconcile", data=await page_with("No comparison yet"))
+        form = await until(lambda: page_with("Deliver 1 missing message"))
+        assert await page_with("&lt;b&gt;1")
+        assert (await browser.post("/reconcile", data=form | {"repair": "old"})).status_code == 409
+        await browser.post("/reconcile", data=form)
+        await until(lambda: page_with("Stored 1 message"))
+
+    assert [(row.action, row.actor) for row in await shop.inbox.audit(limit=9)] == [
+        ("repair", "web:ann")
+    ]

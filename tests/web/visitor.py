@@ -7,7 +7,7 @@ import httpx
 
 from postroom.web import Console, User
 
-LISTS = ("", "search", "dead", "held", "scheduled", "doctor", "audit")
+LISTS = ("", "search", "dead", "held", "scheduled", "doctor", "reconcile", "audit")
 PAGES = (*LISTS, "message", "preview", "apply", "progress", "counts")
 
 

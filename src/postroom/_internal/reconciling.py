@@ -23,6 +23,11 @@ class SentRow(NamedTuple):
     expires_at: int | None
     sent_at: int
 
+    @property
+    def due_at(self) -> int:
+        """The earliest time of its first publish; a replay renews `sent_at`."""
+        return max(self.created_at, min(self.deliver_at or 0, self.sent_at))
+
     @classmethod
     def of(cls, row: Entry) -> "SentRow":
         """Return the columns of a whole row."""

@@ -369,7 +369,8 @@ async def _monitoring(
         return
     async with AsyncExitStack() as stack:
         try:
-            monitor = Monitor(postroom, *consumers, paths=import_paths(context))
+            interval = context.params.get("reconcile")
+            monitor = Monitor(postroom, *consumers, paths=import_paths(context), reconcile=interval)
             url = await stack.enter_async_context(monitor.running(address))
         except SettingsError as error:
             fix = "give --health a free port, as in 127.0.0.1:8081, or 127.0.0.1:0 for any"

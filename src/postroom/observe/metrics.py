@@ -79,6 +79,7 @@ CONSUMER_PAUSED = _metric("gauge", "consumer.paused", "consumer", "1 if an outag
 OPERATOR_PAUSED = _metric(
     "gauge", "operator.paused", "route consumer", "1 during `postroom pause`."
 )
+MISSING = _metric("gauge", "missing.messages", "consumer", "Sent messages without an effect.")
 CONSUMER_LAG = _metric(
     "gauge", "consumer.lag_messages", "consumer broker", "Unacknowledged messages in the broker."
 )

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing
 from datetime import timedelta
 from functools import partial
+from pathlib import Path
 from typing import TypeVar
 
 from postroom._internal.arguments import check_arguments
@@ -12,6 +13,7 @@ from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.message import Entry
 from postroom.operations.changes import exact, track
+from postroom.operations.changes.archived import plan_archived
 from postroom.operations.changes.change import Change, Plan
 from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.guard import require_owner
@@ -459,14 +461,23 @@ class Operations:
         limit: int | None = None,
         allow_duplicates: bool = False,
         consumers: Sequence[Consumer] = (),
+        archive: Path | str | None = None,
     ) -> Change:
         """Publish sent messages again; consumers drop those that they have already handled.
 
         The selection needs `ids` or `since`, and no `consumer`. Refused with DuplicateRisk if a
         message was sent longer ago than `retention.inbox`, unless `allow_duplicates` is true.
-        `consumers` only improve the change's `forecast`.
+        `consumers` only improve the change's `forecast`. With `archive`, the messages come from
+        that folder of `prune`, and not from the outbox.
         """
-        plan = partial(plan_sent, selection=_checked(selection), reprocess=False)
+        check_arguments(
+            Operations.replay_sent, InvalidOperation, selection=selection, archive=archive
+        )
+        plan = (
+            partial(plan_sent, selection=selection, reprocess=False)
+            if archive is None
+            else partial(plan_archived, selection=selection, archive=Path(archive).expanduser())
+        )
         return self._change(plan, selection, consumers, limit, allow_duplicates=allow_duplicates)
 
     def reprocess(
@@ -487,17 +498,20 @@ class Operations:
         inbox_older_than: timedelta | None = None,
         allow_duplicates: bool = False,
         consumers: Sequence[Consumer] = (),
+        archive: Path | str | None = None,
     ) -> Prune:
         """Delete old sent messages and inbox ids, and never unsent messages.
 
         Without an age, both follow `retention`, and idle consumers keep their ids. With one age,
         only that kind is pruned, by wall-clock time. Refused with DuplicateRisk if inbox ids would
-        be pruned sooner than sent messages, unless `allow_duplicates` is true.
+        be pruned sooner than sent messages, unless `allow_duplicates` is true. With `archive`,
+        a sent message is deleted only after it was written to a file in that folder.
         """
         return Prune(
             self._postroom,
             sent_older_than=sent_older_than,
             inbox_older_than=inbox_older_than,
+            archive=archive,
             allow_duplicates=allow_duplicates,
             consumers=consumers,
         )

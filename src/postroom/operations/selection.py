@@ -7,6 +7,8 @@ from datetime import datetime
 from uuid import UUID
 
 from postroom._internal.arguments import check_arguments, check_fields
+from postroom._internal.clock import to_micros
+from postroom._internal.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry, State
 from postroom.store import (
@@ -184,3 +186,24 @@ async def pauses_of(store: object) -> dict[str, Pause]:
 def ignoring_pauses(relays: Iterable[RelayStatus], route: str) -> list[str]:
     """Return the names of the route's live processes that are too old to obey a pause."""
     return [relay.name for relay in live_relays(relays, route) if not relay.obeys_pauses]
+
+
+def matching_sent(rows: Sequence[SentRow], selection: Selection) -> list[SentRow]:
+    """Return the outbox rows that match; the selection's consumer is ignored."""
+    routes = {
+        route
+        for route in {row.route for row in rows}
+        if consumer_of(route) is None and selection.route in {None, route}
+    }
+    since = to_micros(selection.since) if selection.since else 0
+    until = to_micros(selection.until) if selection.until else 2**63
+    ids, kind, key = frozenset(selection.ids or ()), selection.type, selection.key
+    return [
+        row
+        for row in rows
+        if row.route in routes
+        and since <= row.sent_at < until
+        and (kind is None or row.type == kind)
+        and (key is None or row.key == key)
+        and (not ids or row.id in ids)
+    ]

@@ -236,7 +236,7 @@ class Sources:
         )
 
 
-def require_consumers(consumers: Sequence[Consumer], operation: str) -> None:
+def require_consumers(consumers: Sequence[object], operation: str) -> None:
     """Refuse a check that would pass only because it has nothing to check."""
     if not consumers:
         raise InvalidOperation(

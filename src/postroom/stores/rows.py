@@ -16,7 +16,7 @@ from postroom.message import NO_HEADERS, Entry, Message, State
 from postroom.statement import Scalar
 from postroom.store import Addressed, AuditRecord, InboxStatus, RelayStatus, inbox_route
 
-_REPLAY_MARK = "[postroom-replay]"
+REPLAY_MARK = "[postroom-replay]"
 """Begins the `error` column while `Entry.replayed` holds; equals the query `replay-mark`."""
 _SHOWN = 255
 _ATTEMPTS, _VERSION, _HEADERS, _PAYLOAD = 6, 7, 18, 19
@@ -101,12 +101,12 @@ def storable(text: str) -> str:
 
 def marked_error(entry: Entry, error: str) -> str:
     """Return the `error` column of a row that failed; a replayed row keeps its mark."""
-    return f"{_REPLAY_MARK} {error}" if entry.replayed else error
+    return f"{REPLAY_MARK} {error}" if entry.replayed else error
 
 
 def unmarked_error(stored: str) -> str:
     """Return the text of an `error` column, without the mark of a replayed row."""
-    return stored[len(_REPLAY_MARK) + 1 :] if stored.startswith(_REPLAY_MARK) else stored
+    return stored[len(REPLAY_MARK) + 1 :] if stored.startswith(REPLAY_MARK) else stored
 
 
 def digest(text: str) -> bytes:
@@ -159,9 +159,9 @@ def _entry(row: Sequence[Any], moment: Callable[[Any], datetime | None]) -> Entr
     entry.due_at = None if row[8] is None else moment(row[8])
     entry.settled_at = None if row[12] is None else moment(row[12])
     error = row[17]
-    if error is not None and error.startswith(_REPLAY_MARK):
+    if error is not None and error.startswith(REPLAY_MARK):
         entry.replayed = True
-        entry.error = None if error == _REPLAY_MARK else error[len(_REPLAY_MARK) + 1 :]
+        entry.error = None if error == REPLAY_MARK else error[len(REPLAY_MARK) + 1 :]
     else:
         entry.replayed = False
         entry.error = error

@@ -29,6 +29,7 @@ from postroom.web.errors import PageError, page_error
 from postroom.web.jobs import Jobs
 from postroom.web.pages import actions, lists, message, overview
 from postroom.web.pages.message import Redact
+from postroom.web.pages.reconcile import ReconcilePage
 from postroom.web.rendering import ASSETS, HEADERS, asset, html
 from postroom.web.targets import Targets
 
@@ -79,10 +80,12 @@ class Console:
         self._hosts = access.checked_hosts(allowed_hosts)
         self._targets = Targets(postroom, consumers)
         self._jobs = Jobs()
+        self._reconcile = ReconcilePage()
         self._pages: Mapping[str, Callable[[Context], Awaitable[Response]]] = {
             "": overview.overview,
             "counts": overview.navigation_counts,
             "doctor": overview.doctor,
+            "reconcile": self._reconcile,
             "search": lists.search,
             "dead": lists.dead,
             "held": lists.held,
@@ -114,6 +117,7 @@ class Console:
                 task.cancel()
             await asyncio.wait(tasks)
             await self._jobs.wait()
+            await self._reconcile.close()
             await self._targets.close()
 
     async def __call__(self, scope: Any, receive: Any, send: Any) -> None:

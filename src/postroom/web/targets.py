@@ -9,7 +9,7 @@ from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound
 from postroom.operations.lists import Lists
-from postroom.operations.members import AnyConsumer, belonging_to, for_reading
+from postroom.operations.members import AnyConsumer, belonging_to, for_reading, receiving_from
 from postroom.operations.sources import Sources
 from postroom.operations.status.history import History
 from postroom.outboxes import Outboxes
@@ -84,6 +84,10 @@ class Targets:
             own += [one for one in loose if isinstance(one, Consumer)]
             self._targets[name] = _target(postroom, own)
         return self._targets[name]
+
+    def receivers(self, target: Target) -> Sequence[Consumer]:
+        """Return all consumers that the outbox can send to."""
+        return receiving_from(target.postroom, self._consumers)
 
     async def warm_up(self) -> None:
         """Group a single outbox's dead letters now, so that the first visitor need not wait."""

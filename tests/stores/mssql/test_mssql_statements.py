@@ -40,6 +40,7 @@ VALUES = {
         HOSTILE,
     ),
     **dict.fromkeys(("payload", "message_key", "key_hash"), b"ascii"),
+    "keys": [bytes(32)],
     **dict.fromkeys(("seqs", "numbers"), [1, 2]),  # noqa: RUF024
     **dict.fromkeys(("pairs", "lanes"), [(1, 2)]),  # noqa: RUF024
     "found": [(1, b"billing", bytes(32))],

@@ -56,6 +56,12 @@ def monitor(
             "--health", metavar="HOST:PORT", help=f"Where to listen; default: {_DEFAULT_ADDRESS}."
         ),
     ] = None,
+    reconcile: Annotated[
+        str | None,
+        typer.Option(
+            "--reconcile", metavar="INTERVAL", help="Also count missing messages, as in 15m."
+        ),
+    ] = None,
     file: Annotated[
         File | None,
         typer.Option("--print", help="Print the Prometheus alert rules or the Grafana dashboard."),
@@ -66,7 +72,7 @@ def monitor(
     It only reads the databases and brokers, and keeps answering while they are down.
     """
     if file is not None:
-        if paths or health:
+        if paths or health or reconcile:
             raise CommandFailed(Exit.USAGE, "--print goes with neither consumers nor --health")
         typer.echo(files("postroom.observe").joinpath(_FILES[file]).read_text("utf-8"), nl=False)
         return

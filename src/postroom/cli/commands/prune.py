@@ -1,6 +1,7 @@
 """The `prune` command: delete old sent messages and inbox ids."""
 
 from datetime import timedelta
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -28,6 +29,7 @@ app = typer.Typer()
 @app.command(
     epilog=examples(
         "postroom prune",
+        "postroom prune --archive /var/backups/outbox",
         "postroom prune --dry-run --json",
         "postroom prune --sent-older-than 7d --inbox-older-than 30d",
     )
@@ -45,6 +47,12 @@ def prune(
     force: Annotated[
         bool, typer.Option("--force", help="Delete ids of messages that can still be replayed.")
     ] = False,
+    archive: Annotated[
+        Path | None,
+        typer.Option(
+            "--archive", metavar="DIR", help="First write the sent messages to this folder."
+        ),
+    ] = None,
     paths: NamedConsumers = None,
     dry_run: DryRun = False,
     as_json: Json = False,
@@ -65,6 +73,7 @@ def prune(
             sent_older_than=sent_age,
             inbox_older_than=inbox_age,
             allow_duplicates=force,
+            archive=archive,
             consumers=target.consumers,
         )
         return await (change.preview() if dry_run else change.apply(actor=actor()))

@@ -1,6 +1,8 @@
 """The `replay` command: send or handle finished messages again."""
 
+from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -18,8 +20,8 @@ from postroom.cli.filters import (
     parse_selection,
 )
 from postroom.cli.runtime import DryRun, Json, Yes, examples, global_options
-from postroom.errors import DuplicateRisk, MessageNotFound
-from postroom.operations import Operations
+from postroom.errors import DuplicateRisk, MessageNotFound, OperationError
+from postroom.operations import Change, Operations
 from postroom.operations.changes.sent import KEEP_HANDLED
 
 app = typer.Typer()
@@ -53,6 +55,15 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     key: Key = None,
     route: RouteName = None,
     limit: ChangeLimit = None,
+    archive: Annotated[
+        Path | None,
+        typer.Option(
+            "--archive", metavar="DIR", help="Take them from a folder of `prune --archive`."
+        ),
+    ] = None,
+    force: Annotated[
+        bool, typer.Option("--force", help="With --archive: include those whose ids may be pruned.")
+    ] = False,
     paths: NamedConsumers = None,
     dry_run: DryRun = False,
     yes: Yes = False,
@@ -87,6 +98,14 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     )
     recent = f"--since {span(global_options(context).settings().retention.inbox)} leaves them out"
     recent += ", unless they were replayed since; then select by id, type or key"
-    method = Operations.replay_sent if consumer is None else Operations.reprocess
-    with suggesting({MessageNotFound: KEEP_HANDLED, DuplicateRisk: recent}):
+    method: Callable[..., Change] = (
+        Operations.replay_sent if consumer is None else Operations.reprocess
+    )
+    fixes: dict[type[OperationError], str] = {MessageNotFound: KEEP_HANDLED, DuplicateRisk: recent}
+    if archive is not None:
+        method = partial(Operations.replay_sent, archive=archive, allow_duplicates=force)
+        fixes = {DuplicateRisk: "narrow the selection, or pass --force to accept that"}
+    elif force:
+        raise CommandFailed(Exit.USAGE, "--force applies only with --archive")
+    with suggesting(fixes):
         dialog.run(context, paths, lambda target: partial(method, target.operations), selection)

@@ -69,6 +69,11 @@ def replay_risk(postroom: Postroom, refs: Iterable[MessageRef]) -> str | None:
         for ref in refs
         if isinstance(ref.source, BrokerSource) or consumer_of(ref.route) is None
     )
+    return age_risk(old, retention)
+
+
+def age_risk(old: int, retention: timedelta) -> str | None:
+    """Return the risk of replaying this many messages that are older than the inbox retention."""
     if not old:
         return None
     return (

@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
@@ -11,6 +12,7 @@ from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
 from postroom.errors import InvalidOperation
+from postroom.operations.archive.writing import archive_sent
 from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.guard import enforce, prune_risk
 from postroom.operations.notices import Notice
@@ -43,6 +45,7 @@ class Prune:
         inbox_older_than: timedelta | None,
         allow_duplicates: bool,
         consumers: Sequence[Consumer] = (),
+        archive: Path | str | None = None,
     ) -> None:
         """Not for direct use: call `Operations.prune`."""
         ages = {"sent_older_than": sent_older_than, "inbox_older_than": inbox_older_than}
@@ -50,6 +53,8 @@ class Prune:
         for name, age in ages.items():
             if age is not None and not timedelta(0) <= age <= LONGEST:
                 raise InvalidOperation(f"{name} must be between 0 and {LONGEST.days} days")
+        check_arguments(Prune.__init__, InvalidOperation, archive=archive)
+        self._archive = None if archive is None else Path(archive).expanduser()
         self._postroom = postroom
         self._consumers = consumers
         self._sent = sent_older_than
@@ -69,6 +74,9 @@ class Prune:
         risk = prune_risk(sent=kept, inbox=self._inbox)
         sources = await Sources(self._postroom, self._consumers).open()
         sources.warnings += enforce(risk, allow_duplicates=self._allow_duplicates)
+        if self._archive is not None and self._postroom.settings.retention.automatic:
+            text = "retention.automatic is true, so relays delete sent rows without archiving them"
+            sources.warnings.append(Notice(code="not_archived", message=text))
         counts = await sources.each(lambda home: self._prune(sources, home, actor, dry_run=dry_run))
         sent, inbox = map(sum, zip(*counts.values(), strict=True))
         return PruneResult(sent=sent, inbox=inbox, warnings=sources.notices)
@@ -77,23 +85,29 @@ class Prune:
         self, sources: Sources, database: Database, actor: str, *, dry_run: bool
     ) -> tuple[int, int]:
         desk, store, warnings = sources.desk(database, actor), database.store, sources.warnings
-        began = datetime.now(UTC)
-        if self._sent is None and self._inbox is None:
-            kept = self._postroom.settings.retention
-            sent, inbox = await desk.prune_old(sent=kept.sent, inbox=kept.inbox, dry_run=dry_run)
+        began, kept = datetime.now(UTC), self._postroom.settings.retention
+        by_retention = self._sent is None and self._inbox is None
+        age, archived = kept.sent if by_retention else self._sent, 0
+        if self._archive is not None and age is not None and not dry_run:
+            before, age = began - age, None
+            archived = await archive_sent(
+                sources, database, self._archive, before=before, actor=actor
+            )
+        if by_retention:
+            sent, inbox = await desk.prune_old(sent=age, inbox=kept.inbox, dry_run=dry_run)
             warnings += await _idle_consumers(desk, kept.inbox)
         else:
             now = datetime.now(UTC)
             inbox_before, notices = await self._inbox_cutoffs(store, now)
             warnings += notices
             sent, inbox = await desk.prune(
-                sent_before=None if self._sent is None else now - self._sent,
+                sent_before=None if age is None else now - age,
                 inbox_before=inbox_before,
                 dry_run=dry_run,
             )
         if not dry_run:
             warnings += await self._unconfirmed(store, began)
-        return sent, inbox
+        return sent + archived, inbox
 
     async def _inbox_cutoffs(
         self, store: Store, now: datetime

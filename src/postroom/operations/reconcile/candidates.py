@@ -53,7 +53,7 @@ class Candidates:
         self._file.executemany(
             "insert into candidate values (?, ?, ?, ?, ?, ?, ?, null)",
             (
-                (row.seq, row.id, row.key, row.type, row.sent_at, _due_at(row), row.expires_at)
+                (row.seq, row.id, row.key, row.type, row.sent_at, row.due_at, row.expires_at)
                 for row in rows
             ),
         )
@@ -129,8 +129,3 @@ class Candidates:
         count = max(cursor.rowcount, 0)
         self._count -= count
         return count
-
-
-def _due_at(row: SentRow) -> int:
-    """A replay renews `sent_at`, so that is no proof of a recent inbox row."""
-    return max(row.created_at, min(row.deliver_at or 0, row.sent_at))

@@ -2,8 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from postroom._internal.clock import to_micros
-from postroom._internal.reconciling import Reconcilable, SentRow
+from postroom._internal.reconciling import Reconcilable
 from postroom._internal.tasks import task_group
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound, InvalidOperation
@@ -11,10 +10,9 @@ from postroom.operations.notices import Notice
 from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.history import History
 from postroom.operations.reconcile.model import Reconciliation
-from postroom.operations.selection import Selection, with_spellings
+from postroom.operations.selection import Selection, matching_sent, with_spellings
 from postroom.operations.sources import Sources, require_consumers
 from postroom.settings import suggestion
-from postroom.store import consumer_of
 
 _PAGE = 2000
 Progress = Callable[[int, float], object]
@@ -39,7 +37,7 @@ async def compare(
     seqs, selection = await outbox.sent_seqs(selection.since), with_spellings(selection)
     position, sent = seqs.start, 0
     while position < seqs.stop and (page := await outbox.sent_rows(position, limit=_PAGE)):
-        rows = _matching(page, selection)
+        rows = matching_sent(page, selection)
         async with task_group() as group:
             for account in accounts:
                 group.create_task(account.add(rows))
@@ -70,26 +68,6 @@ def _chosen(sources: Sources, name: str | None) -> Sequence[Consumer]:
     if len({consumer.name for consumer in chosen}) < len(chosen):
         raise InvalidOperation("two consumers have the same name", fix="check one at a time")
     return chosen
-
-
-def _matching(rows: Sequence[SentRow], selection: Selection) -> list[SentRow]:
-    routes = {
-        route
-        for route in {row.route for row in rows}
-        if consumer_of(route) is None and selection.route in {None, route}
-    }
-    since = to_micros(selection.since) if selection.since else 0
-    until = to_micros(selection.until) if selection.until else 2**63
-    ids, kind, key = frozenset(selection.ids or ()), selection.type, selection.key
-    return [
-        row
-        for row in rows
-        if row.route in routes
-        and since <= row.sent_at < until
-        and (kind is None or row.type == kind)
-        and (key is None or row.key == key)
-        and (not ids or row.id in ids)
-    ]
 
 
 async def _note_gaps(sources: Sources) -> None:

@@ -10,6 +10,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.durations import Duration
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.consumer import Consumer
@@ -18,6 +19,7 @@ from postroom.observe.metrics import EventMetrics, Gauges
 from postroom.observe.probe_server import Response, json_response, served
 from postroom.operations.members import AnyConsumer
 from postroom.operations.status.gauges import database_down, gauges_of
+from postroom.operations.status.missing import MissingMessages
 from postroom.operations.status.model import HealthStatus, Overview, Status
 from postroom.operations.status.reader import StatusReader
 from postroom.operations.status.readings import STALE, SharedReading
@@ -88,16 +90,21 @@ class Monitor:
         registry: "CollectorRegistry | None" = None,
         meter_provider: "MeterProvider | None" = None,
         paths: Mapping[str, str] | None = None,
+        reconcile: Duration | None = None,
     ) -> None:
         """Watch the stores and brokers of `postroom`, and the databases and queues of `consumers`.
 
         Metrics go to the `meter_provider`, by default the global one if one is configured, and to
         the Prometheus `registry`. Without either, they go to the default Prometheus registry.
-        `paths` has the `MODULE:CONSUMER` of each consumer by name, for suggested commands.
+        `paths` has the `MODULE:CONSUMER` of each consumer by name, for suggested commands. With
+        `reconcile`, it compares the sent messages with the inboxes at that interval, for a gauge.
         """
         check_arguments(_arguments, InvalidOperation, postroom=postroom, consumers=consumers)
         self._postroom = postroom
         self._consumers = consumers or postroom.consumers
+        self._missing = (
+            None if reconcile is None else MissingMessages(postroom, self._consumers, reconcile)
+        )
         self._registry = registry
         self._meter_provider = meter_provider
         self._prometheus: PrometheusExporter | None = None
@@ -128,6 +135,8 @@ class Monitor:
                     stack.enter_context(self._postroom.observing(EventMetrics(exporter)))
             if otel or (self._prometheus and (address is None or self._registry)):
                 stack.push_async_callback(_cancel, asyncio.create_task(self._read_periodically()))
+            if self._missing is not None:
+                stack.push_async_callback(_cancel, asyncio.create_task(self._missing.run()))
             if address is None:
                 yield None
                 return
@@ -197,7 +206,8 @@ class Monitor:
     def _gauges(self) -> Gauges:
         """Return the gauges of the last reading; exporters call this from any thread."""
         last = self._last
-        return {} if last is None or last.age >= STALE else last.gauges
+        gauges = {} if last is None or last.age >= STALE else last.gauges
+        return gauges if self._missing is None else {**gauges, **self._missing.gauges}
 
     # Readings
 

@@ -11,6 +11,7 @@ from postroom.broker import DeadLetter, DeadLetterLookup, Introduced, Keeper, Qu
 from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
 from postroom.errors import printable
+from postroom.lane import Pause
 from postroom.message import Entry, Message, State, made_at
 from postroom.observe.failures import notes_id
 from postroom.operations.dead.sources import BrokerSource
@@ -22,7 +23,14 @@ from postroom.operations.groups import (
 from postroom.operations.notices import Notice
 from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.search_scan import CLOCK_SKEW, newest, newest_near
-from postroom.operations.selection import ALL, known_consumers, quick_stats, row_identity, spellings
+from postroom.operations.selection import (
+    ALL,
+    known_consumers,
+    pauses_of,
+    quick_stats,
+    row_identity,
+    spellings,
+)
 from postroom.operations.sources import Database, Sources
 from postroom.store import (
     AuditRecord,
@@ -64,6 +72,7 @@ class Evidence:
     """The consumers whose dead letters a passive query left out, and may include the message."""
     failures: list[Failure] = field(default_factory=list)
     notes: list[Failure] = field(default_factory=list)
+    pauses: list[tuple[Database, Pause]] = field(default_factory=list)
     audit: list[AuditRecord] = field(default_factory=list)
     """Oldest first; they may be about any message."""
     topic: str | None = None
@@ -141,6 +150,7 @@ async def collect(
         if evidence.found or evidence.failures:
             evidence.id = spelling
             break
+    evidence.pauses = await sources.optional("the pauses", _pauses)
     audit = await sources.optional("the audit log", lambda one: one.audit(limit=_MAX_AUDITED))
     records = dict.fromkeys(one for _, one in reversed(audit))
     evidence.audit = sorted(records, key=lambda one: one.at)
@@ -183,6 +193,10 @@ async def _read_records(evidence: Evidence, message_id: str) -> None:
     records = dict.fromkeys(record for _, record in recorded)
     evidence.failures = [record for record in records if record.outcome != "note"]
     evidence.notes = [record for record in records if record.outcome == "note"]
+
+
+async def _pauses(store: Store) -> Sequence[Pause]:
+    return list((await pauses_of(store)).values())
 
 
 async def _rows(sources: Sources, message_id: str) -> list[tuple[Database, Entry]]:

@@ -13,7 +13,13 @@ from postroom.operations.notices import broker_title, counted, first_line
 from postroom.operations.selection import live_relays
 from postroom.operations.timeline.evidence import Evidence
 from postroom.operations.timeline.interventions import discard_at_mark, interventions
-from postroom.operations.timeline.waits import Repair, Wait, not_running, paused_consumer
+from postroom.operations.timeline.waits import (
+    Repair,
+    Wait,
+    not_running,
+    operator_pause,
+    paused_consumer,
+)
 from postroom.store import InboxLookup, consumer_of, inbox_route
 
 
@@ -176,7 +182,9 @@ def _consumer_waits(evidence: Evidence, name: str) -> Iterator[Wait]:
     known = None if home is None else evidence.participants.get(home)
     serving = live_relays(known.relays, route) if known else []
     counts = [one.consumers for one in _queues(evidence, name) if one.consumers is not None]
-    if serving:
+    if paused := operator_pause(evidence, home, route):
+        yield from paused
+    elif serving:
         if all(route in one.paused_routes for one in serving):
             yield paused_consumer(route)
     elif _backlog(evidence, name) != 0 and (

@@ -8,7 +8,7 @@ from typing import Literal
 from postroom.app import Postroom
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
-from postroom.operations.notices import first_line
+from postroom.operations.notices import first_line, paused_by
 from postroom.operations.search_scan import newest
 from postroom.operations.selection import ALL, live_relays
 from postroom.operations.sources import Database
@@ -42,8 +42,8 @@ class Wait:
     """One reason why a message has not arrived."""
 
     code: str
-    """`dead`, `retry`, `behind`, `version_gap`, `scheduled`, `queued`, `paused`, `no_relay` or
-    `not_running`; later releases may add others."""
+    """`dead`, `retry`, `behind`, `version_gap`, `scheduled`, `queued`, `paused`, `no_relay`,
+    `not_running` or `operator_pause`; later releases may add others."""
     route: str
     """The outbox route, or `inbox:NAME` for a consumer."""
     text: str
@@ -65,9 +65,19 @@ async def row_waits(
     own = _own_wait(row, head)
     known = evidence.participants.get(database)
     stopped = [] if known is None else list(_process_waits(postroom, known.relays, row.route))
+    stopped += operator_pause(evidence, database, row.route)
     waits = stopped if stopped and own.code == "queued" else [own, *stopped]
     return [
         replace(wait, repairs=tuple(_in(database, one) for one in wait.repairs)) for wait in waits
+    ]
+
+
+def operator_pause(evidence: Evidence, database: Database | None, route: str) -> list[Wait]:
+    """Return the wait for an operator's pause of the route, if there is one."""
+    return [
+        Wait(code="operator_pause", route=route, text=f"it is {paused_by(pause)}")
+        for home, pause in evidence.pauses
+        if home is database and pause.route == route
     ]
 
 

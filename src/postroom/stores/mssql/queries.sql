@@ -197,6 +197,12 @@ update postroom_version set version = :version, gapless = 1 where {one-key};
 -- name: note
 cast('note' as varbinary(16));
 
+-- name: prune-rows
+delete entry from postroom_outbox as entry with (rowlock) where {archived};
+
+-- name: key-column
+[key];
+
 -- name: marked-among
 select message_key from postroom_inbox where consumer = :consumer and message_key in (
     select convert(binary(32), hex, 2) from openjson(:keys) with (hex varchar(64) '$')

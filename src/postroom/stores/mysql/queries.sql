@@ -154,6 +154,12 @@ where {one-key}
 -- name: retain
 update postroom_version force index (primary) set version = :version, gapless = 1 where {one-key};
 
+-- name: prune-rows
+delete entry from postroom_outbox as entry force index (by_seq) where {archived};
+
+-- name: key-column
+`key`;
+
 -- name: marked-among
 select message_key from postroom_inbox force index (primary)
 where consumer = :consumer and message_key in :keys;

@@ -197,6 +197,9 @@ insert into postroom_version (consumer, key_hash, key, version, gapless, changed
 values (:consumer, :key_hash, :key, :version, true, {now})
 on conflict (consumer, key_hash) do update set version = excluded.version;
 
+-- name: prune-rows
+delete from postroom_outbox as entry where {archived} and {prunable};
+
 -- name: marked-among
 -- One index lookup for each key, whatever the statistics say.
 select marked.message_key from unnest(cast(:keys as bytea[])) as wanted (key)

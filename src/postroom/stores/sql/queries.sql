@@ -255,6 +255,23 @@ select min(seq) from postroom_outbox;
 -- name: first-sent-since
 select min(seq + 0) from {by-state} where state = 'sent' and settled_at >= :since;
 
+-- name: archived
+{where-seqs} and case when entry.state = 'sent' then entry.settled_at end < :before;
+
+-- name: prune-rows
+delete from postroom_outbox as entry where {archived};
+
+-- name: key-column
+key;
+
+-- name: restore
+insert into postroom_outbox
+    (id, route, lane, state, version, deliver_at, expires_at, created_at, {key-column}, type, topic,
+     content_type, error, headers, payload)
+values
+    (:id, :route, :lane, 'ready', :version, :deliver_at, :expires_at, :created_at, :key, :type,
+     :topic, :content_type, :error, :headers, :payload);
+
 -- name: sent-rows
 -- Only the primary key must match, or each page would sort all sent rows.
 select entry.seq, entry.id, entry.route, entry.key, entry.type, entry.topic, entry.created_at,

@@ -99,10 +99,7 @@ async def step(
         if deleted < room:
             progress.inboxes, progress.inbox_after = progress.inboxes[1:], _START
     progress.deletions = await _delete(tx, dialect, progress.deletions, limit)
-    failures = 0
-    if cutoffs.sent_before is not None and await tx.value("may-prune-failures"):
-        before = cutoffs.sent_before
-        failures = await tx.change("prune-failures", before=micros(before), limit=limit)
+    failures = await delete_failures(tx, cutoffs.sent_before, limit)
     if sent + inbox and progress.record is None:
         progress.record = await record(tx, "prune", cutoffs.actor, cutoffs.detail, sent + inbox)
     elif sent + inbox:
@@ -111,6 +108,13 @@ async def step(
     progress.inbox += inbox
     progress.done = max(sent + inbox, failures) < limit and not progress.deletions
     return progress
+
+
+async def delete_failures(tx: Transaction, before: datetime | None, limit: int) -> int:
+    """Delete at most `limit` old records of failed attempts; return how many."""
+    if before is None or not await tx.value("may-prune-failures"):
+        return 0
+    return await tx.change("prune-failures", before=micros(before), limit=limit)
 
 
 async def _delete(

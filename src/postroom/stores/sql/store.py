@@ -34,6 +34,7 @@ from postroom.stores.intervals import Intervals
 from postroom.stores.rows import seen_key
 from postroom.stores.sql import (
     admin,
+    archiving,
     browsing,
     history,
     leases,
@@ -253,6 +254,26 @@ class SqlStore(SqlWriter):
         while not progress.done:
             progress = await dialect.write(partial(step, previous=progress), admin=True)
         return progress.sent, progress.inbox
+
+    async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
+        """Delete these rows if they were sent before then, and the failures of that age."""
+        horizon = await self._confirmed_horizon(actor=actor, dry_run=False)
+        cutoffs = Cutoffs(sent_before=before, inbox_before=None, actor=actor, horizon=horizon)
+        deleted, size = 0, archiving.BATCH
+        for start in range(0, len(seqs), size):
+            delete = partial(
+                archiving.delete_sent, seqs=seqs[start : start + size], cutoffs=cutoffs
+            )
+            deleted += await self._dialect.write(delete, admin=True)
+        failures = partial(retention.delete_failures, before=before, limit=size)
+        while await self._dialect.write(failures, admin=True) == size:
+            pass
+        return deleted
+
+    async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:
+        """Add the rows as ready replays, except those that the outbox has; return how many."""
+        write = partial(archiving.restore, rows=rows, actor=actor)
+        return await self._dialect.write(write, admin=True) if rows else 0
 
     async def _confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
         """Return `Cutoffs.horizon`; a store with external routes overrides this."""

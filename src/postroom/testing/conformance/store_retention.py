@@ -1,10 +1,12 @@
 """Test the pruning of sent rows and old inbox ids."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import datetime
 
 import pytest
 
+from postroom._internal.archiving import Archivable
 from postroom.desk import Desk
 from postroom.store import Retaining, inbox_route
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
@@ -109,6 +111,26 @@ class PruningTests(StoreHooks):
         await prune(stage, None, {"short": now, "long": now - 23 * SECOND})
 
         assert [await write(consumer) for consumer in consumers] == [0, 2, 24]
+
+    async def test_an_archived_row_is_deleted_and_comes_back_whole(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, Archivable):
+            pytest.skip("the store does not support archives")
+        lanes, later = await stage.lease(), stage.clock.now() + 9 * SECOND
+        full = replace(message("ü'", "k"), payload=b"\xff\0", headers={"a": "b"}, expires_at=later)
+        await stage.put(full, replace(message("bare"), payload=b""), message("not archived"))
+        await stage.send_all(lanes)
+        await stage.put(message("unsent"))
+        *archived, kept, unsent = await stage.rows()
+        seqs = [row.seq for row in (*archived, unsent)]
+
+        assert await store.prune_rows(seqs, before=stage.clock.now(), actor="") == 0
+        assert await store.prune_rows(seqs, before=later, actor="") == 2
+        stage.clock.advance(1)
+        assert await store.restore([*archived, kept], actor="") == 2
+
+        ready = sorted(await stage.read(lanes), key=lambda row: row.seq)[1:]
+        expected = [(row.message, row.created_at, True) for row in archived]
+        assert [(row.message, row.created_at, row.replayed) for row in ready] == expected
 
     async def test_the_longer_of_two_retentions_applies(self, stage: Stage) -> None:
         if not isinstance(store := stage.store, Retaining):

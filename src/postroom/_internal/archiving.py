@@ -1,0 +1,22 @@
+"""An internal addition to the store contract: delete archived rows, and put them back."""
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import Protocol, runtime_checkable
+
+from postroom._internal.browsing import Browsable
+from postroom._internal.reconciling import Reconcilable
+from postroom.message import Entry
+
+
+@runtime_checkable
+class Archivable(Browsable, Reconcilable, Protocol):
+    """Optional: a store whose prune can be limited to rows that the caller has saved."""
+
+    async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
+        """Do what `prune` does for `sent_before`, but delete no other sent rows than these."""
+        ...
+
+    async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:
+        """Add the rows as ready replays, except those that the outbox has; return how many."""
+        ...

@@ -1,0 +1,1 @@
+"""Archive sent rows before a prune deletes them; `changes.archived` replays them."""

@@ -1,0 +1,137 @@
+"""Write and read the archive's files: one gzipped JSON object per line."""
+
+import gzip
+import os
+import zlib
+from base64 import b64decode, b64encode
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import Annotated, Literal
+from urllib.parse import quote
+
+import msgspec
+
+from postroom.errors import InvalidOperation
+from postroom.lane import lane_of
+from postroom.message import Entry, Message, State
+
+_SUFFIX = ".jsonl.gz"
+_Time = Annotated[datetime, msgspec.Meta(tz=True)]
+
+
+class _Line(msgspec.Struct, kw_only=True, omit_defaults=True):
+    format: Literal[1]
+    id: str
+    route: str
+    type: str
+    topic: str
+    key: str | None = None
+    version: int | None = None
+    created_at: _Time
+    sent_at: _Time
+    deliver_at: _Time | None = None
+    expires_at: _Time | None = None
+    content_type: str
+    headers: dict[str, str]
+    payload: str
+    encoding: Literal["utf-8", "base64"] = "utf-8"
+
+
+_MESSAGE_FIELDS = (
+    "id",
+    "type",
+    "topic",
+    "key",
+    "version",
+    "deliver_at",
+    "expires_at",
+    "content_type",
+)
+
+
+def folder_of(archive: Path, outbox: str | None, consumer: str | None = None) -> Path:
+    """Return the folder of one database, so that no replay takes another's messages."""
+    if consumer is not None:
+        return archive / f"consumer-{quote(consumer, safe='')}"
+    return archive if outbox is None else archive / f"outbox-{quote(outbox, safe='')}"
+
+
+def encode_line(row: Entry) -> bytes:
+    """Return the line of a sent row."""
+    message = row.message
+    fields = {name: getattr(message, name) for name in _MESSAGE_FIELDS}
+    fields |= {"created_at": row.created_at, "sent_at": row.settled_at or row.created_at}
+    try:
+        fields["payload"] = message.payload.decode()
+    except UnicodeDecodeError:
+        fields |= {"payload": b64encode(message.payload).decode(), "encoding": "base64"}
+    line = _Line(format=1, route=row.route, headers=dict(message.headers), **fields)
+    return msgspec.json.encode(line) + b"\n"
+
+
+def write_file(folder: Path, lines: Sequence[bytes]) -> None:
+    """Return once the lines are on disk; a crash leaves no incomplete file with the suffix."""
+    try:
+        created = [path for path in (folder, *folder.parents) if not path.exists()]
+        folder.mkdir(parents=True, exist_ok=True)
+        prefix = f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}-"
+        with NamedTemporaryFile(dir=folder, prefix=prefix, suffix=".tmp", delete=False) as file:
+            draft = Path(file.name)
+            try:
+                file.write(gzip.compress(b"".join(lines), compresslevel=6))
+                file.flush()
+                os.fsync(file.fileno())
+                file.close()
+                draft.rename(draft.with_suffix(_SUFFIX))
+            finally:
+                draft.unlink(missing_ok=True)
+        for directory in (folder, *(path.parent for path in created)):
+            _sync(directory)
+    except OSError as error:
+        problem = f"cannot write to the archive {folder}: {error.strerror or error}"
+        raise InvalidOperation(problem, fix="only archived rows were deleted") from error
+
+
+def _sync(directory: Path) -> None:
+    if os.name == "posix":
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            os.fsync(descriptor)
+        finally:
+            os.close(descriptor)
+
+
+def files_in(folder: Path) -> list[Path]:
+    """Return the files in the order in which they were written, which is that of each key."""
+    return sorted(folder.glob(f"*{_SUFFIX}"))
+
+
+def read_file(path: Path) -> Iterator[Entry]:
+    """Yield the rows; raises InvalidOperation for a damaged file."""
+    number = 0
+    try:
+        with gzip.open(path) as file:
+            for text in file:
+                number += 1
+                if text.strip():
+                    yield _entry(msgspec.json.decode(text, type=_Line))
+    except (OSError, EOFError, ValueError, zlib.error, msgspec.DecodeError) as error:
+        problem = f"cannot read {path} at line {max(number, 1)}: {error}"
+        raise InvalidOperation(problem, fix="restore the file, or move it away") from error
+
+
+def _entry(line: _Line) -> Entry:
+    is_text = line.encoding == "utf-8"
+    payload = line.payload.encode() if is_text else b64decode(line.payload, validate=True)
+    fields = {name: getattr(line, name) for name in _MESSAGE_FIELDS}
+    return Entry(
+        seq=0,
+        route=line.route,
+        lane=lane_of(line.key, line.id),
+        state=State.SENT,
+        message=Message(payload=payload, headers=line.headers, **fields),
+        created_at=line.created_at,
+        settled_at=line.sent_at,
+    )

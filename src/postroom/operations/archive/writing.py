@@ -1,0 +1,64 @@
+"""Move old sent rows to the archive: write a file, sync it, then delete exactly its rows."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from datetime import datetime
+from pathlib import Path
+
+from postroom._internal.archiving import Archivable
+from postroom._internal.clock import to_micros
+from postroom.errors import InvalidOperation
+from postroom.message import Entry
+from postroom.operations.archive.files import encode_line, folder_of, write_file
+from postroom.operations.notices import Notice
+from postroom.operations.sources import Database, Sources
+from postroom.store import Store
+
+_SCAN, _READ = 2000, 100
+_FILE_BYTES = 16 * 2**20
+"""Before compression."""
+_UNREADABLE = Notice(code="not_archived", message="rows that cannot be read whole were kept")
+
+
+def archivable(store: Store) -> Archivable:
+    """Return the store, or raise InvalidOperation."""
+    if not isinstance(store, Archivable):
+        raise InvalidOperation(f"the {store.name} store driver does not support archives")
+    return store
+
+
+async def archive_sent(
+    sources: Sources, database: Database, archive: Path, *, before: datetime, actor: str
+) -> int:
+    """Return the number of deleted rows. After a crash, some are in two files."""
+    store, folder = (
+        archivable(database.store),
+        folder_of(archive, sources.postroom.name, database.owner),
+    )
+    lines: dict[int, bytes] = {}
+    deleted = size = 0
+
+    async def flush() -> int:
+        if lines:
+            await asyncio.to_thread(write_file, folder, list(lines.values()))
+        return await store.prune_rows(list(lines), before=before, actor=actor)
+
+    async for row in _old_rows(store, before):
+        if row.unreadable:
+            sources.warnings.append(_UNREADABLE)
+            continue
+        lines[row.seq] = encode_line(row)
+        if (size := size + len(lines[row.seq])) >= _FILE_BYTES:
+            deleted += await flush()
+            lines, size = {}, 0
+    return deleted + await flush()
+
+
+async def _old_rows(store: Archivable, before: datetime) -> AsyncIterator[Entry]:
+    seqs, cutoff = await store.sent_seqs(None), to_micros(before)
+    position = seqs.start
+    while position < seqs.stop and (page := await store.sent_rows(position, limit=_SCAN)):
+        position, old = page[-1].seq + 1, [row.seq for row in page if row.sent_at < cutoff]
+        for start in range(0, len(old), _READ):
+            for row in await store.entries_at(old[start : start + _READ]):
+                yield row

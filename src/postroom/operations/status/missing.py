@@ -1,0 +1,72 @@
+"""Run `reconcile` periodically, for the gauge of missing messages."""
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+
+from postroom._internal.durations import Duration, to_timedelta
+from postroom.app import Postroom
+from postroom.errors import InvalidOperation
+from postroom.observe.metrics import MISSING, Gauges, of_outbox
+from postroom.operations.members import AnyConsumer, receiving_from
+from postroom.operations.reconcile.compare import compare
+from postroom.operations.reconcile.model import ConsumerBalance
+from postroom.operations.selection import Selection
+from postroom.operations.sources import Sources, require_consumers
+from postroom.outboxes import Outboxes
+from postroom.outboxes.discovery import reason_of
+
+_log = logging.getLogger(__name__)
+_WINDOW = timedelta(days=1)
+_RETRY_SECONDS = 30.0
+
+
+class MissingMessages:
+    """Has no value for an outbox whose last comparison failed, because a 0 would be false."""
+
+    def __init__(
+        self, host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], every: Duration
+    ) -> None:
+        require_consumers(consumers, "reconcile")
+        self._host = host
+        self._consumers = consumers
+        self._interval = to_timedelta("reconcile", every, InvalidOperation)
+        if self._interval <= timedelta(0):
+            raise InvalidOperation("the interval of reconcile must be positive, such as 15m")
+        self._since: dict[str | None, datetime] = {}
+        """By outbox: the window keeps its start while messages are missing or unchecked."""
+        self.gauges: Gauges = {}
+
+    async def run(self) -> None:
+        """Compare until cancelled."""
+        task, host = asyncio.current_task(), self._host
+        while task and not task.cancelling():  # a driver may swallow a cancellation
+            if isinstance(host, Postroom) and host._loop is None:  # noqa: SLF001 - not open yet
+                await asyncio.sleep(0.1)
+                continue
+            names = [host.name] if isinstance(host, Postroom) else list(host)
+            results = {name: await self._compare(name) for name in names}
+            counts = {
+                of_outbox((balance.consumer,), name): balance.missing
+                for name, balances in results.items()
+                for balance in balances
+            }
+            self.gauges, seconds = {MISSING: counts}, self._interval.total_seconds()
+            await asyncio.sleep(seconds if counts else min(seconds, _RETRY_SECONDS))
+
+    async def _compare(self, name: str | None) -> Sequence[ConsumerBalance]:
+        host, start = self._host, datetime.now(UTC) - _WINDOW
+        selection = Selection(since=self._since.setdefault(name, start))
+        try:
+            outbox = host if isinstance(host, Postroom) else await host.open(name or "")
+            sources = Sources(outbox, receiving_from(outbox, self._consumers), passive=True)
+            report = await compare(await sources.open(), selection, None)
+        except Exception as error:  # noqa: BLE001 - a driver may raise anything
+            _log.warning("reconcile failed for %s: %s", name or "the outbox", reason_of(error))
+            return ()
+        if report.incomplete:
+            return [balance for balance in report.consumers if not balance.unknown]
+        if not report.missing:
+            self._since[name] = start
+        return report.consumers

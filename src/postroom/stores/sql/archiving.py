@@ -1,0 +1,34 @@
+"""Delete the rows that were archived, and add rows from an archive."""
+
+from collections.abc import Sequence
+
+from postroom.message import Entry
+from postroom.store import Addressed, Query
+from postroom.stores.actions import Cutoffs, audit_detail
+from postroom.stores.rows import REPLAY_MARK, micros, new_row
+from postroom.stores.sql import admin
+from postroom.stores.sql.dialect import Transaction
+
+BATCH = 1000
+
+
+async def delete_sent(tx: Transaction, seqs: Sequence[int], cutoffs: Cutoffs) -> int:
+    """Delete those of the rows that are still old and sent."""
+    before, horizon = micros(cutoffs.sent_before), cutoffs.horizon
+    if count := await tx.change("prune-rows", seqs=list(seqs), before=before, horizon=horizon):
+        await admin.record(tx, "prune", cutoffs.actor, f"{cutoffs.detail}, archived", count)
+    return count
+
+
+async def restore(tx: Transaction, rows: Sequence[Entry], actor: str) -> int:
+    """Add the rows in this order; each keeps its age, which the guards against duplicates need."""
+    query = Query(ids=[row.message.id for row in rows])
+    present = {(row.route, row.message.id) for row in await admin.find(tx, query, 2**31 - 1)}
+    absent = [row for row in rows if (row.route, row.message.id) not in present]
+    for row in absent:
+        values = new_row(Addressed(row.route, row.message), micros(row.created_at) or 0)
+        await tx.change("restore", error=REPLAY_MARK, **values)
+    if absent:
+        detail = audit_detail(Query(ids=[row.message.id for row in absent]))
+        await admin.record(tx, "replay", actor, detail, len(absent))
+    return len(absent)
