@@ -113,6 +113,7 @@ async def test_an_empty_system_says_so(visitor):
         "No blocked keys",
         "Nothing is scheduled",
         "No problems in the configuration",
+        "No consumers",
         "No changes yet",
     )
     for url, text in zip(LISTS, expected, strict=True):

@@ -194,43 +194,12 @@ where {one-key}
 -- name: retain
 update postroom_version set version = :version, gapless = 1 where {one-key};
 
--- name: note
-cast('note' as varbinary(16));
-
--- name: prune-rows
-delete entry from postroom_outbox as entry with (rowlock) where {archived};
-
--- name: key-column
-[key];
-
--- name: marked-among
-select message_key from postroom_inbox where consumer = :consumer and message_key in (
-    select convert(binary(32), hex, 2) from openjson(:keys) with (hex varchar(64) '$')
-);
-
--- name: sent-rows
-select top (:limit) entry.seq, entry.id, entry.route, entry.[key], entry.type, entry.topic,
-    entry.created_at, entry.deliver_at, entry.expires_at, coalesce(entry.settled_at, 0)
-from postroom_outbox as entry where entry.seq >= :first_seq and entry.state = 'sent'
-order by entry.seq;
-
--- name: records-after
-select top (:limit) number, at, actor, action, detail, count from postroom_audit
-where number > :number order by number;
-
 -- name: has-epoch
 select 1 from postroom_lane with (readcommitted)
 where route = :route and number = :number and epoch = :epoch and owner is not null;
 
 -- name: unblocked
 {stored-first};
-
--- name: lock-bucket
-insert into postroom_version (key_hash, consumer, [key], version, gapless, changed_at)
-select :key_hash, :consumer, :key, 0, 1, {now}
-where not exists (
-    select 1 from postroom_version with ({seek-version}, updlock, holdlock) where {one-key}
-);
 
 -- name: passed
 select 1 from postroom_version with ({seek-version}, readcommittedlock)
@@ -643,6 +612,37 @@ and entry.[key] is not null order by entry.seq + 0;
 
 -- name: first-scheduled
 order by entry.due_at, entry.seq;
+
+-- name: note
+cast('note' as varbinary(16));
+
+-- name: prune-rows
+delete entry from postroom_outbox as entry with (rowlock) where {archived};
+
+-- name: key-column
+[key];
+
+-- name: marked-among
+select message_key from postroom_inbox where consumer = :consumer and message_key in (
+    select convert(binary(32), hex, 2) from openjson(:keys) with (hex varchar(64) '$')
+);
+
+-- name: sent-rows
+select top (:limit) entry.seq, entry.id, entry.route, entry.[key], entry.type, entry.topic,
+    entry.created_at, entry.deliver_at, entry.expires_at, coalesce(entry.settled_at, 0)
+from postroom_outbox as entry where entry.seq >= :first_seq and entry.state = 'sent'
+order by entry.seq;
+
+-- name: records-after
+select top (:limit) number, at, actor, action, detail, count from postroom_audit
+where number > :number order by number;
+
+-- name: lock-bucket
+insert into postroom_version (key_hash, consumer, [key], version, gapless, changed_at)
+select :key_hash, :consumer, :key, 0, 1, {now}
+where not exists (
+    select 1 from postroom_version with ({seek-version}, updlock, holdlock) where {one-key}
+);
 
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;

@@ -154,27 +154,12 @@ where {one-key}
 -- name: retain
 update postroom_version force index (primary) set version = :version, gapless = 1 where {one-key};
 
--- name: prune-rows
-delete entry from postroom_outbox as entry force index (by_seq) where {archived};
-
--- name: key-column
-`key`;
-
--- name: marked-among
-select message_key from postroom_inbox force index (primary)
-where consumer = :consumer and message_key in :keys;
-
 -- name: has-epoch
 select 1 from postroom_lane
 where route = unhex(:route) and number = :number and epoch = :epoch and owner is not null;
 
 -- name: unblocked
 {stored-first};
-
--- name: lock-bucket
-insert into postroom_version (consumer, key_hash, `key`, version, gapless, changed_at)
-values (:consumer, :key_hash, :key, 0, 1, {now})
-on duplicate key update gapless = 1;
 
 -- name: passed
 -- The lock makes it read the latest version instead of the caller's snapshot.
@@ -533,6 +518,21 @@ div;
 
 -- name: by-state
 postroom_outbox force index (by_state);
+
+-- name: prune-rows
+delete entry from postroom_outbox as entry force index (by_seq) where {archived};
+
+-- name: key-column
+`key`;
+
+-- name: marked-among
+select message_key from postroom_inbox force index (primary)
+where consumer = :consumer and message_key in :keys;
+
+-- name: lock-bucket
+insert into postroom_version (consumer, key_hash, `key`, version, gapless, changed_at)
+values (:consumer, :key_hash, :key, 0, 1, {now})
+on duplicate key update gapless = 1;
 
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;

@@ -197,17 +197,6 @@ insert into postroom_version (consumer, key_hash, key, version, gapless, changed
 values (:consumer, :key_hash, :key, :version, true, {now})
 on conflict (consumer, key_hash) do update set version = excluded.version;
 
--- name: prune-rows
-delete from postroom_outbox as entry where {archived} and {prunable};
-
--- name: marked-among
--- One index lookup for each key, whatever the statistics say.
-select marked.message_key from unnest(cast(:keys as bytea[])) as wanted (key)
-cross join lateral (
-    select message_key from postroom_inbox
-    where message_key = wanted.key and consumer || '' = cast(:consumer as text) limit 1
-) as marked;
-
 -- name: has-epoch
 select 1 from postroom_lane
 where route = cast(:route as text) and number = cast(:number as smallint)
@@ -782,6 +771,17 @@ strpos(entry.headers, :header_text) > 0;
 -- name: has-key-index
 select indisvalid from pg_index join pg_class on pg_class.oid = indexrelid
 where indrelid = to_regclass('postroom_outbox') and relname = 'postroom_outbox_sent_key';
+
+-- name: prune-rows
+delete from postroom_outbox as entry where {archived} and {prunable};
+
+-- name: marked-among
+-- One index lookup for each key, whatever the statistics say.
+select marked.message_key from unnest(cast(:keys as bytea[])) as wanted (key)
+cross join lateral (
+    select message_key from postroom_inbox
+    where message_key = wanted.key and consumer || '' = cast(:consumer as text) limit 1
+) as marked;
 
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;

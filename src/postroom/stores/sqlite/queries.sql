@@ -99,16 +99,6 @@ insert into postroom_version (consumer, key_hash, key, version, gapless, changed
 values (:consumer, :key_hash, :key, :version, 1, :now)
 on conflict (consumer, key_hash) do update set version = excluded.version;
 
--- name: marked-among
--- JSON has no binary values, so the keys come as one blob.
-with recursive wanted (start) as (
-    select 1 union all select start + 32 from wanted where start + 32 < length(:packed)
-)
-select (
-    select message_key from postroom_inbox
-    where consumer = :consumer and message_key = substr(:packed, start, 32)
-) from wanted;
-
 -- name: has-epoch
 update postroom_lane set epoch = epoch
 where route = :route and number = :number and epoch = :epoch and owner is not null;
@@ -333,6 +323,16 @@ instr(entry.headers, :header_text) > 0;
 
 -- name: has-key-index
 select count(*) from sqlite_master where type = 'index' and name = 'postroom_outbox_sent_key';
+
+-- name: marked-among
+-- JSON has no binary values, so the keys come as one blob.
+with recursive wanted (start) as (
+    select 1 union all select start + 32 from wanted where start + 32 < length(:packed)
+)
+select (
+    select message_key from postroom_inbox
+    where consumer = :consumer and message_key = substr(:packed, start, 32)
+) from wanted;
 
 -- name: handled-by
 -- The primary key starts with the consumer, so step through the consumers. Not a join, for which
