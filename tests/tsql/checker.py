@@ -463,6 +463,8 @@ class _Batch:
                 return _same(*of("FirstExpression", "SecondExpression"))
             case "BooleanBinaryExpression":
                 return of("FirstExpression", "SecondExpression")
+            case "LikePredicate":
+                return _same("text", *of("FirstExpression", "SecondExpression"))
             case "InPredicate":
                 return _same(*of("Expression", "Subquery"), *each("Values"))
             case "ExistsPredicate":

@@ -30,6 +30,7 @@ class Action:
 NO_CONSUMER = ""
 """A name that no consumer can have. Its key versions are the consumers' retentions, by name."""
 _LOWEST_VERSION = -(2**63)
+ERASE = Action(name="discard", states=tuple(State), label="erase")
 RELEASE = Action(name="release", states=(State.DEAD,), blocking=True)
 
 

@@ -1,11 +1,13 @@
 """Implement the store contract on dictionaries."""
 
 import threading
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
+from postroom._internal.erasing import KeyRow, Subject, Trace
 from postroom._internal.reconciling import SentRow
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
@@ -37,6 +39,7 @@ from postroom.stores.actions import (
 from postroom.stores.balancing import LaneId
 from postroom.stores.intervals import Intervals
 from postroom.stores.memory import inboxes, leases
+from postroom.stores.memory.erasing import erase_traces
 from postroom.stores.memory.locks import CommitSignal, WriteLock
 from postroom.stores.memory.statements import MemoryWriter
 from postroom.stores.memory.stats import activity_of, stats_of
@@ -286,6 +289,33 @@ class MemoryStore(MemoryWriter):
             detail = audit_detail(Query(route=inbox_route(consumer), ids=ids))
             await self.record("repair", actor=actor, detail=detail, count=len(ids))
         return len(ids)
+
+    async def key_rows(self, key: str, *, actor: str, dry_run: bool) -> Sequence[KeyRow]:
+        """Return the key's rows, newest first."""
+        del actor, dry_run
+        with self._mutex:
+            rows = [row for row in self._tables.outbox.values() if row.message.key == key]
+        return [KeyRow(row.route, row.message.id, row.state) for row in reversed(rows)]
+
+    async def erase_rows(self, subject: Subject, query: Query, *, actor: str) -> int:
+        """Discard the rows with the query's route and ids; return how many."""
+        del subject
+        with self._mutex:
+            rows = self._tables.matching(query, tuple(State), len(query.ids))
+            for row in rows:
+                self._tables.discard(row, at=self._clock.now())
+            detail = audit_detail(Query(route=query.route))
+            return self._acted("erase", actor, detail, len(rows), dry_run=False)
+
+    async def erase_traces(
+        self, subject: Subject, *, only_by_id: bool, actor: str, dry_run: bool
+    ) -> Counter[Trace]:
+        """Erase and count what other records hold about the key."""
+        with self._mutex:
+            counts = erase_traces(self._tables, subject, only_by_id=only_by_id, dry_run=dry_run)
+            erased = counts.total() - (0 if subject.mentions else counts["mentions"])
+            self._acted("erase", actor, "failures and other records", erased, dry_run=dry_run)
+            return counts
 
     async def started(self, consumer: str, message_id: str) -> bool:
         """Return whether a `start` of this message is committed."""

@@ -622,6 +622,20 @@ delete entry from postroom_outbox as entry with (rowlock) where {archived};
 -- name: key-column
 [key];
 
+-- name: like-pattern
+like cast(:pattern as varchar(8000)) collate Latin1_General_BIN2;
+
+-- name: failures-like
+select top (:limit) number, error from postroom_failure
+where number > :number and cast(error as varchar(max)) {like-pattern} order by number;
+
+-- name: errors-like
+select top (:limit) seq, [key], error from postroom_outbox
+where seq > :number and state <> 'sent' and cast(error as varchar(max)) {like-pattern} order by seq;
+
+-- name: id-like
+cast(message_id as varchar(max)) {like-pattern};
+
 -- name: marked-among
 select message_key from postroom_inbox where consumer = :consumer and message_key in (
     select convert(binary(32), hex, 2) from openjson(:keys) with (hex varchar(64) '$')

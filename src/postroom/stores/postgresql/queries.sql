@@ -1302,6 +1302,9 @@ limit 1;
 -- name: last-external
 select max(seq) from postroom_outbox where {is-external};
 
+-- name: prunable-among
+select seq from postroom_outbox as entry where {where-seqs} and {prunable};
+
 -- name: last-detail
 select detail from postroom_audit where action = :action order by number desc limit 1;
 

@@ -129,6 +129,7 @@ async def apply(
     limit: int,
     actor: str,
     seqs: Sequence[int] = (),
+    detail: str | None = None,
 ) -> int:
     """Apply the action to matching rows, among `seqs` if given; audit and count them."""
     matches = await matching(tx, action, query, limit, seqs)
@@ -158,7 +159,7 @@ async def apply(
     if "note-orphaned" in tx.sql:
         await tx.change_many("note-orphaned", _lane_rows([one for one in matches if one.blocks]))
     if count:
-        await record(tx, action.audited, actor, audit_detail(query), count)
+        await record(tx, action.audited, actor, detail or audit_detail(query), count)
     return count
 
 

@@ -382,6 +382,49 @@ order by entry.due_at, entry.seq limit :limit;
 select entry.seq, (select count(*) from {blockers-of-entry} and blocker.state = 'held')
 from postroom_outbox as entry where {where-seqs};
 
+-- name: failure-numbers
+select number from postroom_failure;
+
+-- name: failures-like
+select number, error from postroom_failure
+where number > :number and error like :pattern order by number limit :limit;
+
+-- name: errors-like
+select seq, {key-column}, error from postroom_outbox
+where seq > :number and state <> 'sent' and error like :pattern order by seq limit :limit;
+
+-- name: inbox-ids
+select consumer, message_key, message_id from postroom_inbox;
+
+-- name: start-ids
+select consumer, message_key, message_id from postroom_start;
+
+-- name: id-like
+message_id like :pattern;
+
+-- name: readable-versions
+select consumer from postroom_version where key_hash = :key_hash and {key-column} <> :key;
+
+-- name: erase-failure
+delete from postroom_failure where number = :number;
+
+-- name: erase-error
+update postroom_outbox set error = :error where seq = :seq and error = :old_error;
+
+-- name: erase-inbox-id
+update postroom_inbox set message_id = :message_id
+where consumer = :consumer and message_key = :message_key;
+
+-- name: erase-start-id
+update postroom_start set message_id = :message_id
+where consumer = :consumer and message_key = :message_key;
+
+-- name: erase-version-key
+update postroom_version set {key-column} = :key where consumer = :consumer and key_hash = :key_hash;
+
+-- name: erase-detail
+update postroom_audit set detail = :detail where number = :number;
+
 -- name: record-more
 update postroom_audit set count = count + :count where number = :number;
 

@@ -1,11 +1,13 @@
 """Implement the parts of the store contract that are the same on every SQL database."""
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
+from postroom._internal.erasing import KeyRow, Subject, Trace
 from postroom._internal.reconciling import SentRow
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message
@@ -36,6 +38,7 @@ from postroom.stores.sql import (
     admin,
     archiving,
     browsing,
+    erasing,
     history,
     leases,
     migrations,
@@ -381,6 +384,32 @@ class SqlStore(SqlWriter):
     def _own_values(self, row: Row) -> Row:
         """Return a `Statement`'s values in the form that the store's own connection needs."""
         return row
+
+    # The methods of `Erasable`
+
+    async def key_rows(self, key: str, *, actor: str, dry_run: bool) -> Sequence[KeyRow]:
+        """Return the key's rows, newest first."""
+        horizon = await self._confirmed_horizon(actor=actor, dry_run=dry_run)
+        return await self._dialect.read(lambda tx: erasing.key_rows(tx, key, horizon), admin=True)
+
+    async def erase_rows(self, subject: Subject, query: Query, *, actor: str) -> int:
+        """Discard the rows with the query's route and ids; return how many."""
+        return await self._dialect.write(
+            lambda tx: erasing.erase_rows(tx, self._dialect, subject, query, actor), admin=True
+        )
+
+    async def erase_traces(
+        self, subject: Subject, *, only_by_id: bool, actor: str, dry_run: bool
+    ) -> Counter[Trace]:
+        """Erase and count what other records hold about the key."""
+        find = partial(erasing.find_edits, subject=subject, only_by_id=only_by_id)
+        edits = await self._dialect.read(find, admin=True)
+        chosen = [edit for edit in edits if subject.mentions or edit.trace != "mentions"]
+        for start in range(0, 0 if dry_run else len(chosen), erasing.BATCH):
+            batch = chosen[start : start + erasing.BATCH]
+            write = partial(erasing.apply_edits, edits=batch, actor=actor)
+            await self._dialect.write(write, admin=True)
+        return Counter(edit.trace for edit in edits)
 
     # The methods of `Browsable`
 

@@ -1,0 +1,134 @@
+"""An internal addition to the store contract: remove what the tables hold about one key."""
+
+import json
+import re
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
+from urllib.parse import quote, quote_plus
+
+from postroom.message import State
+from postroom.store import AuditRecord, Query
+
+ERASED = "[erased]"
+Trace = Literal["failures", "records", "mentions"]
+"""The fields of `ErasedCounts` that count no messages."""
+_KEYLESS_ACTIONS = frozenset({"prune", "observe", "skip", "erase"})
+_KEPT_FIELDS = frozenset({"route", "consumer", "broker", "states", "key"})
+"""Postroom parses these records and fields, and a key can equal a word of them by chance."""
+
+
+class KeyRow(NamedTuple):
+    """An outbox row or a stored message, without its content."""
+
+    route: str
+    id: str
+    state: State
+    unconfirmed: bool = False
+    """Whether the connector of its external route may not have published it."""
+
+    @property
+    def unsent(self) -> bool:
+        """Whether it is still to be published or handled."""
+        return self.unconfirmed or self.state not in {State.SENT, State.DEAD}
+
+
+@dataclass(frozen=True, repr=False)
+class Subject:
+    """The key to erase, and how to recognize it in a text."""
+
+    key: str
+    mentions: bool
+    """Whether to change records that contain the key, but are not known to belong to it."""
+    ids: frozenset[str] = frozenset()
+    """The ids of its messages."""
+    failure_ids: frozenset[str] = frozenset()
+    """The ids under which their failures and notes are recorded."""
+
+    @cached_property
+    def _word(self) -> re.Pattern[str]:
+        key = self.key
+        quoted = (json.dumps(key), json.dumps(key, ensure_ascii=False), repr(key), ascii(key))
+        forms = {key, quote(key), quote(key, safe=""), quote_plus(key), repr(key.encode())[2:-1]}
+        forms.update(text[1:-1] for text in quoted)
+        choice = "|".join(map(re.escape, sorted(forms, key=len, reverse=True)))
+        # "ann@a.org" is no word of "jo.ann@a.org", but it may follow an escaped line break.
+        return re.compile(rf"(?:(?<!\w)(?<!\w[-.@+])|(?<=\\[nrt]))(?:{choice})(?![-.@+]?\w)")
+
+    def redact(self, text: str) -> str:
+        """Replace the key where it is a whole word, also if escaped for JSON, Python or a URL."""
+        return ERASED.join(self._word.sub(ERASED, part) for part in text.split(ERASED))
+
+    def is_in_id(self, message_id: str) -> bool:
+        """Return whether the id is built from the key, as in `welcome-42`."""
+        pattern = rf"(?<![^\W_]){re.escape(self.key)}(?![^\W_])"
+        return message_id != ERASED and re.search(pattern, message_id) is not None
+
+    def ids_in(self, record: AuditRecord) -> list[str]:
+        """Return the ids of a change that selected its messages by the key."""
+        fields = _fields(record)
+        ids = fields.get("ids") if fields.get("key") == self.key else None
+        return list(map(str, ids)) if isinstance(ids, list) else []
+
+    def audit_change(self, record: AuditRecord) -> tuple[Trace, str] | None:
+        """Return the kind of trace in the record and its new detail; None if it has none."""
+        if record.action in _KEYLESS_ACTIONS:
+            return None
+        own, full = self._detail(record, mentions=False), self._detail(record, mentions=True)
+        if own != record.detail:
+            return "records", full if self.mentions else own
+        return None if full == record.detail else ("mentions", full)
+
+    def _detail(self, record: AuditRecord, *, mentions: bool) -> str:
+        if not (fields := _fields(record)):
+            return self.redact(record.detail) if mentions else record.detail
+        # Only this record keeps a repair from delivering a discarded dead letter of another key.
+        any_id = mentions and not (record.action == "discard" and "broker" in fields)
+        any_id = any_id and fields.get("key", self.key) in (self.key, ERASED)
+        changed = dict(fields)
+        for name, value in fields.items():
+            if name == "key" and value == self.key:
+                changed[name] = ERASED
+            elif name == "ids" and isinstance(value, list):
+                changed[name] = [
+                    ERASED
+                    if (any_id or str(item) in self.ids) and self.is_in_id(str(item))
+                    else item
+                    for item in value
+                ]
+            elif mentions and name not in _KEPT_FIELDS and self.redact(str(value)) != str(value):
+                changed[name] = self.redact(str(value))
+        return record.detail if changed == fields else json.dumps(changed, ensure_ascii=False)
+
+
+def _fields(record: AuditRecord) -> dict[str, Any]:
+    try:
+        fields = json.loads(record.detail)
+    except ValueError:
+        return {}
+    return fields if isinstance(fields, dict) else {}
+
+
+@runtime_checkable
+class Erasable(Protocol):
+    """Optional: a store that `erase` can change. Its audit records have neither key nor ids."""
+
+    async def audit_after(self, number: int, *, limit: int) -> Sequence[tuple[int, AuditRecord]]:
+        """Return the audit records after this number, with their numbers, oldest first."""
+        ...
+
+    async def key_rows(self, key: str, *, actor: str, dry_run: bool) -> Sequence[KeyRow]:
+        """Return the key's rows, newest first; it may record a connector's position."""
+        ...
+
+    async def erase_rows(self, subject: Subject, query: Query, *, actor: str) -> int:
+        """Discard the rows with the query's route and ids in one transaction; return how many."""
+        ...
+
+    async def erase_traces(
+        self, subject: Subject, *, only_by_id: bool, actor: str, dry_run: bool
+    ) -> Counter[Trace]:
+        """Erase and count everything else; mentions are counted even if they are kept."""
+        ...
