@@ -61,6 +61,11 @@ class Targets:
         self._fallback_outbox: str | None = None
         """The outbox that also takes the groups and consumers that belong to none."""
 
+    @property
+    def application(self) -> Postroom | Outboxes:
+        """The outbox, or all of them."""
+        return self._application
+
     async def each(
         self,
         work: Callable[[Target], Awaitable[T]],
@@ -158,7 +163,7 @@ class Targets:
         """Write each notice once, with its outboxes and the hint for its code."""
         for notice, names in outboxes_by_item(notices).items():
             text = "; ".join(filter(None, (notice.message, (hints or {}).get(notice.code))))
-            eprint(f"{notice.level}: {about(names, text) if self.many else text}")
+            eprint(f"{notice.level}: {about(names, text) if self.many and any(names) else text}")
             if has_outage([notice]):
                 self.exit_code = max(self.exit_code, Exit.UNREACHABLE)
 
