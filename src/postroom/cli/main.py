@@ -16,6 +16,7 @@ from postroom.cli.commands import (
     debezium,
     dev,
     doctor,
+    erase,
     find,
     held,
     lab,
@@ -67,7 +68,9 @@ for part in (console.app, find.app, show.app, reconcile.app, rehearse.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")
-for part in (pause.app, replay.app, waiting.app, prune.app, audit.app, debezium.app, lab.app):
+for part in (pause.app, replay.app, waiting.app, prune.app, erase.app):
+    app.add_typer(part)
+for part in (audit.app, debezium.app, lab.app):
     app.add_typer(part)
 
 

@@ -6,6 +6,7 @@ Start with `Operations(postroom)`.
 from postroom.checks.finding import Finding
 from postroom.operations.api import Operations
 from postroom.operations.changes.change import Change
+from postroom.operations.changes.erase import ErasedCounts, EraseResult, Erasure
 from postroom.operations.changes.forecast import ConsumerForecast
 from postroom.operations.changes.model import (
     Applied,
@@ -53,6 +54,9 @@ __all__ = [
     "DeadListing",
     "DeadMessage",
     "DeadMessages",
+    "EraseResult",
+    "ErasedCounts",
+    "Erasure",
     "Finding",
     "HealthReport",
     "Listing",

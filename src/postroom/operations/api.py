@@ -15,6 +15,7 @@ from postroom.message import Entry
 from postroom.operations.changes import exact, track
 from postroom.operations.changes.archived import plan_archived
 from postroom.operations.changes.change import Change, Plan
+from postroom.operations.changes.erase import Erasure, Unsent
 from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.guard import require_owner
 from postroom.operations.changes.model import MAX_PREVIEWED, Action, Applied, Outcome, Preview
@@ -515,6 +516,22 @@ class Operations:
             allow_duplicates=allow_duplicates,
             consumers=consumers,
         )
+
+    def erase(
+        self,
+        key: str,
+        *,
+        unsent: Unsent | None = None,
+        mentions: bool | None = None,
+        consumers: Sequence[Consumer] = (),
+    ) -> Erasure:
+        """Delete a key's messages and failures, and remove the key from all other records.
+
+        `unsent` is required if messages are still to be published or handled. `mentions` also
+        erases the key from the texts of other messages; by default, unless the key is short.
+        """
+        _check_consumers(consumers)
+        return Erasure(self._postroom, key, unsent=unsent, mentions=mentions, consumers=consumers)
 
     def _change(
         self,

@@ -1,0 +1,139 @@
+"""The `erase` command: remove one key's data from all databases."""
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import asdict, replace
+from enum import StrEnum
+from functools import partial
+from typing import Annotated
+
+import typer
+
+from postroom.app import Postroom
+from postroom.cli.confirmation import actor, confirm
+from postroom.cli.exit_codes import Exit, suggesting
+from postroom.cli.filters import NamedConsumers
+from postroom.cli.loader import Consumers
+from postroom.cli.output import echo, eprint, print_json
+from postroom.cli.runtime import DryRun, Json, Yes, chosen_consumers, examples
+from postroom.cli.targets import Targets, run_on_targets
+from postroom.errors import InvalidOperation
+from postroom.operations import EraseResult, Erasure
+from postroom.operations.changes.erase import Unsent, require_choice
+from postroom.operations.members import AnyConsumer, belonging_to, members_of, receiving_from
+from postroom.operations.notices import counted, has_outage
+from postroom.outboxes import Outboxes
+from postroom.outboxes.member import unnamed_member
+
+app = typer.Typer()
+
+_CHOOSE = "wait for the delivery, or pass --unsent discard or --unsent keep"
+_HINTS = {
+    "messages_left": "erase again after the delivery, or pass --unsent discard",
+    "mentions_kept": "--mentions erases those too",
+}
+
+
+class _Choice(StrEnum):
+    DISCARD = "discard"
+    KEEP = "keep"
+
+
+@app.command(
+    epilog=examples(
+        "postroom erase --key customer-42 --dry-run",
+        "postroom erase --key customer-42 shop.billing:consumer",
+        "postroom erase --key customer-42 --unsent discard --yes --json",
+    )
+)
+def erase(
+    context: typer.Context,
+    arguments: Consumers = None,
+    *,
+    key: Annotated[str, typer.Option("--key", help="The ordering key to erase.")],
+    choice: Annotated[
+        _Choice | None,
+        typer.Option("--unsent", help="What to do with unsent and unhandled messages."),
+    ] = None,
+    mentions: Annotated[
+        bool | None,
+        typer.Option(
+            "--mentions/--no-mentions",
+            help="Also erase the key from other texts; default: unless it is short.",
+        ),
+    ] = None,
+    paths: NamedConsumers = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    as_json: Json = False,
+) -> None:
+    """Delete a key's messages and failures, and remove the key from all other records.
+
+    Exits with 1 if a message is left, and with 3 if a database is down; then run it again.
+    """
+    named = [*(arguments or ()), *(paths or ())]
+    consumers = chosen_consumers(context, named)
+    unsent: Unsent | None = None if choice is None else choice.value
+
+    async def command(targets: Targets) -> None:
+        async with _erasures(targets.application, consumers) as make:
+            erasure = make(key, unsent=unsent, mentions=mentions)
+            result = preview = await erasure.preview()
+            applies = not dry_run and not has_outage(preview.warnings)
+            if applies:
+                with suggesting({InvalidOperation: _CHOOSE}):
+                    require_choice(preview.unsent, unsent)
+            targets.print_notices({"": preview.warnings}, _HINTS)
+            if applies and (preview.count or preview.unsent):
+                if not yes:
+                    _print_counts(preview, eprint)
+                confirm(f"Erase {counted(preview.count, 'record')} permanently?", yes=yes)
+                with suggesting({InvalidOperation: _CHOOSE}):
+                    result = await erasure.apply(actor=actor())
+                new = [notice for notice in result.warnings if notice not in preview.warnings]
+                targets.print_notices({"": new}, _HINTS)
+            elif not dry_run:
+                result = replace(preview, count=0, databases=())
+        complete = result.complete and not targets.exit_code  # a discovery may have failed
+        if not complete:
+            targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
+        if as_json:
+            print_json(
+                {"action": "erase", "dry_run": dry_run, **asdict(result), "complete": complete}
+            )
+            return
+        _print_counts(result, echo)
+        echo(f"{counted(result.count, 'record')} {'would be erased' if dry_run else 'erased'}")
+        echo("not reached:")
+        for place in result.not_reached:
+            echo(f"  - {place}")
+
+    run_on_targets(context, named, command, all_by_default=True)
+
+
+@asynccontextmanager
+async def _erasures(
+    application: Postroom | Outboxes, consumers: Sequence[AnyConsumer]
+) -> AsyncIterator[Callable[..., Erasure]]:
+    """Cover all outboxes in one erasure, because the ids in one lead to failures in another."""
+    if isinstance(application, Postroom):
+        yield partial(Erasure, application, consumers=receiving_from(application, consumers))
+        return
+    stores = {name: member.store for name, member in members_of(application).items()}
+    observers = application._observers  # noqa: SLF001
+    postroom = unnamed_member(application.settings, application.brokers, observers)
+    shared = receiving_from(postroom, belonging_to(application, None, consumers))
+    try:
+        async with postroom:
+            yield partial(Erasure, postroom, consumers=shared, outboxes=stores)
+    finally:
+        await postroom.close()
+
+
+def _print_counts(result: EraseResult, write: Callable[[str], None]) -> None:
+    for counts in result.databases:
+        write(
+            f"{counts.database}: {counted(counts.messages, 'message')}, "
+            f"{counted(counts.failures, 'failure')}, {counted(counts.records, 'other record')}, "
+            f"{counted(counts.mentions, 'mention')}"
+        )
