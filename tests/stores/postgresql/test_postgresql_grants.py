@@ -12,6 +12,7 @@ from uuid import uuid4
 import asyncpg
 import pytest
 
+from postroom._internal.erasing import Subject
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.outcome import Dead, Retry, Settled
@@ -222,6 +223,11 @@ async def attend(staff: RestrictedRole) -> None:
     assert await desk.discard(Query(ids=[entries[3].message.id]), limit=1, **ADA) == 1
     assert await desk.find(Query(states=[State.DEAD]), limit=9)
     assert await desk.failures("m")
+    subject = Subject(uuid4().hex, mentions=True)
+    async with sandbox.connected() as connection:
+        await run(connection, owner.start("shipping", subject.key, 0, most=2))
+        await run(connection, owner.mark("shipping", subject.key))
+    assert await desk.erase_traces(subject, only_by_id=False, **ADA) == {"mentions": 2}
     now = sandbox.clock.now() + timedelta(seconds=1)
     sent_rows, inbox_rows = await desk.prune(sent_before=now, inbox_before=now, limit=1, **ADA)
     assert sent_rows
