@@ -82,6 +82,7 @@ nav:
       - guides/reconcile.md
       - guides/restore.md
       - guides/archive.md
+      - guides/erase.md
       - guides/runbook.md
   - Extending:
       - guides/drivers.md
