@@ -65,6 +65,7 @@ nav:
   - Consuming:
       - guides/consumers.md
       - guides/external-calls.md
+      - guides/webhooks.md
       - guides/middleware.md
       - guides/slow-handlers.md
       - guides/partitions.md

@@ -15,6 +15,7 @@ from urllib.parse import quote, unquote
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, convert_durations, duration
+from postroom._internal.endpoint import Endpoint
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import (
     COUNT,
@@ -160,6 +161,8 @@ class Settings:
     health: HealthOptions = field(default_factory=HealthOptions)
     grace: timedelta | None = None
     """How long running handlers may continue after a stop request; None means no limit."""
+    webhooks: tuple[Endpoint, ...] = ()
+    """The endpoints of a `WebhookSender`."""
     origins: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
     """The source of each URL, for error messages: `store` maps to `postroom.toml: store`."""
 
@@ -181,6 +184,8 @@ class Settings:
             require_broker(route.broker, self.by_broker, f"routes: {route.name!r} goes to")
         for name in (*self.outboxes, *([] if self.outbox_name is None else [self.outbox_name])):
             check_outbox_name(name)
+        if len({endpoint.name for endpoint in self.webhooks}) < len(self.webhooks):
+            raise SettingsError("webhooks: two endpoints have the same name")
         own = self.outbox_name or DEFAULT_OUTBOX
         if own in self.outboxes and not self.store_is_implicit:
             raise SettingsError(f"outboxes: {own!r} is already the name of the outbox in `store`")
@@ -282,6 +287,7 @@ class SettingsArguments(TypedDict, total=False):
     log: LogOptions
     health: HealthOptions
     grace: Duration
+    webhooks: Sequence[Endpoint]
 
 
 def with_arguments(settings: Settings, store: str, arguments: Mapping[str, Any]) -> Settings:
@@ -295,8 +301,9 @@ def with_arguments(settings: Settings, store: str, arguments: Mapping[str, Any])
         if values["broker"] is None:
             raise SettingsError("broker is None: pass a URL, or leave the argument out")
         values["broker"], origins["broker"] = url_text(values["broker"]), "broker"
-    if isinstance(values.get("routes"), list | Routes):
-        values["routes"] = tuple(values["routes"])
+    for name in ("routes", "webhooks"):
+        if isinstance(values.get(name), list | Routes):
+            values[name] = tuple(values[name])
     return replace(settings, store=store, origins=origins, **values)
 
 
@@ -399,8 +406,22 @@ def _table() -> Table:
             "limits": table_of(Limits()),
             "log": table_of(LogOptions()),
             "health": table_of(HealthOptions()),
+            "webhooks": Tables(_endpoint_table()),
         },
         _settings,
+    )
+
+
+def _endpoint_table() -> Table:
+    keys = {
+        "name": NAME,
+        "url": replace(URL, example='"https://example.com/hook"'),
+        "secret": replace(URL, wanted="a secret", example='"whsec_..."'),
+        "secret_env": replace(NAME, example='"CRM_WEBHOOK_SECRET"'),
+        "types": table_of(Route()).keys["types"],
+    }
+    return Table(
+        keys, lambda values: Endpoint(values.pop("name", ""), values.pop("url", ""), **values)
     )
 
 

@@ -8,6 +8,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from contextvars import copy_context
 from functools import partial
 from typing import NamedTuple
 
@@ -151,7 +152,7 @@ class CallRunner:
         limit = limit or options.timeout
         timeout = Timeout(name, limit.total_seconds() if limit else math.inf)
         note = partial(self._note, asyncio.get_running_loop(), message)
-        state, scope = CallState(self._outbox, note), ContextScope()
+        state, scope = CallState(self._outbox, note, self._in_thread), ContextScope()
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
             message=private_copy(message),
@@ -163,8 +164,8 @@ class CallRunner:
         )
         call = partial(self._middleware.around(handler, awaited=awaited), event, context)
 
-        def in_thread(_job: object) -> None:
-            with self._running(message, span, scope), call_scope_of(options.begin)():
+        def blocking() -> None:
+            with self._running(message, span, scope):
                 require_run(call())
 
         async def run() -> BaseException | None:
@@ -173,7 +174,7 @@ class CallRunner:
                     with self._running(message, span, scope):
                         require_run(await call())
                 else:
-                    await self._threads.run(in_thread)
+                    await self._in_thread(blocking)
             except BaseException as error:  # a task that raises SystemExit would stop the loop
                 return error
             return None
@@ -184,6 +185,14 @@ class CallRunner:
             await asyncio.sleep(0.001)
         self._emit(events.Handled(consumer=options.name, message=message))
         return state.puts
+
+    async def _in_thread(self, function: Callable[[], object]) -> object:
+        def in_scope() -> object:
+            with call_scope_of(self._options.begin)():
+                return function()
+
+        variables = copy_context()
+        return await self._threads.run(lambda _job: variables.run(in_scope))
 
     async def _supervise(
         self,

@@ -4,10 +4,10 @@ import copy
 import hashlib
 import inspect
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from functools import update_wrapper, wraps
+from functools import partial, update_wrapper, wraps
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, Unpack
 
 from postroom._internal.arguments import check_arguments, check_run
@@ -25,6 +25,7 @@ from postroom.outbox import Outbox, SyncOutbox
 from postroom.route import Routes
 from postroom.tracing import NO_SPAN, ProcessSpan
 
+T = TypeVar("T")
 A = TypeVar("A", bound=AsyncConnection)
 S = TypeVar("S", bound=SyncConnection)
 
@@ -103,6 +104,7 @@ class CallState:
 
     outbox: SyncOutbox
     note: Callable[[str], None]
+    in_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     puts: list[tuple[Message, ...]] = field(default_factory=list)
     interruption: Exception | None = None
 
@@ -153,6 +155,11 @@ class AsyncCallContext(_BaseCallContext):
     async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Put follow-up messages; they commit with the inbox row, after the handler returns."""
         return self._put(events, options)
+
+    async def run_sync(self, function: Callable[..., T], *arguments: object) -> T:
+        """Call a blocking function in a handler thread, where Django's and Flask's ORMs work."""
+        result: T = await self._call.in_thread(partial(function, *arguments))
+        return result
 
 
 Handler = Callable[[Any, Any], Any]

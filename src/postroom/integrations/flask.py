@@ -2,7 +2,7 @@
 
 import shlex
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -91,6 +91,16 @@ class FlaskPostroom:
                     bound = replace(consumer, begin=begin, store=postroom.store)
                     postroom.add_consumer(bound.within(postroom.routes))
         return postroom
+
+    @property
+    def settings(self) -> Settings:
+        """The settings of the current application."""
+        return self.for_app().settings
+
+    @property
+    def consumers(self) -> Sequence[Consumer]:
+        """The consumers of the current application."""
+        return self.for_app().consumers
 
     def consumer(self, name: str, **options: Unpack[ConsumerArguments]) -> Consumer:
         """Add a consumer whose handlers run in an application context, and use `db.session`."""

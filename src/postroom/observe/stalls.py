@@ -20,6 +20,8 @@ from typing import NamedTuple
 from postroom.errors import StoreError
 from postroom.store import Failure, FailureLog, Store, Writer, inbox_route
 
+WATCH = 6.0
+"""Seconds for which a backlog must not move to be stalled; a slow handler is reported in five."""
 _TICK = 1.0
 _RENEWAL, _LIFETIME = 5.0, 15.0
 """Seconds after which a report is repeated, and after which that of a killed process is ignored."""

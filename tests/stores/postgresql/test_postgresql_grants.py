@@ -14,6 +14,7 @@ import pytest
 
 from postroom._internal.erasing import Subject
 from postroom.errors import StoreError
+from postroom.lane import Lane
 from postroom.message import State
 from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Failure, Kept, Query
@@ -152,6 +153,7 @@ async def consume(staff: RestrictedRole) -> None:
         ):
             assert await run(connection, statement) == 1, statement.name
         assert await run(connection, store.mark("shipping", seen)) == 0
+        assert await run(connection, store.owned(Lane("none", 0, 0))) == 0
     await woken(staff)
 
 
@@ -195,6 +197,7 @@ async def relay(staff: RestrictedRole) -> None:
     await store._listener._wrap(store._listener._connection, 9).rows("sleep", length=1)
     await store._keep_marks(lanes)
     await store.stats()
+    await store.take_tokens(name, interval=SECOND, burst=1, wanted=1)
     await store.record_failures([failure(sandbox)])
     await store.give(lanes[:1])
     await store.leave(name)
@@ -233,6 +236,9 @@ async def attend(staff: RestrictedRole) -> None:
     assert sent_rows
     assert inbox_rows
     assert not await desk.failures("m")
+    await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
+    assert await desk.redeliver("shipping", [message(uuid4().hex)], actor="ada") == 1
+    await woken(staff)
     assert await desk.audit(limit=9)
     assert await desk.pause(route := uuid4().hex, actor="ada", reason="")
     assert await desk.resume(route, actor="ada", reason="")

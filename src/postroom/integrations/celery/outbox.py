@@ -2,7 +2,7 @@
 
 import struct
 from datetime import UTC, datetime, timedelta
-from typing import Any, Protocol, Unpack
+from typing import Any, Unpack
 
 from amqp.exceptions import AMQPError
 from celery import Celery
@@ -13,16 +13,14 @@ from kombu.utils import json
 
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
+from postroom._internal.host import Host, require_sync_put
 from postroom.connections import SqlalchemySession, SyncConnection
-from postroom.connections.clients import is_awaited
-from postroom.connections.detect import unwrapped
-from postroom.consumer import Consumer
+from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import (
     BrokerUnavailable,
     InvalidMessage,
     PostroomError,
-    PutRefused,
     SettingsError,
     Undecodable,
 )
@@ -43,18 +41,6 @@ _INVALID_CALL = (
 )
 
 
-class Application(Protocol):
-    """A `Postroom` or a `FlaskPostroom`."""
-
-    def consumer(self, name: str, **options: Unpack[ConsumerArguments]) -> Consumer:
-        """Add a consumer."""
-        ...
-
-    def put(self, connection: Any, /, *events: object) -> object:
-        """Put messages into the connection's transaction."""
-        ...
-
-
 class CeleryOutbox:
     """Sends a Celery task if and only if the caller's transaction commits, at least once.
 
@@ -66,7 +52,7 @@ class CeleryOutbox:
 
     def __init__(
         self,
-        app: Application,
+        app: Host,
         celery: Celery,
         *,
         name: str = "celery",
@@ -87,17 +73,13 @@ class CeleryOutbox:
         options["broker"] = None
         self.consumer = app.consumer(name, **options)
         """Publishes the stored tasks."""
-        self.consumer.on(self._type, transaction=False)(self._publish)
+        self.consumer.on(self._type, transaction=False)(self._publish_in_thread)
 
     def send(
         self, session: SqlalchemySession | SyncConnection, signature: Signature, **options: Any
     ) -> str:
         """Put the task into the transaction and return its id; see `message`."""
-        if not hasattr(session, "expunge_all") and is_awaited(type(unwrapped(session))):
-            raise PutRefused(
-                "send() takes a session or a sync connection; with an async connection, write "
-                "`await app.put(connection, tasks.message(signature))`"
-            )
+        require_sync_put(session, "tasks.message(signature)")
         message = self.message(signature, **options)
         self._app.put(session, message)
         return message.headers["task-id"]
@@ -166,6 +148,10 @@ class CeleryOutbox:
             task.__header__(*signature.args, **signature.kwargs)
         serializer = signature.options.get("serializer") or task.serializer
         return serialization.dumps(dict(signature), serializer)
+
+    async def _publish_in_thread(self, message: Message, context: AsyncCallContext) -> None:
+        """Async, because the application's middleware may be."""
+        await context.run_sync(self._publish, message)
 
     def _publish(self, message: Message) -> None:
         stored = json.loads(message.payload)

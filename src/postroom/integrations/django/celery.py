@@ -10,12 +10,11 @@ from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, transaction
 from django.dispatch import receiver
 
-from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.integrations.celery import CeleryOutbox
 from postroom.integrations.django.conf import celery_setting, check_consumer_options, settings_of
-from postroom.integrations.django.consumer import DjangoConsumer
-from postroom.integrations.django.outbox import put, put_task
+from postroom.integrations.django.host import DjangoPostroom
+from postroom.integrations.django.outbox import put_task
 from postroom.message import new_id_text
 
 _SETTING = 'POSTROOM["celery"]'
@@ -49,19 +48,6 @@ class OutboxTask(Task):
         return message.headers["task-id"]
 
 
-class _Database:
-    """The application of a `CeleryOutbox`, for one alias."""
-
-    def __init__(self, alias: str) -> None:
-        self._alias = alias
-
-    def consumer(self, name: str, **options: Any) -> Consumer:
-        return DjangoConsumer(name, using=self._alias, **options)
-
-    def put(self, connection: Any, /, *events: object) -> object:
-        return put(*events, using=connection.alias)
-
-
 @cache
 def celery_outbox(using: str = DEFAULT_DB_ALIAS) -> CeleryOutbox:
     """Return the outbox for the app in POSTROOM["celery"], with the consumer of one database."""
@@ -76,7 +62,7 @@ def celery_outbox(using: str = DEFAULT_DB_ALIAS) -> CeleryOutbox:
         celery = resolve_name(path)
     except (ImportError, AttributeError, ValueError) as error:
         raise SettingsError(f"{_SETTING}: cannot import {path!r}: {error}") from error
-    return CeleryOutbox(_Database(using), celery, **options)
+    return CeleryOutbox(DjangoPostroom(using), celery, **options)
 
 
 @receiver(setting_changed)

@@ -10,9 +10,8 @@ from postroom._internal.clock import to_micros
 from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Keeper, QueueStatus
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
-from postroom.observe.stalls import read_stalls
+from postroom.observe.stalls import WATCH, read_stalls
 from postroom.operations.reconcile.candidates import Candidates
-from postroom.operations.status.queue_ages import WATCH
 from postroom.store import Store
 
 _POLL = 0.25

@@ -11,6 +11,7 @@ from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.errors import StoreError
 from postroom.message import State
+from postroom.observe.stalls import WATCH
 from postroom.operations.groups import (
     consumer_of_group,
 )
@@ -27,8 +28,6 @@ _LEASE = timedelta(minutes=1)
 """A commit this long after the last heartbeat shows that the consumer runs without heartbeats."""
 _BURST = timedelta(hours=1)
 """How long before a consumer's last commit the messages of its backlog may have been sent."""
-WATCH = 6.0
-"""Seconds for which an undated backlog must not move; a slow handler is reported within five."""
 
 _Key = tuple[str | None, str, str, str]
 """An outbox, a broker, a group and a topic."""

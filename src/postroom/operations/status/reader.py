@@ -20,7 +20,7 @@ from postroom.checks.store import replication_status
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError, ListingUnavailable, TopologyMissing
 from postroom.message import State
-from postroom.observe.stalls import Stall, read_stalls
+from postroom.observe.stalls import WATCH, Stall, read_stalls
 from postroom.operations.groups import (
     introduce,
     introduce_topics,
@@ -53,7 +53,7 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
-from postroom.operations.status.queue_ages import WATCH, QueueAges
+from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of

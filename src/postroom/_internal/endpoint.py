@@ -1,0 +1,37 @@
+"""A webhook endpoint; it is here because the settings list such endpoints."""
+
+from dataclasses import dataclass, field
+from urllib.parse import urlsplit
+
+
+@dataclass(frozen=True, slots=True)
+class Endpoint:
+    """Where webhooks go. Only its name is stored; the rest is looked up for each request."""
+
+    name: str
+    url: str = field(repr=False)
+    secret: str | None = field(default=None, repr=False)
+    """`whsec_...`; during a rotation, several with spaces between them."""
+    secret_env: str | None = field(default=None, kw_only=True)
+    """The environment variable that has `secret`."""
+    types: tuple[str, ...] = field(default=("*",), kw_only=True)
+    """For an endpoint of the settings: the names or patterns of the types that it gets."""
+
+    def __post_init__(self) -> None:
+        """Reject an incomplete endpoint, without showing its URL or secret."""
+        if not (self.name and isinstance(self.name, str)):
+            raise ValueError("a webhook endpoint needs a name, as a string")
+        if not _is_http(self.url):
+            raise ValueError(f"endpoint {self.name!r} needs a url such as https://example.com/hook")
+        if bool(self.secret) == bool(self.secret_env):
+            raise ValueError(f"endpoint {self.name!r} needs either secret or secret_env")
+        if isinstance(self.types, str):
+            raise TypeError(f"types must be a tuple, such as ({self.types!r},)")
+
+
+def _is_http(url: object) -> bool:
+    try:
+        parts = urlsplit(url if isinstance(url, str) else "")
+        return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
+    except ValueError:
+        return False

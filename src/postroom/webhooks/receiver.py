@@ -1,0 +1,145 @@
+"""Verify a webhook, store it in a consumer's inbox, commit, and only then answer."""
+
+import asyncio
+import logging
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import cached_property
+from typing import Any, Unpack
+
+from postroom._internal.host import Host
+from postroom.connections.at_once import Awaited, at_once
+from postroom.connections.transaction import join, join_async
+from postroom.consumer import Consumer
+from postroom.consumer.failures import reason_without_sql
+from postroom.consumer.handlers import is_async
+from postroom.consumer.options import ConsumerArguments
+from postroom.errors import SettingsError, UnknownType
+from postroom.message import Message
+from postroom.outbox import captures
+from postroom.store import Addressed, Kept, consumer_of, driver_of, inbox_route
+from postroom.webhooks import views
+from postroom.webhooks.errors import WebhookRefused
+from postroom.webhooks.signatures import Verifier
+from postroom.webhooks.views import Reply
+
+_log = logging.getLogger(__name__)
+_MAX_NAME_BYTES = 255
+_ACCEPTED = Reply(200, "accepted")
+
+
+class WebhookReceiver:
+    """An ASGI application for one sender's webhooks, with views for Django and Flask.
+
+        stripe = WebhookReceiver(app, "stripe", Stripe(secret))
+        api.add_route("/webhooks/stripe", stripe)
+
+        @stripe.on("invoice.paid", into=dict)
+        def paid(event, context): ...
+
+    It adds the consumer `name` to the application, with the given `options`.
+    """
+
+    def __init__(
+        self,
+        app: Host,
+        name: str,
+        verifier: Verifier,
+        *,
+        max_body_bytes: int = 2**20,
+        **options: Unpack[ConsumerArguments],
+    ) -> None:
+        if isinstance(verifier, type) or not hasattr(verifier, "verify"):
+            raise SettingsError("pass a scheme with its secret, such as Stripe(secret)")
+        if not isinstance(max_body_bytes, int) or max_body_bytes < 1:
+            raise SettingsError("max_body_bytes must be a positive number, such as 2**20")
+        self._app = app
+        self._verifier = verifier
+        self._max_bytes = max_body_bytes
+        options["errors"] = {UnknownType: "dead", **options.get("errors", {})}
+        options["broker"] = None
+        self.consumer = app.consumer(name, **options)
+        """Handles the stored webhooks."""
+        self.on = self.consumer.on
+        """Register a handler; see `Consumer.on`."""
+        self.django_view = views.django_view(self.receive, max_body_bytes)
+        """A view for `path`, exempt from CSRF checks and logins."""
+        self.flask_view = views.flask_view(self.receive, max_body_bytes, name)
+        """A view function for a POST route."""
+
+    async def __call__(self, scope: Any, receive: Any, send: Any) -> None:
+        """Answer an ASGI request."""
+        await views.serve_asgi(self.receive_async, self._max_bytes, scope, receive, send)
+
+    def receive(self, headers: Mapping[str, str], body: bytes) -> Reply:
+        """Store the webhook through a sync `begin`; return the status and text to answer with."""
+        if isinstance(message := self._verify(headers, body), Reply):
+            return message
+        return self._store_blocking(message)
+
+    async def receive_async(self, headers: Mapping[str, str], body: bytes) -> Reply:
+        """Like `receive`, for a `begin` of either kind."""
+        if isinstance(message := self._verify(headers, body), Reply):
+            return message
+        if self._begin_is_async:
+            return await self._store(message, awaited=True)
+        return await asyncio.to_thread(self._store_blocking, message)
+
+    def _verify(self, headers: Mapping[str, str], body: bytes) -> Message | Reply:
+        if len(body) > self._max_bytes:
+            return views.too_large(self._max_bytes)
+        try:
+            lowered = {name.lower(): value for name, value in headers.items()}
+            message = self._verifier.verify(lowered, body)
+            return _ACCEPTED if message is None else _storable(message)
+        except WebhookRefused as refusal:
+            _log.warning("a webhook for %s was refused: %s", self.consumer.name, refusal.reason)
+            return Reply(refusal.status, refusal.reason)
+
+    def _store_blocking(self, message: Message) -> Reply:
+        return at_once(self._store(message, awaited=False))
+
+    async def _store(self, message: Message, *, awaited: bool) -> Reply:
+        consumer, is_written = self._bound(), False
+        try:
+            block: Any = consumer.begin()
+            async with block if awaited else Awaited(block) as connection:
+                transaction = join_async(connection) if awaited else join(connection)
+                await transaction.require(driver_of(consumer.store))
+                await transaction.run(consumer.store.keep(_rows(consumer, message)))
+                is_written = True
+        except Exception as error:  # noqa: BLE001 - the sender retries after any error
+            reason, is_written = reason_without_sql(error), False
+        else:
+            reason = "`begin` suppressed the error"
+        if is_written:
+            return _ACCEPTED
+        _log.error("webhook %s for %s was not stored: %s", message.id, consumer.name, reason)
+        return Reply(503, "it could not be stored; send it again")
+
+    def _bound(self) -> Consumer:
+        """Flask and the test harness give the consumer its database later."""
+        handlers = self.consumer.handlers
+        return next(consumer for consumer in self._app.consumers if consumer.handlers is handlers)
+
+    @cached_property
+    def _begin_is_async(self) -> bool:
+        for handler in self.consumer.handlers.transactional():
+            return is_async(handler)
+        return not hasattr(self._bound().begin(), "__enter__")
+
+
+def _storable(message: Message) -> Message:
+    for name, text in (("id", message.id), ("type", message.type)):
+        is_text = isinstance(text, str) and text.isprintable()
+        if not (is_text and 0 < len(text.encode()) <= _MAX_NAME_BYTES):
+            raise WebhookRefused(f"the event's {name} must be text of 1 to {_MAX_NAME_BYTES} bytes")
+    return replace(message, topic=message.topic or message.type)
+
+
+def _rows(consumer: Consumer, message: Message) -> list[Kept]:
+    rows = [Addressed(inbox_route(consumer.name), message)]
+    if capture := captures.get(id(consumer.store)):
+        capture.encoded((message,), (message,))
+        rows = capture.redirect(rows)
+    return [Kept(consumer_of(row.route) or "", row.message) for row in rows]

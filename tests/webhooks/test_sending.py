@@ -1,0 +1,230 @@
+"""Outgoing webhooks; requests go to a mock transport, or to a server on loopback."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
+
+import httpx
+import pytest
+from standardwebhooks import Webhook
+
+from postroom import Query, RetryAfter, Settings, State
+from postroom.errors import HandlerTimeout, InvalidMessage, SettingsError
+from postroom.operations import Operations
+from postroom.testing.harness import Harness
+from postroom.webhooks import Endpoint, WebhookFailed, WebhookSender, new_secret
+from tests.consumer.conftest import SHORT, OrderPlaced
+from tests.support.waiting import until
+
+OLD, NEW = new_secret(), new_secret()
+PUBLIC = "93.184.216.34"
+
+
+def endpoint(name, **options):
+    return Endpoint(
+        name, f"https://ann:pass%40word@{name}.test:8443/token?a=b", f"{OLD} {NEW}", **options
+    )
+
+
+def sender(app, respond, **options):
+    defaults = {"resolver": lambda _: [PUBLIC], "lookup": endpoint, "retry": SHORT}
+    return WebhookSender(app, transport=lambda: httpx.MockTransport(respond), **defaults | options)
+
+
+def send(app, webhooks, number=1, to="crm"):
+    with app.begin() as session:
+        return webhooks.send(session, OrderPlaced("ü", number), to=to)
+
+
+async def deliver(app, webhooks, **options):
+    with Harness(app) as outbox:
+        messages = send(app, webhooks, **options)
+        await outbox.drain_async()
+    return messages
+
+
+@asynccontextmanager
+async def running(app):
+    async with app:
+        await app.store.migrate()
+        async with app.running_consumer(app.consumers[0]):
+            yield
+
+
+async def test_the_reference_library_accepts_either_secret(make_app):
+    app, requests = make_app(), []
+
+    async def lookup(name):
+        return endpoint(name)
+
+    webhooks = sender(
+        app, lambda request: requests.append(request) or httpx.Response(204), lookup=lookup
+    )
+
+    (message,) = await deliver(app, webhooks)
+
+    (request,) = requests
+    for secret in (OLD, NEW):
+        event = Webhook(secret).verify(request.content, dict(request.headers))
+        assert (event["type"], event["data"]["customer"]) == ("shop.order-placed", "ü")
+    assert request.headers["webhook-id"] == message.id
+    assert request.url == f"https://{PUBLIC}:8443/token?a=b"
+    assert (request.headers["host"], request.extensions["sni_hostname"]) == (
+        "crm.test:8443",
+        "crm.test",
+    )
+    assert request.headers["authorization"] == "Basic YW5uOnBhc3NAd29yZA=="
+
+
+async def test_the_timeline_has_each_status_and_the_database_no_secret(make_app, tmp_path):
+    app, statuses, ids = make_app(), [302, 500, 201], set()
+
+    def respond(request):
+        ids.add(request.headers["webhook-id"])
+        return httpx.Response(statuses.pop(0), headers={"location": "https://other.test/"})
+
+    webhooks = sender(app, respond)
+    async with running(app):
+        (message,) = send(app, webhooks)
+        await until(lambda: not statuses)
+    async with app:
+        steps = (await Operations(app).timeline(message.id)).steps
+
+    assert [step.error or step.text for step in steps] == [
+        "HTTP 302",
+        "HTTP 500",
+        "HTTP 201",
+        "handled",
+    ]
+    assert ids == {message.id}
+    stored = (tmp_path / "shop.db").read_bytes()
+    assert not [text for text in (OLD, "/token", "pass%40") if text.encode() in stored]
+
+
+async def test_hung_and_gone_endpoints_delay_no_other(make_app):
+    app, hosts, repaired = make_app(), [], asyncio.Event()
+
+    async def respond(request):
+        hosts.append(host := request.headers["host"].partition(".")[0])
+        if host == "hung":
+            await repaired.wait()
+        return httpx.Response(410 if host == "gone" and not repaired.is_set() else 200)
+
+    webhooks, dead = sender(app, respond, concurrency=2, timeout=None), Query(states=[State.DEAD])
+    async with running(app):
+        for number in range(5):
+            send(app, webhooks, number, to=["hung", "gone", "well"])
+        await until(lambda: hosts.count("well") == 5 and app.desk.find(dead))
+        assert (hosts.count("hung"), hosts.count("gone")) == (1, 1)
+        repaired.set()
+        await app.desk.replay(dead)
+        await until(lambda: (hosts.count("hung"), hosts.count("gone")) == (5, 6))
+
+
+@pytest.mark.parametrize(("header", "seconds"), [("60", 60), ("999999999", 86400), ("soon", 0.01)])
+async def test_retry_after(make_app, header, seconds):
+    app = make_app()
+    webhooks = sender(app, lambda _: httpx.Response(429, headers={"retry-after": header}))
+
+    with pytest.raises(RetryAfter, match="HTTP 429") as raised:
+        await deliver(app, webhooks)
+
+    assert raised.value.delay == timedelta(seconds=seconds)
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        *(
+            "127.0.0.1",
+            "10.0.0.1",
+            "169.254.1.1",
+            "100.64.0.1",
+            "0.0.0.1",
+            "224.0.0.1",
+            "::1",
+            "::",
+        ),
+        *(
+            "fd00::1",
+            "fe80::1%eth0",
+            "fec0::1",
+            "::ffff:10.0.0.1",
+            "64:ff9b::a00:1",
+            "2002:a00:1::",
+        ),
+    ],
+)
+async def test_a_lookup_may_not_reach_a_private_address(make_app, address):
+    app, requests = make_app(), []
+    options = {"resolver": lambda _: [PUBLIC, address], "allow_private": ["10.1.0.0/16"]}
+
+    with pytest.raises(WebhookFailed, match="not public"):
+        await deliver(app, sender(app, requests.append, **options))
+
+    assert not requests
+
+
+async def test_the_settings_and_allowed_networks_may_be_private(make_app):
+    app, hosts = make_app(webhooks=[endpoint("own")]), []
+
+    def respond(request):
+        hosts.append(request.url.host)
+        if ":" in request.url.host:
+            raise httpx.ConnectError("no IPv6")
+        return httpx.Response(200)
+
+    resolver = {"own.test": ["fd00::1", "10.0.0.1"], "crm.test": ["10.1.0.1"]}.get
+    webhooks = sender(app, respond, resolver=resolver, allow_private=["10.1.0.0/16"])
+    await deliver(app, webhooks, to=["own", "crm"])
+
+    assert hosts == ["fd00::1", "10.0.0.1", "10.1.0.1"]
+
+
+@pytest.mark.parametrize(
+    ("head", "timeout", "error"),
+    [
+        (b"HTTP/1.1 500 X\r\n\r\n", 60, "^HTTP 500\nx{200}$"),
+        (b"HTTP/1.1 200 OK\r\na: ", 0.2, "timeout"),
+    ],
+)
+async def test_an_endless_response_is_cut_off(make_app, head, timeout, error):
+    async def serve(_reader, writer):
+        writer.write(head)
+        with suppress(OSError, asyncio.CancelledError):
+            while True:
+                writer.write(b"x" * 99)
+                await writer.drain()
+                await asyncio.sleep(0.01)
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        app = make_app(webhooks=[Endpoint("crm", url, NEW)])
+        with pytest.raises((RetryAfter, HandlerTimeout), match=error):
+            await deliver(app, WebhookSender(app, timeout=timeout))
+
+
+async def test_the_settings_choose_the_endpoints(make_app):
+    table = {"url": "https://crm.test", "secret_env": "UNSET_SECRET"}
+    tables = [{"name": "crm", **table}, {"name": "tax", "types": ["billing.*"], **table}]
+    app = make_app(settings=Settings.from_mapping({"webhooks": tables}, environ={}))
+    webhooks = sender(app, print, lookup=None)
+
+    assert [message.key for message in webhooks.messages({}, type="shop.paid")] == ["crm"]
+    with pytest.raises(InvalidMessage, match="did you mean 'crm'"):
+        webhooks.messages({}, type="shop.paid", to="cmr")
+    with pytest.raises(WebhookFailed, match="UNSET_SECRET"):
+        await deliver(app, webhooks)
+
+
+@pytest.mark.parametrize(
+    "change", [{"url": "ftp://hunter2"}, {"secret_env": "A"}, {"secret": ["hunter2"]}]
+)
+def test_a_wrong_endpoint_is_refused_without_its_secret(change):
+    table = {"name": "crm", "url": "https://crm.test/hunter2", "secret": "hunter2"} | change
+
+    with pytest.raises(SettingsError, match=r"webhooks\[0\]") as raised:
+        Settings.from_mapping({"webhooks": [table]}, environ={})
+
+    assert "hunter2" not in str(raised.value)
