@@ -11,7 +11,7 @@ from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Thread
 
-from postroom import Context, Postroom, Query, RetryPolicy, Settings, State, message
+from postroom import CallContext, Context, Postroom, Query, RetryPolicy, Settings, State, message
 from postroom.connections import sqlite3_transactions
 from postroom.events import Committed, DeadLettered, Event
 
@@ -23,6 +23,14 @@ class OrderPlaced:
 
     order_id: str
     cents: int
+
+
+@message("shop.order-charged", key="order_id")
+@dataclass
+class OrderCharged:
+    """The payment service has accepted the charge."""
+
+    order_id: str
 
 
 class PaymentService(ThreadingHTTPServer):
@@ -66,12 +74,13 @@ app = Postroom(settings, observers=[])  # no log, because the failures are inten
 transaction = sqlite3_transactions("shop.db")
 
 
-def work(port: int, fate: str) -> None:
-    """Handle one order, in a process of its own, until it is paid or this worker meets its fate."""
+def work(port: int, outcome: str) -> None:
+    """Handle one order, in a process of its own, until it is billed or the worker fails."""
     stop = asyncio.Event()
 
-    def stop_after_one(event: Event) -> None:
-        if isinstance(event, Committed | DeadLettered):
+    def stop_when_done(event: Event) -> None:
+        is_billed = isinstance(event, Committed) and event.message.type == "shop.order-charged"
+        if is_billed or isinstance(event, DeadLettered):
             stop.set()
 
     billing = app.consumer(
@@ -79,16 +88,20 @@ def work(port: int, fate: str) -> None:
         begin=transaction,
         retry=RetryPolicy(max_attempts=1),
         lease="1s",  # after this time, another worker takes over a killed worker's messages
-        observers=[stop_after_one],
+        observers=[stop_when_done],
     )
 
-    @billing.on(OrderPlaced)
-    def bill(order: OrderPlaced, context: Context[sqlite3.Connection]) -> None:
+    @billing.on(OrderPlaced, transaction=False)
+    def pay(order: OrderPlaced, context: CallContext) -> None:
         charge(port, order.cents, context.idempotency_key("charge"))
-        if fate == "killed":
+        if outcome == "killed":
             os.kill(os.getpid(), signal.SIGKILL)
-        if fate == "out of paper":
-            raise RuntimeError("no paper for the bill")
+        if outcome == "failed":
+            raise RuntimeError("an error after the charge")
+        context.put(OrderCharged(order.order_id))
+
+    @billing.on(OrderCharged)
+    def bill(order: OrderCharged, context: Context[sqlite3.Connection]) -> None:
         context.connection.execute("INSERT INTO bills VALUES (?)", (order.order_id,))
 
     async def consume() -> None:
@@ -98,19 +111,19 @@ def work(port: int, fate: str) -> None:
     asyncio.run(consume())
 
 
-async def start(service: PaymentService, fate: str) -> None:
+async def start(service: PaymentService, outcome: str) -> None:
     """Start a worker, wait for its end, and tell what there is then."""
     worker = await asyncio.create_subprocess_exec(
-        sys.executable, __file__, str(service.server_port), fate
+        sys.executable, __file__, str(service.server_port), outcome
     )
     await worker.wait()
     with transaction() as connection:
         (bills,) = connection.execute("SELECT count(*) FROM bills").fetchone()
-    print(f"{fate}: {len(service.keys)} requests, {bills} bills")
+    print(f"{outcome}: {len(service.keys)} requests, {bills} bills")
 
 
 async def main() -> None:
-    """Place an order, and have it billed by workers of little luck."""
+    """Place an order, and have it billed by three workers, of which two fail."""
     async with app:
         await app.store.migrate()
         with transaction() as connection:
@@ -121,9 +134,9 @@ async def main() -> None:
             Thread(target=service.serve_forever).start()
             async with app.running_relay():
                 await start(service, "killed")
-            await start(service, "out of paper")
-            await app.desk.replay(Query(states=[State.DEAD]))
-            await start(service, "well")
+                await start(service, "failed")
+                await app.desk.replay(Query(states=[State.DEAD]))
+                await start(service, "succeeded")
             service.shutdown()
     print(f"keys: {len(set(service.keys))}; charged: {sum(service.charged.values())} cents")
 

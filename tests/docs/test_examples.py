@@ -19,8 +19,8 @@ mail about order 7: 1990 cents; a message caused it: True
 """,
     "payment.py": """\
 killed: 1 requests, 0 bills
-out of paper: 2 requests, 0 bills
-well: 3 requests, 1 bills
+failed: 2 requests, 0 bills
+succeeded: 3 requests, 1 bills
 keys: 1; charged: 1990 cents
 """,
     "async_worker.py": """\
