@@ -13,6 +13,7 @@ import pytest
 
 from postroom.app import Postroom
 from postroom.errors import SettingsError
+from postroom.testing.dual_writes import DualWriteDetector
 from postroom.testing.harness import Harness
 from postroom.testing.recording import RecordingOutbox, SyncRecordingOutbox
 
@@ -37,6 +38,14 @@ def app_fixture(app: Postroom, *, engine: object = None, autouse: bool = False) 
             yield entered
 
     return pytest.fixture(harness, autouse=autouse)
+
+
+@pytest.fixture
+def no_dual_writes() -> Iterator[DualWriteDetector]:
+    """Run the test in a `DualWriteDetector`, which reports at teardown."""
+    __tracebackhide__ = True
+    with DualWriteDetector() as detector:
+        yield detector
 
 
 @pytest.fixture
