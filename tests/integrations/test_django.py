@@ -92,6 +92,17 @@ class Site:
         assert int(re.search(r"Ran (\d+) tests", printed)[1]) > 10
 
 
+def test_planted_dual_writes_and_repeated_effects(tmp_path):
+    Site(tmp_path, POSTROOM={"celery": "shop.effect_cases:celery"}).run_cases("effect_cases.py")
+
+
+@soak
+def test_planted_effects_on_postgresql(tmp_path, postgresql):
+    site = Site(tmp_path, on_server(postgresql), POSTROOM={"celery": "shop.effect_cases:celery"})
+
+    site.run_cases("effect_cases.py")
+
+
 @soak
 def test_cases_on_sqlite_files(tmp_path):
     site = Site(tmp_path)

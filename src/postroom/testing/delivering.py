@@ -1,5 +1,6 @@
 """Deliver events to a consumer, to test its handlers."""
 
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
 
@@ -7,6 +8,17 @@ from postroom.brokers.memory import MemoryBroker
 from postroom.codecs import encode
 from postroom.consumer import Consumer, Result
 from postroom.message import Message
+
+
+class ImmediateConsumer(Consumer):
+    """Handles every delivery, because no put has stored a copy in its inbox."""
+
+    def _check_routes(self) -> None:
+        pass
+
+    def broker_copy_check(self) -> Callable[[Message], bool]:
+        """Take no delivery for a copy."""
+        return lambda _: False
 
 
 async def deliver(consumer: Consumer, *events: object) -> list[Result]:

@@ -1,7 +1,7 @@
 """Read the outbox and run handlers in Django's test cases, on the test's own connection."""
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import fields, replace
 from typing import Any, TypeVar
@@ -12,13 +12,14 @@ from postroom.codecs import decode
 from postroom.connections.call_scope import with_call_scope
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
+from postroom.errors import SettingsError
 from postroom.events import DeadLettered, Event, HandlerFailed
 from postroom.integrations.django.consumer import DjangoConsumer
 from postroom.integrations.django.outbox import get_postroom
 from postroom.integrations.django.tables import outbox_entries
 from postroom.message import Message, message_type
 from postroom.route import DEFAULT_BROKER, Routes
-from postroom.testing import delivering
+from postroom.testing import delivering, handler_check
 
 T = TypeVar("T")
 
@@ -44,8 +45,40 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
     Returns the results; passing a `Message` twice makes a duplicate. If a handler fails, its writes
     are rolled back and its exception is raised.
     """
-    shared = connections.all()
+    results: list[Result] = []
     errors: list[BaseException] = []
+
+    def observe(event: Event) -> None:
+        if isinstance(event, HandlerFailed | DeadLettered) and event.exception is not None:
+            errors.append(event.exception)
+
+    with _on_test_connections(consumer) as shared:
+        local = shared.within(observers=[observe])
+        for event in events:
+            results += asyncio.run(delivering.deliver(local, event))
+            if errors:
+                raise errors[0]
+    return results
+
+
+def check_handler(
+    consumer: DjangoConsumer,
+    event: object,
+    *,
+    effects: handler_check.Effects | None = None,
+    allow: Iterable[str] = (),
+) -> None:
+    """Run `postroom.testing.handler_check.check_handler` in the test's transaction."""
+    __tracebackhide__ = True
+    if not isinstance(consumer, DjangoConsumer):
+        raise SettingsError("pass the DjangoConsumer first: check_handler(billing, event)")
+    with _on_test_connections(consumer) as local:
+        handler_check.check_handler(local, event, effects=effects, allow=allow)
+
+
+@contextmanager
+def _on_test_connections(consumer: DjangoConsumer) -> Iterator[Consumer]:
+    shared = connections.all()
 
     @contextmanager
     def sharing() -> Iterator[None]:
@@ -60,27 +93,17 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
         with sharing(), block as connection:
             yield connection
 
-    def observe(event: Event) -> None:
-        if isinstance(event, HandlerFailed | DeadLettered) and event.exception is not None:
-            errors.append(event.exception)
-
     postroom = get_postroom(consumer.using)
     options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
     options["routes"] = consumer.routes or postroom.routes
     local = Consumer(**_ignoring_stored_rows(options) | {"begin": with_call_scope(begin, sharing)})
-    local = local.within(observers=[observe], limits=postroom.settings.limits)
-    results: list[Result] = []
     for connection in shared:
         connection.inc_thread_sharing()
     try:
-        for event in events:
-            results += asyncio.run(delivering.deliver(local, event))
-            if errors:
-                raise errors[0]
+        yield local.within(limits=postroom.settings.limits)
     finally:
         for connection in shared:
             connection.dec_thread_sharing()
-    return results
 
 
 def _ignoring_stored_rows(options: dict[str, Any]) -> dict[str, Any]:
