@@ -5,7 +5,7 @@ sends them, and the other messages of a development database stay as they are.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from dataclasses import fields, replace
@@ -25,7 +25,8 @@ from postroom.outbox import captures
 from postroom.route import DEFAULT_BROKER
 from postroom.store import Addressed, Query, Store, inbox_route
 from postroom.testing.assertions import PutAssertions, Record, snapshot
-from postroom.testing.delivering import deliver
+from postroom.testing.delivering import ImmediateConsumer, deliver
+from postroom.testing.handler_check import Effects, HandlerCheck
 
 T = TypeVar("T")
 
@@ -169,6 +170,42 @@ class Harness(PutAssertions):
         __tracebackhide__ = True
         return await self._on_app_loop(self._drain(scheduled=scheduled))
 
+    def check_handler(
+        self,
+        consumer: Consumer,
+        event: object,
+        *,
+        effects: Effects | None = None,
+        allow: Iterable[str] = (),
+    ) -> None:
+        """Raise AssertionError if a retry, a failed commit or a duplicate repeats an effect.
+
+        The arguments are those of `postroom.testing.handler_check.check_handler`.
+        """
+        __tracebackhide__ = True
+        if self._is_on_app_loop():
+            raise SettingsError("this would block the application: await check_handler_async()")
+        HandlerCheck(self._bound(consumer), event, effects, allow).run_blocking(self._on_app_loop)
+
+    async def check_handler_async(
+        self,
+        consumer: Consumer,
+        event: object,
+        *,
+        effects: Effects | None = None,
+        allow: Iterable[str] = (),
+    ) -> None:
+        """Like `check_handler`, on the event loop that `drain_async` uses."""
+        __tracebackhide__ = True
+        await HandlerCheck(self._bound(consumer), event, effects, allow).run(self._on_app_loop)
+
+    def _bound(self, consumer: Consumer) -> Consumer:
+        """Return the application's copy of the consumer, which Flask or `engine` may have made."""
+        for bound in self._app.consumers:
+            if bound.name == getattr(consumer, "name", None):
+                return bound.within(self._app.routes, limits=self._app.settings.limits)
+        raise SettingsError("pass a consumer of this application: check_handler(billing, event)")
+
     async def _drain(self, *, scheduled: bool) -> int:
         __tracebackhide__ = True
         count = 0
@@ -258,16 +295,6 @@ def _run_in_thread(work: Coroutine[Any, Any, T]) -> T:
         return pool.submit(asyncio.run, work).result()
 
 
-class _TestConsumer(Consumer):
-    """Handles every delivery, because no put has stored a copy in its inbox."""
-
-    def _check_routes(self) -> None:
-        pass
-
-    def broker_copy_check(self) -> Callable[[Message], bool]:
-        return lambda _: False
-
-
 async def _handle(consumer: Consumer, message: Message) -> None:
     """Handle the message now, or raise the reason."""
     __tracebackhide__ = True
@@ -280,7 +307,7 @@ async def _handle(consumer: Consumer, message: Message) -> None:
     options = {field.name: getattr(consumer, field.name) for field in fields(ConsumerOptions)}
     # In the mode `broker`, a failure leaves no row that would block its key in later tests.
     mode = "direct" if isinstance(consumer.versions, ParkGaps) else "broker"
-    immediate = _TestConsumer(**options | {"mode": mode, "broker": DEFAULT_BROKER})
+    immediate = ImmediateConsumer(**options | {"mode": mode, "broker": DEFAULT_BROKER})
     (result,) = await deliver(immediate.within(observers=[observe]), message)
     if result not in {Result.DONE, Result.DUPLICATE, Result.STALE}:
         problem = f"{consumer.name} did not handle {message.type}: it was {result}"
