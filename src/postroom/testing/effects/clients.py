@@ -31,6 +31,7 @@ def patch_clients(undo: ExitStack) -> None:
     surround(undo, "http.client:HTTPConnection.endheaders", _http_client)
     # Above the adapters and transports, which tests replace.
     surround(undo, "requests:Session.send", _requests)
+    surround(undo, "requests_mock:Adapter.send", _requests)  # it replaces Session.send
     surround(undo, "httpx:Client._send_single_request", _httpx)
     surround(undo, "httpx:AsyncClient._send_single_request", _httpx)
     surround(undo, "aiohttp:ClientSession._request", _aiohttp)

@@ -58,7 +58,7 @@ class Effect:
     key: str | None = None
     """A repeat with the same description and key changes nothing."""
     is_pending: Callable[[], bool] | None = None
-    """Only for the registration of a hook: whether it still waits for a commit."""
+    """Only for the registration of a hook: whether it has neither run nor been rolled back."""
 
 
 current_scope = ContextVar("postroom_effect_scope", default=Scope())  # noqa: B039 - frozen

@@ -239,7 +239,7 @@ def _hook(connection: Any, function: Callable[[], object]) -> Callable[[], objec
     caller = next(name for name, _ in frames() if not name.startswith((__package__, "django.db.")))
     is_durable = current_scope.get().is_durable or caller.startswith("postroom.")
     scope = Scope(hook=user_line() or caller, is_durable=is_durable)
-    has_run = False
+    has_run, blocks = False, tuple(_open_on(connection))
 
     @wraps(function)
     def run_hook() -> object:
@@ -249,7 +249,7 @@ def _hook(connection: Any, function: Callable[[], object]) -> Callable[[], objec
             return function()
 
     def is_pending() -> bool:
-        return not has_run and any(entry[1] is run_hook for entry in connection.run_on_commit)
+        return not has_run and all(block.committed for block in blocks)
 
     sender: Any = getattr(getattr(function, "func", function), "__self__", None)
     if (celery := sys.modules.get("celery")) and isinstance(sender, celery.Task | celery.Signature):

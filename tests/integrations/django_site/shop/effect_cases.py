@@ -137,3 +137,4 @@ class InTransaction(Cases, TestCase):
             thank.delay_on_commit()
         with self.assertWarnsRegex(UserWarning, r"cases.py:\d+.*not checked"), DualWriteDetector():
             transaction.on_commit(lambda: mail.send_mail(*MAIL))
+            transaction.get_connection().run_on_commit.clear()  # as an earlier teardown does
