@@ -157,7 +157,9 @@ def test_flask_sends_to_itself(tmp_path, reads_first):
     web.before_request(lambda: (reads_first and flask.request.get_data() and None) or None)
 
     def forward(request):
-        reply = web.test_client().post("/hook", data=request.content, headers=dict(request.headers))
+        reply = web.test_client().post(
+            "/hook", data=request.content, headers=standard(request.content.decode())
+        )
         return httpx.Response(reply.status_code)
 
     webhooks = WebhookSender(

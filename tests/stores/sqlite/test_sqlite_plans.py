@@ -33,6 +33,14 @@ PLANS = {
     "move": [BY_ID],
     "overdue": [BY_ID, BY_ID],
     "mark-behind": [STORED],
+    "stored-first": [STORED],
+    "unblocked": ["postroom_schema", STORED],
+    "has-epoch": ["PRIMARY KEY (route=? AND number=?)"],
+    "bucket": ["PRIMARY KEY (consumer=? AND key_hash=?)"],
+    "set-bucket": ["PRIMARY KEY (consumer=? AND key_hash=?)"],
+    "marked-among": ["PRIMARY KEY (consumer=? AND message_key=?)"],
+    "sent-rows": ["INTEGER PRIMARY KEY (rowid>?)"],
+    "prune-rows": [BY_SEQ],
     "hurry": [STORED],
     "keep": ["postroom_inbox USING PRIMARY KEY (consumer=? AND message_key=?)"],
     "advance-by-one": ["postroom_version USING PRIMARY KEY (consumer=? AND key_hash=?)"],
@@ -209,6 +217,12 @@ def test_the_relays_queries_use_their_indexes(connection: sqlite3.Connection, na
 def test_no_query_of_the_relay_is_left_out() -> None:
     """What is not in the table of plans reads small tables, or is a person's."""
     others = {
+        *("archived", "erase-detail", "erase-error", "erase-failure"),
+        *("erase-inbox-id", "erase-start-id", "erase-version-key", "errors-like"),
+        *("failure-numbers", "failures-like", "first-lanes", "first-sent-since"),
+        *("first-seq", "id-like", "inbox-ids", "key-column"),
+        *("lock-bucket", "note", "pause", "readable-versions"),
+        *("records-after", "restore", "resume", "start-ids"),
         *("last-sent-before", "seq-before", "seq-at", "unsent-routes"),
         *("insert", "mark", "tables", "versions", "migrated", "renew", "relays", "suspect"),
         *(
