@@ -10,7 +10,7 @@ import httpx
 import pytest
 from prometheus_client import CollectorRegistry
 
-from postroom import Consumer, Message, Postroom, RetryAfter, Settings, ids
+from postroom import Consumer, Message, Postroom, RetryAfter, Route, Settings, ids
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.connections import run, sqlite3_transactions
 from postroom.errors import BrokerUnavailable, ConsumerNotFound, InvalidOperation, StoreUnavailable
@@ -20,6 +20,8 @@ from postroom.operations.status.draining import queues_empty
 from postroom.store import Addressed
 from postroom.stores.sqlite import SqliteStore
 from postroom.web import Console, User
+from tests.support.postgresql import sandbox
+from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
 
 
@@ -284,3 +286,36 @@ async def test_the_console_repairs_only_what_it_has_shown(shop):
     assert [(row.action, row.actor) for row in await shop.inbox.audit(limit=9)] == [
         ("repair", "web:ann")
     ]
+
+
+async def test_a_repair_of_queued_messages_keeps_the_order_and_repeats_nothing(shop):
+    await shop.lose("a1", "a2")
+    await shop.send("a3", "b1")
+    assert missing(await shop.report(key="a")) == ["a1"]  # b1 hides a2
+
+    report = await shop.operations.reconcile(
+        Selection(key="a"), consumers=shop.consumers, include_in_flight=True
+    )
+    await shop.operations.repair(report).apply(actor="ops")
+    await shop.consume()
+
+    for effects in shop.effects.values():
+        assert [name for name in effects if name != "b1"] == ["a1", "a2", "a3"]
+
+
+@pytest.mark.parametrize("server", needed(postgresql_servers()[:1], "PostgreSQL"))
+async def test_a_row_that_a_connector_never_published_is_missing(shop, server, monkeypatch):
+    with sandbox(server.url) as place:
+        settings = Settings(broker="memory:", routes=(Route(external=True),))
+        async with Postroom(settings, store=place.store) as app:
+            with place.watcher.transaction():
+                (message,) = app.put(place.watcher, {}, type="order")
+            shop.operations = Operations(app)
+            assert counts(await shop.report()) == {"in_flight": 1}
+            monkeypatch.setattr(
+                "postroom.operations.reconcile.account._CONNECTOR_LAG", timedelta(0)
+            )
+            await shop.operations.repair(await shop.report()).apply(actor="ops")
+            await shop.consume()
+
+    assert shop.effects["billing"] == [message.id]

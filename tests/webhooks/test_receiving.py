@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 import time
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from urllib.parse import urlencode
 
@@ -128,6 +129,23 @@ async def test_a_type_without_a_handler_is_a_dead_letter(make_app):
             (row,) = await until(lambda: app.desk.find(Query(states=[State.DEAD])))
 
     assert "no handler takes paid" in row.error
+
+
+async def test_a_commit_that_begin_hides_is_not_answered_with_200(make_app):
+    @contextmanager
+    def begin():
+        try:
+            with app.begin() as session:
+                yield session
+                session.commit_that_fails()
+        except Exception:  # noqa: BLE001, S110
+            pass
+
+    async with make_app() as app:
+        await app.store.migrate()
+        receiver = WebhookReceiver(app, "source", Stripe(SECRET), begin=begin)
+
+        assert receiver.receive(stripe(), BODY.encode()).status == 503
 
 
 def test_githubs_form_encoding_and_ping():

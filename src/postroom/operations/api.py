@@ -243,15 +243,17 @@ class Operations:
         *,
         consumers: Sequence[Consumer] = (),
         progress: Callable[[int, float], object] | None = None,
+        include_in_flight: bool = False,
     ) -> Reconciliation:
         """Compare the sent messages with the inboxes of `consumers`, by default the application's.
 
         `since` and `until` select by the time of sending. `progress` gets the number of messages
         so far, and their estimated fraction. If some have no record, it watches the consumer's
-        queue for a few seconds.
+        queue for a few seconds. With `include_in_flight`, those that may be queued are missing.
         """
         selection = Selection() if selection is None else _checked(selection)
-        return await compare(await self._sources(consumers), selection, progress)
+        sources = await self._sources(consumers)
+        return await compare(sources, selection, progress, include_in_flight=include_in_flight)
 
     async def rehearse(
         self,

@@ -9,6 +9,7 @@ from typing import Any, Unpack
 
 from postroom._internal.host import Host
 from postroom.connections.at_once import Awaited, at_once
+from postroom.connections.suppression import SUPPRESSED, inspector_for
 from postroom.connections.transaction import join, join_async
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
@@ -100,20 +101,25 @@ class WebhookReceiver:
         return at_once(self._store(message, awaited=False))
 
     async def _store(self, message: Message, *, awaited: bool) -> Reply:
-        consumer, is_written = self._bound(), False
-        try:
+        consumer = self._bound()
+        inspector = inspector_for(consumer.begin)
+
+        async def keep() -> int | None:
             block: Any = consumer.begin()
-            async with block if awaited else Awaited(block) as connection:
+            async with inspector.wrap(block if awaited else Awaited(block)) as connection:
                 transaction = join_async(connection) if awaited else join(connection)
                 await transaction.require(driver_of(consumer.store))
-                await transaction.run(consumer.store.keep(_rows(consumer, message)))
-                is_written = True
+                return await transaction.run(consumer.store.keep(_rows(consumer, message)))
+            return None
+
+        try:
+            added, reason = await keep(), SUPPRESSED
+            # If `begin` may hide a failed commit, only a duplicate proves that the row is there.
+            is_doubtful = added and (inspector.suppressed_by or consumer.confirm_commits)
+            if added is not None and (not is_doubtful or await keep() == 0):
+                return _ACCEPTED
         except Exception as error:  # noqa: BLE001 - the sender retries after any error
-            reason, is_written = reason_without_sql(error), False
-        else:
-            reason = "`begin` suppressed the error"
-        if is_written:
-            return _ACCEPTED
+            reason = reason_without_sql(error)
         _log.error("webhook %s for %s was not stored: %s", message.id, consumer.name, reason)
         return Reply(503, "it could not be stored; send it again")
 

@@ -25,6 +25,7 @@ app = typer.Typer()
 _PROGRESS_INTERVAL = 2.0
 _HINTS = {
     "before_first_record": "if so, leave those out with --since",
+    "backlog": "--include-in-flight lists them all, and a repair of them is safe",
     "not_checked": "add them as MODULE:CONSUMER",
     "out_of_order": "narrow the repair with --key, --type or --since if that does harm",
 }
@@ -55,6 +56,9 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     type_name: Type = None,
     key: Key = None,
     limit: Limit = 100,
+    in_flight: Annotated[
+        bool, typer.Option("--include-in-flight", help="Count those that may be queued as missing.")
+    ] = False,
     repair: Annotated[
         bool, typer.Option("--repair", help="Store all missing messages in their inboxes.")
     ] = False,
@@ -76,7 +80,9 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
 
     async def compare(postroom: Postroom) -> Reconciliation:
         own = receiving_from(postroom, consumers)
-        return await Operations(postroom).reconcile(selection, consumers=own, progress=progress)
+        return await Operations(postroom).reconcile(
+            selection, consumers=own, progress=progress, include_in_flight=in_flight
+        )
 
     async def command(targets: Targets) -> None:
         reports = await targets.in_turn(compare)
@@ -150,9 +156,12 @@ def _print(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> None:
     for rows in filter(None, (document["consumers"], messages)):
         print_table([name.replace("_", " ") for name in rows[0]], (row.values() for row in rows))
         echo("")
-    missing, unknown = document["missing"], sum(row["unknown"] for row in document["consumers"])
+    missing = document["missing"]
+    undecided = {
+        name: sum(row[name] for row in document["consumers"]) for name in ("in_flight", "unknown")
+    }
     echo(
         f"{counted(document['sent'], 'sent message')}: {missing or 'none'} missing"
         + (f", of which --limit lists {len(listed)}" if len(listed) < missing else "")
-        + (f"; {unknown} unknown" if unknown else "")
+        + "".join(f"; {n} {name.replace('_', ' ')}" for name, n in undecided.items() if n)
     )

@@ -104,11 +104,11 @@ class Account:
         if arrived and self._first_arrived is None:
             self._first_arrived = arrived[0].seq
 
-    async def close(self) -> ConsumerBalance:
+    async def close(self, *, include_in_flight: bool) -> ConsumerBalance:
         """Explain as many candidates as possible; those that remain are missing."""
         if self.candidates and not self._home.down:
             with self._sources.tolerating(self._home):
-                await self._explain()
+                await self._explain(include_in_flight=include_in_flight)
         if self._home.down:
             self._give_up(_DOWN)
         for reason, count in (+self._unknown).items():
@@ -126,7 +126,7 @@ class Account:
             **self._counts,
         )
 
-    async def _explain(self) -> None:
+    async def _explain(self, *, include_in_flight: bool) -> None:
         broker, backlog = self._sources.postroom.broker_of(self._consumer), Backlog(0)
         problem = None
         await self._recheck()
@@ -142,6 +142,7 @@ class Account:
             await history.update()
             counts["discarded"] += candidates.remove(history.discarded[self.name])
         limit = len(candidates) if backlog.is_busy else backlog.size
+        limit = 0 if include_in_flight else limit
         if waiting := candidates.remove_newest(limit, sent_since=backlog.sent_since):
             counts["in_flight"] += waiting
             self._warn("backlog", "its backlog may hide missing messages until it has caught up")

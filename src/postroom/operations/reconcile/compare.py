@@ -20,7 +20,11 @@ Progress = Callable[[int, float], object]
 
 
 async def compare(
-    sources: Sources, selection: Selection, progress: Progress | None
+    sources: Sources,
+    selection: Selection,
+    progress: Progress | None,
+    *,
+    include_in_flight: bool = False,
 ) -> Reconciliation:
     """Read the outbox once, with one page in memory."""
     consumers = _chosen(sources, selection.consumer)
@@ -45,7 +49,10 @@ async def compare(
         if progress is not None:
             progress(sent, min((position - seqs.start) / len(seqs), 1))
     async with task_group() as group:
-        balances = [group.create_task(account.close()) for account in accounts]
+        balances = [
+            group.create_task(account.close(include_in_flight=include_in_flight))
+            for account in accounts
+        ]
     await _note_gaps(sources)
     return Reconciliation(
         sent=sent,
