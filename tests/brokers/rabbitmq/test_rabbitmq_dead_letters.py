@@ -104,7 +104,9 @@ async def test_letters_from_rabbitmq_itself_keep_order_and_position(dead, broker
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
         for _ in ids:
-            box.acks.reject((await receive(box)).tag)
+            delivery = await receive(box)
+            box.untrack(delivery)
+            box.acks.reject(delivery.tag)
         await until(all_dead)
 
     letters = await broker.dead_letters("billing", limit=1000)

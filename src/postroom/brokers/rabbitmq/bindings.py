@@ -117,11 +117,11 @@ class Bindings:
         methods: list[Frame] = []
         for topic in topics:
             marker = self._names.marker(group, topic)
-            methods += (_declare_marker(marker), route(self._names, group, marker, topic).method)
+            methods += (declare_marker(marker), route(self._names, group, marker, topic).method)
         marker = self._names.marker(group, None)
         await self._succeed(
             *methods,
-            _declare_marker(marker),
+            declare_marker(marker),
             commands.Exchange.Bind(destination=self._names.exchange, source=marker),
         )
 
@@ -165,5 +165,6 @@ class Bindings:
         return f"the {kind} {self._names.destination(group)!r}"
 
 
-def _declare_marker(name: str) -> Frame:
+def declare_marker(name: str) -> Frame:
+    """Return the method that creates a marker, which is deleted with its last binding."""
     return commands.Exchange.Declare(exchange=name, durable=True, auto_delete=True, internal=True)

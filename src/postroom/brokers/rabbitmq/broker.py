@@ -4,6 +4,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import cache, partial
 
 from postroom._internal.clock import check_span
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
@@ -35,6 +36,7 @@ from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.membership import Unseen
 from postroom.brokers.rabbitmq.partitioned import PartitionedSubscription
 from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
+from postroom.brokers.rabbitmq.redeliveries import PrefetchRecord
 from postroom.brokers.rabbitmq.subscription import OversizedError, Subscription
 from postroom.brokers.rabbitmq.topology import (
     MIN_VERSION,
@@ -140,6 +142,7 @@ class RabbitmqBroker:
         self._consuming_client: Client | None = None
         self._subscriptions: set[Subscription | PartitionedSubscription] = set()
         self._unseen: dict[str, Unseen] = {}
+        self._prefetch_record = cache(partial(PrefetchRecord, self._names))
         self._encoder = Encoder(exchange, max_message_bytes)
         self._layouts = Layouts(self._names, lambda: self._consuming().connection())
         self._admin = admin.Admin(
@@ -339,7 +342,7 @@ class RabbitmqBroker:
     async def prepare_group(self, topics: Sequence[str], *, group: str) -> None:
         """Declare the group's queue and bindings, if the option `declare` is set.
 
-        A short subscription would reorder: a quorum queue requeues behind earlier requeues.
+        Unlike a short subscription, this requeues nothing.
         """
         if self._declare:
             await self._apply({group: topics}, move=False)
@@ -376,7 +379,7 @@ class RabbitmqBroker:
         connection = await self._consuming().connection()
         await self.prepare_group(topics, group=group)
         subscription = (
-            Subscription(self._names, group, self._copy)
+            Subscription(self._names, group, self._copy, self._prefetch_record(group, 0))
             if self._names.partitions is None
             else PartitionedSubscription(
                 self._names,
@@ -384,6 +387,7 @@ class RabbitmqBroker:
                 self._copy,
                 self._publishing(),
                 self._unseen.setdefault(group, {}),
+                prefetch_record=partial(self._prefetch_record, group),
             )
         )
         self._groups.add(group)

@@ -22,6 +22,7 @@ from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 
 MISSING, REFUSED, DIFFERENT = 404, 403, 406
+MAX_PREFETCH = 65_535
 _FAILOVER_SECONDS = 30.0
 """How long after a lost connection or a timeout a quorum queue may still lack a leader."""
 
@@ -258,7 +259,7 @@ async def consume(channel: Channel, queue: str, prefetch: int) -> None:
     """Set the prefetch limit and start consuming. Raises BrokerUnavailable."""
     try:
         await channel.call(
-            commands.Basic.Qos(prefetch_count=min(prefetch, 65_535)), commands.Basic.QosOk
+            commands.Basic.Qos(prefetch_count=min(prefetch, MAX_PREFETCH)), commands.Basic.QosOk
         )
         await channel.call(commands.Basic.Consume(queue=queue), commands.Basic.ConsumeOk)
     except ChannelLost as lost:

@@ -104,7 +104,12 @@ class Connection(asyncio.Protocol):
             raise ChannelLost(self.ended)
         channel = Channel(self, self._number(), listener)
         self._channels[channel.number] = channel
-        await channel.call(commands.Channel.Open(), commands.Channel.OpenOk)
+        try:
+            await channel.call(commands.Channel.Open(), commands.Channel.OpenOk)
+        except asyncio.CancelledError:
+            channel.listener = None
+            channel.drop()
+            raise
         return channel
 
     def forget(self, channel: Channel) -> None:

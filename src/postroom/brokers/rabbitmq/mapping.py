@@ -172,6 +172,12 @@ def deaths(properties: Properties) -> list[dict[str, object]]:
     return [one for one in found if isinstance(one, dict)] if isinstance(found, list) else []
 
 
+def delivery_count(properties: Properties, version: tuple[int, int]) -> int:
+    """Return how often a quorum queue on this server version has requeued a redelivery."""
+    acquired = properties.number(b"x-acquired-count") if version >= (4, 3) else None
+    return acquired or properties.number(b"x-delivery-count") or 0
+
+
 def moment_of(properties: Properties, name: bytes) -> datetime | None:
     """Return a header in microseconds as a datetime, or None if it is absent or not an integer."""
     micros = properties.number(name)

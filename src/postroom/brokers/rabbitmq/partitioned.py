@@ -12,6 +12,7 @@ So the old owner announces the messages that it had only prefetched.
 import asyncio
 import logging
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 from zlib import crc32
@@ -23,6 +24,7 @@ from postroom.brokers.rabbitmq.client import Client
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.membership import Membership, Unseen
+from postroom.brokers.rabbitmq.redeliveries import PrefetchRecord
 from postroom.brokers.rabbitmq.subscription import (
     PublishCopy,
     RabbitmqDelivery,
@@ -47,7 +49,9 @@ class _Partition(Subscription):
     """The subscription to one partition's queue."""
 
     def __init__(self, owner: "PartitionedSubscription", number: int) -> None:
-        super().__init__(owner.names, owner.group, self._publish_copy, number)
+        super().__init__(
+            owner.names, owner.group, self._publish_copy, owner.prefetch_record(number), number
+        )
         self.handover: asyncio.Task[None] | None = None
         self._owner = owner
         self._changed = owner.changed
@@ -113,6 +117,8 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
         publish_copy: PublishCopy,
         publishing: Client,
         unseen: Unseen,
+        *,
+        prefetch_record: Callable[[int], PrefetchRecord],
     ) -> None:
         """Consume for `group`; copies and announcements are published on another connection.
 
@@ -123,6 +129,7 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
         self.group = group
         self.publish_copy = publish_copy
         self.unseen = unseen
+        self.prefetch_record = prefetch_record
         self.changed = self._changed
         self._count = names.partitions or 1
         self._prefetch = 0

@@ -3,26 +3,33 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any, Self
+
+from pamqp import commands
 
 from postroom._internal.clock import LONGEST, to_micros
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.acks import AckBuffer
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
-from postroom.brokers.rabbitmq.client import consume
+from postroom.brokers.rabbitmq.client import MAX_PREFETCH, consume
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.frames import Table
 from postroom.brokers.rabbitmq.mapping import Copy
+from postroom.brokers.rabbitmq.redeliveries import OrderCheck, PrefetchRecord
 from postroom.brokers.rabbitmq.topology import MAX_DELAY, Names, delay_route
 from postroom.brokers.subscription import BufferedSubscription
-from postroom.errors import DeliveryLost, printable
+from postroom.errors import BrokerUnavailable, DeliveryLost, printable
 from postroom.message import Message
 
 _log = logging.getLogger(__name__)
 
 _TIMEOUT = 5.0
+_RECORD_TIMEOUT = 1.0
+_QUIET = 0.025
+"""Seconds without a delivery after which an empty queue is taken to have sent everything."""
 _CLOCK_TOLERANCE = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
 
@@ -39,7 +46,12 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the channel is lost."""
 
     def __init__(
-        self, names: Names, group: str, publish_copy: PublishCopy, partition: int = 0
+        self,
+        names: Names,
+        group: str,
+        publish_copy: PublishCopy,
+        record: PrefetchRecord,
+        partition: int = 0,
     ) -> None:
         """Consume for `group`; retries and dead letters are published with `publish_copy`."""
         super().__init__()
@@ -50,11 +62,18 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self.publish_copy = publish_copy
         self._channel: Channel | None = None
         self._acks: AckBuffer | None = None
-
-    def attach(self, channel: Channel) -> None:
-        """Acknowledge deliveries on this channel."""
-        self._channel = channel
-        self._acks = AckBuffer(channel)
+        self._prefetch = 0
+        self._window = 0
+        """The channel's prefetch, which exceeds `_prefetch` if more messages were requeued."""
+        self._version = (0, 0)
+        self._connection: Connection | None = None
+        self._record = record
+        self._unsorted = names.queue_type == "quorum" and names.single_active
+        """Whether deliveries are held back for `_restore_order`."""
+        self._sorting: set[asyncio.Task[None]] = set()
+        self._arrival = asyncio.Event()
+        self._only_redeliveries = True
+        self._order_check: OrderCheck | None = None
 
     @property
     def ended(self) -> bool:
@@ -63,12 +82,81 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
 
     async def start(self, connection: Connection, prefetch: int) -> None:
         """Start consuming on a channel of its own. Raises BrokerUnavailable."""
-        channel = await connection.channel(self)
-        self.attach(channel)
-        await consume(channel, self.queues[0], prefetch)
+        self._connection, self._version = connection, connection.version
+        self._prefetch = prefetch
+        channel = await self._consume(connection, min(prefetch, MAX_PREFETCH))
+        if self._unsorted:
+            self._spawn(self._sorting, self._restore_order(connection, channel))
+
+    async def _consume(self, connection: Connection, window: int) -> Channel:
+        self._window = window
+        if self._unsorted:
+            await self._record.raise_to(connection, window)
+        channel = self._channel = await connection.channel(self)
+        self._acks = AckBuffer(channel)
+        await consume(channel, self.queues[0], window)
+        return channel
+
+    async def _restore_order(self, connection: Connection, channel: Channel) -> None:
+        """Once this consumer is active, receive all requeued messages and sort them."""
+        while True:
+            await self._arrival.wait()
+            # Again, because the active consumer may have lowered it while this was a standby.
+            await self._record.raise_to(connection, self._window)
+            if await self._receive_redeliveries(channel):
+                break
+            if (recorded := await self._record.read(connection)) <= self._window:
+                break
+            _log.warning(
+                "subscribing to queue %s again with an earlier consumer's prefetch of %d, to keep "
+                "the order of requeued messages; a standby that runs Postroom 0.2 can reorder them",
+                self.queues[0],
+                recorded,
+            )
+            # A consumer's prefetch cannot change, and `basic.cancel` would let a standby overtake.
+            channel.listener = None
+            self._ready.clear()
+            self._arrival.clear()
+            await channel.close()
+            channel = await self._consume(connection, recorded)
+        if not self.ended:
+            await self._record.lower_to(connection, self._window)
+            self._sort()
+
+    async def _receive_redeliveries(self, channel: Channel) -> bool:
+        """Wait for the requeued messages; return False if they fill the window."""
+        status = commands.Queue.Declare(queue=self.queues[0], passive=True)
+        while self._only_redeliveries:
+            if len(self._ready) >= self._window:
+                return False
+            self._arrival.clear()
+            queue = await channel.call(status, commands.Queue.DeclareOk)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_TIMEOUT if queue.message_count else _QUIET):
+                    await self._arrival.wait()
+            # The first reply can overtake deliveries. This one follows those that the channel has.
+            await channel.call(status, commands.Queue.DeclareOk)
+            if not self._arrival.is_set():
+                break
+        return True
+
+    def _sort(self) -> None:
+        self._ready.sort(key=lambda delivery: -delivery.requeues(self._version))
+        self._order_check = OrderCheck(self.queues[0])
+        for position, delivery in enumerate(self._ready):
+            delivery.position = position
+            self._order_check.add(delivery.message, delivery.requeues(self._version))
+        self._unsorted = False
+        self._changed.set()
+
+    def untrack(self, delivery: "RabbitmqDelivery") -> None:
+        """Stop counting a delivery as in flight, which makes room for a buffered one."""
+        super().untrack(delivery)
+        if self._ready:
+            self._changed.set()
 
     def _next(self) -> "RabbitmqDelivery | None":
-        while self._ready:
+        while self._ready and not self._unsorted and len(self._in_flight) < self._prefetch:
             delivery = self._ready.pop(0)
             if (move := delivery.move_if_untimely()) is None:
                 return delivery.deliver()
@@ -81,7 +169,7 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         A requeue in RabbitMQ would put it behind the prefetched messages and count as a failure.
         """
         redelivery = delivery.redelivery()
-        at = sum(other.tag < redelivery.tag for other in self._ready)
+        at = sum(other.position < redelivery.position for other in self._ready)
         self._ready.insert(at, redelivery)
         self._changed.set()
 
@@ -99,11 +187,20 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
 
     async def leave(self) -> None:
         """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
-        await self._wait_for_moves(_TIMEOUT)
-        self.flush()
-        self.closed = True
-        self._changed.set()
-        closing = self._channel.drop() if self._channel is not None else None
+        for task in self._sorting:
+            task.cancel()
+        try:
+            if self._unsorted and self._connection is not None and not self.ended:
+                # A standby can become active just before it leaves, as when a whole group pauses.
+                with suppress(BrokerUnavailable, TimeoutError):
+                    async with asyncio.timeout(_RECORD_TIMEOUT):
+                        await self._record.raise_to(self._connection, self._window)
+            await self._wait_for_moves(_TIMEOUT)
+        finally:
+            self.flush()
+            self.closed = True
+            self._changed.set()
+            closing = self._channel.drop() if self._channel is not None else None
         if self._channel is not None and closing is not None:
             await asyncio.wait((closing,), timeout=_TIMEOUT)
             if not closing.done():
@@ -121,7 +218,12 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         except frames.Malformed:
             self.acks.reject(content.tag)
             return
+        if not content.redelivered:
+            self._only_redeliveries = False
+        elif self._only_redeliveries and self._order_check is not None:
+            self._order_check.add_late(delivery.message, delivery.requeues(self._version))
         self._ready.append(delivery)
+        self._arrival.set()
         self._changed.set()
 
     def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
@@ -158,10 +260,12 @@ class RabbitmqDelivery:
         self._content = content
         self._redelivered = content.redelivered
         self._open = False
+        self.position = content.tag
+        """Increases in queue order."""
 
     @property
     def tag(self) -> int:
-        """The delivery tag, which increases in queue order."""
+        """The delivery tag."""
         return self._content.tag
 
     @property
@@ -179,6 +283,10 @@ class RabbitmqDelivery:
         """Always None: a delivery tag changes with every delivery of a message."""
         return None
 
+    def requeues(self, version: tuple[int, int]) -> int:
+        """Return how often a quorum queue on this server version has requeued the message."""
+        return mapping.delivery_count(self.properties, version) if self._content.redelivered else 0
+
     def deliver(self) -> Self:
         """Mark the delivery as in flight, and return it."""
         self._open = True
@@ -193,6 +301,7 @@ class RabbitmqDelivery:
         """Return a redelivery of the same message."""
         other = RabbitmqDelivery(self._subscription, self._content)
         other._redelivered = True
+        other.position = self.position
         return other
 
     def move_if_untimely(self) -> Coroutine[Any, Any, None] | None:

@@ -124,6 +124,11 @@ class Names:
         """Return the name of the marker exchange of a binding, or of a group; see `bindings`."""
         return f"postroom.{group[:64]}.bound.{_digest(repr((self.exchange, group, topic)))}"
 
+    def prefetch_marker(self, group: str, partition: int, number: int) -> str:
+        """Return the name of a marker that records a queue's prefetch; see `redeliveries`."""
+        queue = self.queue(group, partition)
+        return f"postroom.{group[:64]}.bound.{_digest(repr((queue, number)))}"
+
     def delay(self, level: int) -> str:
         """Return the name of the exchange and the queue of one level of the cascade."""
         return f"postroom.delay.{self.queue_type}.{level:02}"
