@@ -132,6 +132,20 @@ class PrefetchTests(BrokerHooks):
                     case _:
                         await delivery.reject("no")
 
+    async def test_a_shrinking_prefetch_keeps_the_order_of_a_key(self, stage: Stage) -> None:
+        if not stage.features.ordered_by_key:
+            pytest.skip("features.ordered_by_key is False")
+        await stage.found()
+        names = [str(number) for number in range(14)]
+        await stage.publish(*(stage.message(name, key="k") for name in names))
+
+        for prefetch in (10, 3):
+            async with stage.subscribe(prefetch=prefetch, by=await stage.another()) as deliveries:
+                assert (await receive(deliveries)).message.id == "0"
+
+        async with stage.subscribe(prefetch=2, by=await stage.another()) as deliveries:
+            assert await drain(deliveries, 14) == names
+
     async def test_a_prefetch_of_nothing_is_refused(self, stage: Stage) -> None:
         with pytest.raises(ValueError, match="prefetch"):
             async with stage.subscribe(prefetch=0):

@@ -153,6 +153,19 @@ class HandoverTests(PartitionHooks):
 
         assert _by_key(done + rest) == {key: list(range(10)) for key in KEYS}
 
+    async def test_a_shrinking_prefetch_keeps_the_order_of_each_key(self, stage: Stage) -> None:
+        await _apply(stage)
+        await stage.publish(*_series(stage, range(14)))
+        for prefetch in (10, 3):
+            async with stage.subscribe(prefetch=prefetch, by=await stage.another()) as deliveries:
+                for _ in range(prefetch):
+                    await receive(deliveries)
+
+        async with stage.subscribe(prefetch=2, by=await stage.another()) as deliveries:
+            names = await _finish(deliveries, 14 * PARTITIONS)
+
+        assert _by_key(names) == {key: list(range(14)) for key in KEYS}
+
     async def test_a_frozen_owner_loses_its_partitions_in_order(self, stage: Stage) -> None:
         await _apply(stage)
         frozen = await stage.another()
