@@ -123,7 +123,9 @@ async def test_a_repair_delivers_only_the_missing_messages_in_key_order(shop, mo
         ("a3", None),
         ("a4", None),
     ]
-    assert "for 1 missing message, so they take effect out of order" in preview.warnings[0].message
+    assert "for 1 missing message, so they take effect out of order" in preview.warnings[-2].message
+    assert (preview.warnings[0].code == "unordered_mode") == (mode == "broker")
+    assert [m.overtaken_by for m in (await shop.report(ids=["b1"])).messages()] == ["b2"]
     assert [(await repair.apply(actor="ops")).count for _ in range(2)] == [4, 0]
     assert counts(await shop.report()) == {"handled": 2, "stored": 4}
     await shop.consume()

@@ -82,6 +82,14 @@ class Account:
                 return
         self._unknown[_DOWN] += len(expected)
 
+    async def note_left_out(self, rows: Sequence[SentRow]) -> None:
+        """Messages outside the selection can have overtaken a candidate too."""
+        if self.candidates and self._inbox is not None and not self._home.down:
+            keyed = [row for row in rows if row.key is not None]
+            with self._sources.tolerating(self._home):
+                absent = await self._inbox.unmarked(self.name, [row.id for row in keyed])
+                self.candidates.note_arrived(row for row in keyed if row.id not in absent)
+
     def _sort(self, rows: Sequence[SentRow], absent: Collection[str]) -> None:
         arrived = [row for row in rows if row.id not in absent]
         # A discarded stored message leaves an inbox row too.
@@ -200,4 +208,4 @@ class Account:
         self._unknown[reason] += self.candidates.remove_newest(len(self.candidates))
 
     def _warn(self, code: str, text: str) -> None:
-        self._sources.warnings.append(Notice(code=code, message=f"{self.name}: {text}"))
+        self._sources.warnings.append(Notice(code=code, message=f"consumer {self.name}: {text}"))

@@ -45,6 +45,10 @@ async def compare(
         async with task_group() as group:
             for account in accounts:
                 group.create_task(account.add(rows))
+        if len(rows) < len(page):
+            left_out = set(page).difference(rows)
+            for account in accounts:
+                await account.note_left_out(sorted(left_out))
         position, sent = page[-1].seq + 1, sent + len(rows)
         if progress is not None:
             progress(sent, min((position - seqs.start) / len(seqs), 1))
@@ -54,6 +58,9 @@ async def compare(
             for account in accounts
         ]
     await _note_gaps(sources)
+    if all(task.result().not_subscribed == sent for task in balances):
+        text = "nothing was compared; check the filters, and that this is the producer's outbox"
+        sources.warnings.append(Notice(code="nothing_compared", message=text))
     return Reconciliation(
         sent=sent,
         consumers=tuple(task.result() for task in balances),

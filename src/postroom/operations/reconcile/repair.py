@@ -108,6 +108,12 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
     sources = await Sources(compared.postroom, compared.consumers).open()
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
     for consumer in sources.consumers:
+        if consumer.name in missing and consumer.mode == "broker":
+            text = (
+                f"consumer {consumer.name} has mode='broker', so queued messages can overtake "
+                "repaired ones; to keep the order, use the default mode until they are handled"
+            )
+            sources.warnings.append(Notice(code="unordered_mode", message=text))
         if consumer.name in missing and (late := missing[consumer.name].count_overtaken()):
             effect = (
                 "those with a version are skipped as stale"
@@ -115,7 +121,7 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
                 else "they take effect out of order"
             )
             text = (
-                f"{consumer.name} already has later messages of the same key for "
+                f"consumer {consumer.name} already has later messages of the same key for "
                 f"{counted(late, 'missing message')}, so {effect}"
             )
             sources.warnings.append(Notice(code="out_of_order", message=text))
