@@ -48,6 +48,10 @@ class Capture(Protocol):
         """Record the event of each message."""
         ...
 
+    def received(self, message: Message) -> None:
+        """Record a webhook, whose id other tests may use too."""
+        ...
+
     def redirect(self, rows: list[Addressed]) -> list[Addressed]:
         """Return the rows to write in place of these."""
         ...

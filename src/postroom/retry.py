@@ -2,6 +2,7 @@
 
 import math
 import random
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -15,7 +16,9 @@ from postroom.errors import PostroomError
 from postroom.outcome import Dead, Retry
 
 _MAX_STEPS = 64
-_MIN_DELAY = timedelta(milliseconds=10)
+_INSTEAD_OF_ZERO = timedelta(seconds=1)
+_UNIX_TIME = 10**9
+"""Some services send a Unix time in place of a number of seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -120,7 +123,8 @@ class RetryAfter(PostroomError):
         """
         check_arguments(RetryAfter.__init__, TypeError, delay=delay, count_attempt=count_attempt)
         super().__init__(delay, reason)
-        self.delay = min(max(_delay_of(delay), _MIN_DELAY), LONGEST)
+        length = _delay_of(delay)
+        self.delay = min(length, LONGEST) if length > timedelta(0) else _INSTEAD_OF_ZERO
         self.count_attempt = count_attempt
 
     def __str__(self) -> str:
@@ -133,7 +137,8 @@ def _delay_of(given: Duration) -> timedelta:
         from email.utils import parsedate_to_datetime  # noqa: PLC0415 - slow to import
 
         with suppress(ValueError):
-            return to_timedelta("delay", float(given))
+            seconds = float(given)
+            return to_timedelta("delay", seconds - time.time() if seconds > _UNIX_TIME else seconds)
         with suppress(ValueError):
             moment = parsedate_to_datetime(given)
             return moment.replace(tzinfo=moment.tzinfo or UTC) - datetime.now(UTC)

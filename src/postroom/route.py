@@ -106,7 +106,7 @@ class Routes:
             named.append(Route())
         names = [route.name for route in named]
         if len(set(names)) != len(names):
-            raise ValueError("two routes have the same name")
+            raise ValueError("two routes have the same name; give each its own `name`")
         if taken := [name for name in names if consumer_of(name) is not None]:
             raise ValueError(
                 f"a route cannot be called {taken[0]!r}: such names are reserved for the stored "

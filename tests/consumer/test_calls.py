@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from postroom import Backoff, Consumer, IgnoreStale, ParkGaps, Postroom, Query, events
+from postroom import Backoff, Consumer, IgnoreStale, ParkGaps, Postroom, Query, RetryAfter, events
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 from postroom.message import Message
 from postroom.operations import Operations
@@ -254,6 +254,48 @@ async def test_a_key_is_ordered_across_both_kinds_of_handler(simple):
     assert steps == [False, "call", True, "write"]
     with pytest.raises(NoTransaction):
         await contexts[0].put(Invoiced("ann", 2))
+
+
+async def test_a_key_waits_for_the_thread_of_a_cancelled_coroutine(simple):
+    release, cancelled, ended = threading.Event(), asyncio.Event(), []
+
+    def slow():
+        release.wait(60)
+        ended.append("thread")
+
+    async def call(order, context):
+        if not cancelled.is_set():
+            try:
+                await context.run_sync(slow)
+            finally:
+                cancelled.set()
+        ended.append(order.number)
+
+    await simple.publish(*orders(2, keys=1))
+    async with running(simple, caller(simple, call, timeout=0.05)):
+        await cancelled.wait()
+        await asyncio.sleep(0.1)
+        release.set()
+        await until(lambda: len(ended) == 3)
+
+    assert ended == ["thread", 0, 1]
+
+
+@pytest.mark.parametrize("mistake", ["put", "run_sync", "return", "group"])
+async def test_a_forgotten_await_or_raise_is_no_success(simple, mistake):
+    async def call(order, context):
+        if mistake == "return":
+            return RetryAfter(0.001, mistake)
+        if mistake == "group":
+            raise ExceptionGroup("", [RetryAfter(0.001), RetryAfter(0.002, mistake)])
+        getattr(context, mistake)(order)
+        return None
+
+    await simple.publish(*orders(1, keys=1))
+    await simple.consume(caller(simple, call), until=lambda: errors(simple))
+
+    assert mistake in errors(simple)[0]
+    assert not simple.count(events.Committed)
 
 
 async def test_the_mode_broker_is_refused(simple):

@@ -53,7 +53,14 @@ async def test_a_long_delay_is_stored_and_other_keys_pass(simple):
 
 @pytest.mark.parametrize(
     ("given", "seconds"),
-    [("120", 120), (1.5, 1.5), ("2m", 120), (-5, 0.01), ("Wed, 21 Oct 2015 07:28:00 GMT", 0.01)],
+    [
+        ("120", 120),
+        (1.5, 1.5),
+        ("2m", 120),
+        ("0", 1),
+        ("1500000000", 1),
+        ("Wed, 21 Oct 2015 07:28:00 GMT", 1),
+    ],
 )
 def test_forms_of_the_delay(given, seconds):
     assert RetryAfter(given).delay == timedelta(seconds=seconds)

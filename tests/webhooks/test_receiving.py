@@ -148,6 +148,19 @@ async def test_a_commit_that_begin_hides_is_not_answered_with_200(make_app):
         assert receiver.receive(stripe(), BODY.encode()).status == 503
 
 
+def test_each_harness_handles_the_same_id_once(make_app):
+    app, handled = make_app(), []
+    receiver = WebhookReceiver(app, "source", Stripe(SECRET))
+    receiver.on("paid")(lambda message: handled.append(message.id))
+    for _ in range(2):
+        with Harness(app) as outbox:
+            for _ in range(3):
+                receiver.receive(stripe(), BODY.encode())
+                outbox.drain()
+
+    assert handled == ["evt_1"] * 2
+
+
 def test_githubs_form_encoding_and_ping():
     form = urlencode({"payload": BODY})
 

@@ -93,7 +93,7 @@ async def test_the_timeline_has_each_status_and_the_database_no_secret(make_app,
     assert [step.error or step.text for step in steps] == [
         "HTTP 302",
         "HTTP 500",
-        "HTTP 201",
+        "HTTP 201 from crm for shop.order-placed",
         "handled",
     ]
     assert ids == {message.id}
@@ -121,7 +121,7 @@ async def test_hung_and_gone_endpoints_delay_no_other(make_app):
         await until(lambda: (hosts.count("hung"), hosts.count("gone")) == (5, 6))
 
 
-@pytest.mark.parametrize(("header", "seconds"), [("60", 60), ("999999999", 86400), ("soon", 0.01)])
+@pytest.mark.parametrize(("header", "seconds"), [("60", 60), ("999999999", 86400), ("soon", 0.005)])
 async def test_retry_after(make_app, header, seconds):
     app = make_app()
     webhooks = sender(app, lambda _: httpx.Response(429, headers={"retry-after": header}))

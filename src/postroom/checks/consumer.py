@@ -137,8 +137,8 @@ def grace_exceeded(consumer: str, grace: timedelta) -> Finding:
     """Return the warning for a consumer that is cancelled at shutdown."""
     return Finding(
         about=f"consumer {consumer}",
-        problem=f"still running after the grace period of {span(grace)}; its handlers are rolled "
-        "back and their messages will be delivered again",
+        problem=f"still running after the grace period of {span(grace)}; its handlers are "
+        "interrupted and their messages will be delivered again",
         fix="raise `grace` if handlers need longer",
     )
 

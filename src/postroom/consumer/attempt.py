@@ -28,6 +28,7 @@ from postroom.consumer.failures import (
     from_handler,
     reason_of,
     reason_without_sql,
+    requested_retry,
 )
 from postroom.consumer.locks import LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
@@ -221,7 +222,7 @@ class AttemptRunner:
         except CallFailedError as failure:
             raised = failure.__cause__ or failure
             raised.__traceback__ = from_handler(raised)
-            return self._by_policy(raised)
+            return self._by_policy(requested_retry(raised) or raised)
         except BaseException as error:
             if is_cancelled() or isinstance(error, KeyboardInterrupt):
                 raise
@@ -276,8 +277,8 @@ class AttemptRunner:
             if is_cancelled() or isinstance(error, KeyboardInterrupt | LockTimeoutError):
                 raise error from None
             ended, reason, index = "divided", reason_of(error), failure.index
-            if isinstance(error, RetryAfter):
-                self.delayed.update((message.id, error) for message in failure.heads)
+            if request := requested_retry(error):
+                self.delayed.update((message.id, request) for message in failure.heads)
         finally:
             span.end(ended)
         self._observers.emit(
@@ -301,8 +302,8 @@ class AttemptRunner:
 
     async def _classify(self, message: Message, error: BaseException) -> AttemptOutcome:
         """Attribute the error to the message or to an outage, by `OutageClassifier`'s rules."""
-        if isinstance(error, RetryAfter):
-            return Failed(error)
+        if request := requested_retry(error):
+            return Failed(request)
         suspected, counts_at_once = outage(error), self._failures.names(error)
         is_own = self._database.note_failure(error)
         if isinstance(error, NotBegunError):

@@ -173,6 +173,7 @@ class CallRunner:
                 if awaited:
                     with self._running(message, span, scope):
                         require_run(await call())
+                    state.require_awaited()
                 else:
                     await self._in_thread(blocking)
             except BaseException as error:  # a task that raises SystemExit would stop the loop
@@ -188,8 +189,12 @@ class CallRunner:
 
     async def _in_thread(self, function: Callable[[], object]) -> object:
         def in_scope() -> object:
-            with call_scope_of(self._options.begin)():
-                return function()
+            self.running.add(function)
+            try:
+                with call_scope_of(self._options.begin)():
+                    return function()
+            finally:
+                self.running.discard(function)
 
         variables = copy_context()
         return await self._threads.run(lambda _job: variables.run(in_scope))
@@ -213,9 +218,11 @@ class CallRunner:
                     problem = f"{state.interruption}, but its thread cannot be stopped"
                     self._emit(warning(self._options.name, problem, _THREAD_FIX))
                 await asyncio.wait((task,))
+            await asyncio.gather(*state.threads, return_exceptions=True)
         except asyncio.CancelledError:
             state.interruption = LeaseLostError()
-            task.cancel()
+            for work in (task, *state.threads):
+                work.cancel()
             await asyncio.wait((task,))
             raise
         # A coroutine may have swallowed its cancellation, whereas a thread has done all its work.

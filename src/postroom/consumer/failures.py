@@ -44,7 +44,7 @@ class LeaseLostError(RetryAfter):
     """Another process may have taken over a message whose handler has no transaction."""
 
     def __init__(self) -> None:
-        super().__init__(0, "the process lost its lease during the call", count_attempt=False)
+        super().__init__(0.01, "the process lost its lease during the call", count_attempt=False)
 
 
 class OutageClassifier:
@@ -176,6 +176,14 @@ class FailurePolicy:
             return Retry(delay=delay, error=reason_of(error), attempted=False)
         describe = reason_of if isinstance(error, RetryAfter) else _with_traceback
         return self.decide(error, attempt, describe(error))
+
+
+def requested_retry(error: BaseException) -> RetryAfter | None:
+    """Return the handler's RetryAfter; of a task group with no other errors, the longest."""
+    if not isinstance(error, BaseExceptionGroup):
+        return error if isinstance(error, RetryAfter) else None
+    requests = list(map(requested_retry, error.exceptions))
+    return max(filter(None, requests), key=lambda request: request.delay) if all(requests) else None
 
 
 def reason_of(error: BaseException) -> str:

@@ -1,11 +1,12 @@
 """The registry that maps message types to handlers, and the contexts that handlers receive."""
 
+import asyncio
 import copy
 import hashlib
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial, update_wrapper, wraps
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, Unpack
@@ -22,6 +23,7 @@ from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
 from postroom.outbox import Outbox, SyncOutbox
+from postroom.retry import RetryAfter
 from postroom.route import Routes
 from postroom.tracing import NO_SPAN, ProcessSpan
 
@@ -107,6 +109,19 @@ class CallState:
     in_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     puts: list[tuple[Message, ...]] = field(default_factory=list)
     interruption: Exception | None = None
+    steps: list[Coroutine[Any, Any, Any]] = field(default_factory=list)
+    threads: list[asyncio.Future[Any]] = field(default_factory=list)
+    """The calls of `run_sync`, which outlast a cancelled handler."""
+
+    def require_awaited(self) -> None:
+        """Raise TypeError if the handler has returned without awaiting one of its steps."""
+        unfinished = [s for s in self.steps if inspect.getcoroutinestate(s) != inspect.CORO_CLOSED]
+        for step in unfinished:
+            if inspect.getcoroutinestate(step) == inspect.CORO_CREATED:
+                step.close()
+        if unfinished:
+            method = getattr(unfinished[0], "__name__", "put")
+            raise TypeError(f"the handler did not await context.{method}(...)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -151,15 +166,30 @@ class CallContext(_BaseCallContext):
 class AsyncCallContext(_BaseCallContext):
     """The message, for a coroutine function with `transaction=False`."""
 
-    @must_await
-    async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+    def put(
+        self, *events: object, **options: Unpack[PutOptions]
+    ) -> Coroutine[Any, Any, tuple[Message, ...]]:
         """Put follow-up messages; they commit with the inbox row, after the handler returns."""
-        return self._put(events, options)
 
-    async def run_sync(self, function: Callable[..., T], *arguments: object) -> T:
+        async def put() -> tuple[Message, ...]:
+            return self._put(events, options)
+
+        return self._tracked(put())
+
+    def run_sync(self, function: Callable[..., T], *arguments: object) -> Coroutine[Any, Any, T]:
         """Call a blocking function in a handler thread, where Django's and Flask's ORMs work."""
-        result: T = await self._call.in_thread(partial(function, *arguments))
-        return result
+
+        async def run_sync() -> T:
+            thread = asyncio.ensure_future(self._call.in_thread(partial(function, *arguments)))
+            self._call.threads.append(thread)
+            result: T = await asyncio.shield(thread)
+            return result
+
+        return self._tracked(run_sync())
+
+    def _tracked(self, step: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        self._call.steps.append(step)
+        return step
 
 
 Handler = Callable[[Any, Any], Any]
@@ -231,6 +261,13 @@ class Handlers:
         """Return whether the message gets an inbox row."""
         registration = self._find(message) if self.skips_inbox else None
         return registration is None or registration.inbox
+
+    def without_inbox(self) -> "Handlers":
+        """Return the same handlers with `inbox=False`."""
+        handlers = copy.copy(self)
+        table = {name: replace(entry, inbox=False) for name, entry in self._table.items()}
+        handlers._table, handlers.skips_inbox = table, True  # noqa: SLF001 - a copy of this object
+        return handlers
 
     def of_tenant(self, tenant: str) -> "Handlers":
         """Return the same handlers, for the topics of this tenant."""
@@ -410,6 +447,8 @@ def _forwards_event_only(handler: Callable[..., Any]) -> bool:
 
 def require_run(result: object) -> None:
     """Raise TypeError if a handler returned an awaitable or generator that would never run."""
+    if isinstance(result, RetryAfter):  # returned by mistake
+        raise result
     check_run(
         result,
         "handler",

@@ -52,6 +52,7 @@ class _Puts:
     def __init__(self) -> None:
         self.events: dict[str, object] = {}
         self.routes: dict[str, set[str]] = {}
+        self.webhooks: set[str] = set()
         self.recording = False
         """False outside a test's block, where nothing would delete the rows."""
 
@@ -59,6 +60,10 @@ class _Puts:
         for event, message in zip(events, messages, strict=True) if self.recording else ():
             if message.id not in self.events:  # a session passes the message again at its commit
                 self.events[message.id] = snapshot(event)
+
+    def received(self, message: Message) -> None:
+        self.encoded((message,), (message,))
+        self.webhooks.add(message.id)
 
     def redirect(self, rows: list[Addressed]) -> list[Addressed]:
         if not self.recording:
@@ -233,6 +238,8 @@ class Harness(PutAssertions):
             subscribes = consumer.broker in brokers and message.topic in consumer.topics
             receives = subscribes or inbox_route(consumer.name) in places
             if receives and (message.id, consumer.name) not in self._done:
+                if message.id in self._puts.webhooks:
+                    consumer = replace(consumer, handlers=consumer.handlers.without_inbox())
                 await _handle(consumer, message)
                 self._done.add((message.id, consumer.name))
                 count += 1

@@ -146,6 +146,6 @@ def _storable(message: Message) -> Message:
 def _rows(consumer: Consumer, message: Message) -> list[Kept]:
     rows = [Addressed(inbox_route(consumer.name), message)]
     if capture := captures.get(id(consumer.store)):
-        capture.encoded((message,), (message,))
+        capture.received(message)
         rows = capture.redirect(rows)
     return [Kept(consumer_of(row.route) or "", row.message) for row in rows]

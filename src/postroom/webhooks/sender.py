@@ -94,7 +94,7 @@ class WebhookSender:
         options["broker"] = None
         self.consumer = app.consumer(name, **(defaults | options))
         """Posts the stored webhooks."""
-        self.consumer.on(self._type, transaction=False)(self._post)
+        self.consumer.on(self._type, transaction=False)(self._request_to_endpoint)
 
     def send(
         self,
@@ -149,7 +149,7 @@ class WebhookSender:
                 raise InvalidMessage(f"no endpoint is called {name!r}; {suggestion(name, known)}")
         return names
 
-    async def _post(self, message: Message, context: AsyncCallContext) -> None:
+    async def _request_to_endpoint(self, message: Message, context: AsyncCallContext) -> None:
         from postroom.webhooks.request import post  # noqa: PLC0415 - httpx is an extra
 
         endpoint, resolver = await context.run_sync(self._find, message.key or "")
@@ -168,7 +168,9 @@ class WebhookSender:
         )
         if not HTTPStatus.OK <= response.status < HTTPStatus.MULTIPLE_CHOICES:
             raise self._failure(response, context.attempt or 1)
-        context.note(f"HTTP {response.status}")
+        context.note(
+            f"HTTP {response.status} from {message.key} for {message.headers.get('event')}"
+        )
 
     def _find(self, name: str) -> tuple[object, Resolver]:
         """Return the endpoint and its resolver; only those of the settings are trusted."""
