@@ -120,6 +120,26 @@ def test_without_an_inbox_row_only_idempotent_writes_pass(place, engine):
 
 
 @on_sqlite
+@pytest.mark.parametrize(
+    "statement",
+    ["update log set n = 1 + n", "insert into log (n) values (1) on conflict do nothing"],
+)
+def test_writes_that_only_look_idempotent_repeat(app, tmp_path, statement):
+    other = create_engine(f"sqlite:///{tmp_path}/log.db", poolclass=NullPool)
+
+    @app.consumer("billing").on(OrderPlaced)
+    def bill(_order):
+        with other.begin() as connection:
+            connection.execute(text("create table if not exists log (id integer primary key, n)"))
+            connection.execute(text("insert into log values (1, 0) on conflict do nothing"))
+            connection.execute(text(statement))
+
+    assert [line for line, _ in findings(app.consumers[0])] == [
+        "connection.execute(text(statement))"
+    ]
+
+
+@on_sqlite
 @pytest.mark.parametrize("isolation", ["SERIALIZABLE", "AUTOCOMMIT"])
 def test_a_write_on_another_connection_repeats(app, tmp_path, isolation):
     other = create_engine(

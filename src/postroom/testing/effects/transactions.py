@@ -33,7 +33,11 @@ _WRITE = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 _UPSERT = re.compile(r"\bon (conflict|duplicate)|insert (or|ignore)\b|\bnot exists\b")
-_INCREMENT = re.compile(r"\b(\w+) ?= ?(coalesce|\()*(\w+\.)*\1(, ?\S+\))? ?[-+*/|]")
+_OVERWRITE = re.compile(r"\b(do|key) update\b|insert or replace\b")
+_INCREMENT = re.compile(
+    r"\b(\w+) ?= ?(coalesce|\()*(\w+\.)*\1(, ?\S+\))? ?[-+*/|]"  # n = n + 1
+    r"|\b(\w+) ?= ?[^\s,=]+ ?(?:[-+*/]|\|\|) ?(?:coalesce|\()*(?:\w+\.)*\5\b"  # n = 1 + n
+)
 _VOLATILE = re.compile(r"datetime\([^)]*\)|\d{4}-\d\d-\d\d[ T][\d:.]+| at 0x\w+")
 """Times and addresses in the repr of parameters: a new `updated_at` is no second effect."""
 _FIXTURE_CALLERS = {("_pytest.fixtures", "call_fixture_func"), ("pytest_asyncio.plugin", "setup")}
@@ -103,7 +107,9 @@ def _executed(transactions: list[Transaction], sql: str, parameters: object, cur
     if is_empty or _is_bookkeeping():
         return
     verb, table = write[1].upper(), re.sub('["`]', "", write[2])
-    adds = (verb.startswith("INSERT") and not _UPSERT.search(sql)) or _INCREMENT.search(sql)
+    # An insert that skips duplicates has added the rows that it counts.
+    upsert = _OVERWRITE if cursor.rowcount > 0 else _UPSERT
+    adds = (verb.startswith("INSERT") and not upsert.search(sql)) or _INCREMENT.search(sql)
     key = None if adds else _VOLATILE.sub("", f"{sql} {parameters!r}")
     record("write", f"{verb} {table}", key=key, transactions=tuple(transactions))
 
