@@ -18,7 +18,7 @@ from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.observe.failures import notes_id
 from postroom.operations import Operations, Selection
 from postroom.operations.changes import erase
-from postroom.operations.reconcile.history import History
+from postroom.operations.history import History
 from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.store import Addressed, Failure, Kept, Query
 from postroom.stores.memory import MemoryStore

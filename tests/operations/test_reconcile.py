@@ -13,7 +13,13 @@ from prometheus_client import CollectorRegistry
 from postroom import Consumer, Message, Postroom, RetryAfter, Route, Settings, ids
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.connections import run, sqlite3_transactions
-from postroom.errors import BrokerUnavailable, ConsumerNotFound, InvalidOperation, StoreUnavailable
+from postroom.errors import (
+    BrokerUnavailable,
+    ConsumerNotFound,
+    DuplicateRisk,
+    InvalidOperation,
+    StoreUnavailable,
+)
 from postroom.operations import Monitor, Operations, Selection
 from postroom.operations.reconcile import compare, in_flight
 from postroom.operations.status.draining import queues_empty
@@ -252,6 +258,45 @@ async def test_filters(shop):
         await shop.operations.reconcile()
 
 
+async def test_a_backlog_outside_the_filter_hides_nothing(shop):
+    await shop.lose("a1", "c1", "a2")
+    await shop.send("b1", "b2", "a3")
+
+    report = await shop.report(key="a")
+
+    assert (missing(report), counts(report)) == (["a1", "a2"], {"missing": 2, "in_flight": 1})
+    assert (await shop.operations.repair(report).preview()).warnings[0].code == "never_seen"
+
+
+async def test_a_period_that_was_pruned_has_a_warning(shop):
+    start = datetime.now(UTC)
+    await shop.lose("a1")
+    await shop.operations.prune(sent_older_than=timedelta(0)).apply(actor="ops")
+
+    assert "were pruned" in str((await shop.report(since=start)).warnings)
+    assert "were pruned" not in str((await shop.report(since=datetime.now(UTC))).warnings)
+
+
+@pytest.mark.parametrize("archived", [False, True])
+async def test_a_replay_is_refused_after_a_prune_by_a_shorter_retention(shop, archived):
+    shop.consumers[0] = shop.consumer("billing", retention="1s")
+    await shop.send("a1")
+    await shop.consume()
+    archive = shop.path / "archive" if archived else None
+    if archived:
+        await shop.operations.prune(sent_older_than=timedelta(0), archive=archive).apply(
+            actor="ops"
+        )
+    replay = shop.operations.replay_sent(
+        Selection(ids=["a1"]), consumers=shop.consumers, archive=archive
+    )
+    assert (await replay.preview()).count == 1
+    await prune(shop, named=True)
+
+    with pytest.raises(DuplicateRisk, match="the retention of billing"):
+        await replay.apply(actor="ops")
+
+
 async def test_the_gauge_follows_a_loss_and_its_repair(shop):
     monitor = Monitor(shop.app, *shop.consumers, registry=CollectorRegistry(), reconcile=0.01)
 
@@ -293,7 +338,6 @@ async def test_the_console_repairs_only_what_it_has_shown(shop):
 async def test_a_repair_of_queued_messages_keeps_the_order_and_repeats_nothing(shop):
     await shop.lose("a1", "a2")
     await shop.send("a3", "b1")
-    assert missing(await shop.report(key="a")) == ["a1"]  # b1 hides a2
 
     report = await shop.operations.reconcile(
         Selection(key="a"), consumers=shop.consumers, include_in_flight=True

@@ -5,7 +5,6 @@ import sqlite3
 from collections.abc import AsyncIterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from itertools import islice
 from pathlib import Path
 
@@ -18,7 +17,7 @@ from postroom.message import Entry
 from postroom.operations.archive.files import files_in, folder_of, read_file
 from postroom.operations.archive.writing import archivable
 from postroom.operations.changes.forecast import Replayed
-from postroom.operations.changes.guard import age_risk, require_bounds
+from postroom.operations.changes.guard import age_risk, duplicate_window, require_bounds
 from postroom.operations.changes.model import ReplayProgress
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import Selection, matching_sent, stored_ids, with_spellings
@@ -35,7 +34,8 @@ class ArchivePlan:
     files: Sequence[Path]
     selection: Selection
     count: int
-    too_old: int = 0
+    oldest: int = 2**63
+    """When the first of the messages became due, in microseconds."""
     progress: ReplayProgress | None = None
 
     async def refresh(self) -> None:
@@ -43,7 +43,11 @@ class ArchivePlan:
 
     async def risk(self) -> str | None:
         """Check the age of the messages."""
-        return age_risk(self.too_old, self.sources.postroom.settings.retention.inbox)
+        window, old = await duplicate_window(self.sources), 0
+        if self.oldest < (start := to_micros(window.start)):
+            async for rows in self.batches():
+                old += sum(SentRow.of(row).due_at < start for row in rows)
+        return age_risk(old, window)
 
     async def run(self, actor: str) -> int:
         """Add the messages to the outbox, from where a relay publishes them."""
@@ -92,10 +96,10 @@ async def plan_archived(
         text = f"{folder} has no archive files"
         sources.warnings.append(Notice(code="not_archived", message=text, level="note"))
     plan = ArchivePlan(sources, files, with_spellings(selection), limit)
-    cutoff, count, ids = datetime.now(UTC) - postroom.settings.retention.inbox, 0, set[str]()
+    count, ids = 0, set[str]()
     async for rows in plan.batches():
         count += len(rows)
-        plan.too_old += sum(SentRow.of(row).due_at < to_micros(cutoff) for row in rows)
+        plan.oldest = min(plan.oldest, *(SentRow.of(row).due_at for row in rows))
         ids.update(row.message.id for row in rows if selection.ids)
     if selection.ids and count < limit and (missing := stored_ids(selection, ids)[1]):
         raise MessageNotFound(f"not in the archive: {', '.join(missing)}", ids=missing)

@@ -69,7 +69,7 @@ async def preview(sources: Sources, action: Action, scope: Scope, limit: int) ->
         ),
         total=selected.total,
         held=await _count_freed(sources, refs),
-        duplicate_risk=replay_risk(sources.postroom, refs) if action == "replay" else None,
+        duplicate_risk=await replay_risk(sources, refs) if action == "replay" else None,
         warnings=sources.notices,
         token=token,
     )
@@ -89,7 +89,7 @@ async def apply(
         raise InvalidOperation(f"control is for a replay, and the token is for {token.action}")
     refs = await select_pinned(sources, token)
     if token.action == "replay":
-        risk = replay_risk(sources.postroom, refs)
+        risk = await replay_risk(sources, refs)
         sources.warnings += enforce(risk, allow_duplicates=allow_duplicates)
     pacer = None if control is None else await ControlledReplay.prepare(sources, refs, control)
 

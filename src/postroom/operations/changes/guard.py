@@ -3,18 +3,20 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from typing import NamedTuple
 
 from postroom._internal.clock import span
-from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations.changes.order import overtaken
 from postroom.operations.changes.refs import MessageRef
 from postroom.operations.dead.scan import Scope
 from postroom.operations.dead.sources import BrokerSource
+from postroom.operations.history import History
 from postroom.operations.notices import Notice, counted
-from postroom.operations.selection import Selection, scan_rows
-from postroom.store import Query, Store, consumer_of
+from postroom.operations.selection import Selection, known_consumers, quick_stats, scan_rows
+from postroom.operations.sources import Sources
+from postroom.store import Query, Retaining, Store, consumer_of
 
 _NAMED_CAUSES = 5
 _AUDIT_RECORDS = 1000
@@ -57,45 +59,72 @@ def require_bounds(selection: Selection) -> None:
         raise InvalidOperation("the selection covers the whole history", fix="set ids or since")
 
 
-def replay_risk(postroom: Postroom, refs: Iterable[MessageRef]) -> str | None:
+class Window(NamedTuple):
+    """Consumers recognize duplicates of the messages since `start`."""
+
+    start: datetime
+    age: str
+    source: str = "retention.inbox"
+
+
+async def duplicate_window(sources: Sources) -> Window:
+    """Use `retention.inbox`, unless a known consumer was pruned by a shorter one of its own."""
+    default = sources.postroom.settings.retention.inbox
+
+    async def shorter(store: Store) -> list[Window]:
+        windows, history = [], History(store)
+        for name in {*sources.homes, *known_consumers(await quick_stats(store))}:
+            retention = await store.retention_of(name) if isinstance(store, Retaining) else None
+            if retention is not None and retention < default:
+                await history.update()
+                source = f"the retention of {name}"
+                windows.append(Window(history.inbox_cutoff(name), span(retention), source))
+        return windows
+
+    windows = [window for _, window in await sources.optional("the retentions", shorter)]
+    return max([Window(datetime.now(UTC) - default, span(default)), *windows])
+
+
+async def replay_risk(sources: Sources, refs: Iterable[MessageRef]) -> str | None:
     """Return why a replay of dead messages could repeat an effect.
 
     A consumer's dead rows are exempt, because it never handled them.
     """
-    retention = postroom.settings.retention.inbox
-    cutoff = datetime.now(UTC) - retention
-    old = sum(
-        ref.since < cutoff
+    times = [
+        ref.since
         for ref in refs
         if isinstance(ref.source, BrokerSource) or consumer_of(ref.route) is None
-    )
-    return age_risk(old, retention)
+    ]
+    if not times:
+        return None
+    window = await duplicate_window(sources)
+    return age_risk(sum(since < window.start for since in times), window)
 
 
-def age_risk(old: int, retention: timedelta) -> str | None:
-    """Return the risk of replaying this many messages that are older than the inbox retention."""
+def age_risk(old: int, window: Window) -> str | None:
+    """Return the risk of replaying this many messages from before the window."""
     if not old:
         return None
     return (
-        f"{counted(old, 'message')} older than {span(retention)} (retention.inbox): a consumer "
+        f"{counted(old, 'message')} older than {window.age} ({window.source}): a consumer "
         "that handled a duplicate may have pruned its id, and would repeat the effect"
     )
 
 
-async def resend_risk(postroom: Postroom, queries: Sequence[Query]) -> str | None:
+async def resend_risk(sources: Sources, queries: Sequence[Query]) -> str | None:
     """Return why publishing these sent messages again could repeat an effect."""
-    retention = postroom.settings.retention.inbox
-    cutoff = datetime.now(UTC) - retention
+    postroom = sources.postroom
+    cutoff, age, source = await duplicate_window(sources)
     for query in queries:
         old = replace(query, settled_before=min(cutoff, query.settled_before or cutoff))
         if await postroom.desk.replay(old, limit=1, dry_run=True):
             return (
-                f"some messages were sent more than {span(retention)} ago (retention.inbox): "
+                f"some messages were sent more than {age} ago ({source}): "
                 "consumers may have pruned their ids, and would repeat the effects"
             )
     if (message_id := await _replayed_and_old(postroom.store, queries, cutoff)) is not None:
         return (
-            f"message {message_id} is older than {span(retention)} (retention.inbox) and may have "
+            f"message {message_id} is older than {age} ({source}) and may have "
             "been replayed before: consumers may have pruned its id, and would repeat the effect"
         )
     return None

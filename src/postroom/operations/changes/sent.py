@@ -40,7 +40,7 @@ class SentPlan:
         """Check the age of messages that are published again."""
         if self.consumer is not None:
             return None
-        return await resend_risk(self.sources.postroom, self.queries)
+        return await resend_risk(self.sources, self.queries)
 
     async def run(self, actor: str, *, dry_run: bool = False) -> int:
         """Run each query once, because a replayed row can match again."""

@@ -82,7 +82,7 @@ class UnsentPlan:
 
     async def risk(self) -> str | None:
         """Check the age of the messages of a replay."""
-        return replay_risk(self.sources.postroom, self.refs) if self.action == "replay" else None
+        return await replay_risk(self.sources, self.refs) if self.action == "replay" else None
 
     async def run(self, actor: str) -> int:
         """Change the messages, at the pace of the replay's control if it has one."""
@@ -94,7 +94,7 @@ class UnsentPlan:
         spare = self.spare if self.action == "replay" and not self.sources.incomplete else []
         while more := spare[: len(self.refs) - executor.changed]:
             # A risk of the previewed messages was allowed; a new one was not.
-            if replay_risk(self.sources.postroom, more) and not await self.risk():
+            if await replay_risk(self.sources, more) and not await self.risk():
                 break
             await executor.run(more, MAX_BATCH)
             spare = spare[len(more) :]

@@ -15,10 +15,10 @@ from postroom.errors import ListingUnavailable
 from postroom.message import Message, State
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import published_topic, receives
+from postroom.operations.history import History
 from postroom.operations.notices import Notice, counted
 from postroom.operations.passive import can_browse
 from postroom.operations.reconcile.candidates import Candidates
-from postroom.operations.reconcile.history import History
 from postroom.operations.reconcile.in_flight import Backlog, watch_backlog
 from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import scan_rows
@@ -83,12 +83,15 @@ class Account:
         self._unknown[_DOWN] += len(expected)
 
     async def note_left_out(self, rows: Sequence[SentRow]) -> None:
-        """Messages outside the selection can have overtaken a candidate too."""
+        """Messages outside the selection can overtake a candidate, or be the broker's backlog."""
         if self.candidates and self._inbox is not None and not self._home.down:
-            keyed = [row for row in rows if row.key is not None]
+            rows = [
+                row for row in rows if self._kind_of(row.route, row.topic, row.type) == _EXPECTED
+            ]
             with self._sources.tolerating(self._home):
-                absent = await self._inbox.unmarked(self.name, [row.id for row in keyed])
-                self.candidates.note_arrived(row for row in keyed if row.id not in absent)
+                absent = await self._inbox.unmarked(self.name, [row.id for row in rows])
+                self.candidates.add([row for row in rows if row.id in absent], is_selected=False)
+                self.candidates.note_arrived(row for row in rows if row.id not in absent)
 
     def _sort(self, rows: Sequence[SentRow], absent: Collection[str]) -> None:
         arrived = [row for row in rows if row.id not in absent]
@@ -117,6 +120,7 @@ class Account:
         if self.candidates and not self._home.down:
             with self._sources.tolerating(self._home):
                 await self._explain(include_in_flight=include_in_flight)
+        self.candidates.remove_unselected()
         if self._home.down:
             self._give_up(_DOWN)
         for reason, count in (+self._unknown).items():

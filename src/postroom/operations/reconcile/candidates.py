@@ -13,10 +13,13 @@ _PAGE = 500
 _SCHEMA = """
 pragma journal_mode = off;
 create table candidate (
-    seq integer primary key, id, key, type, sent_at, due_at, expires_at, overtaken_by
+    seq integer primary key, id, key, type, sent_at, due_at, expires_at, is_selected, overtaken_by
 );
 create index by_id on candidate (id);
 create index by_key on candidate (key, seq) where overtaken_by is null;
+create table removed as select 0 as selected;
+create trigger count_removed after delete on candidate when old.is_selected
+begin update removed set selected = selected + 1; end;
 """
 
 
@@ -34,11 +37,11 @@ class MissingMessage:
 
 
 class Candidates:
-    """The methods that remove messages return how many; times are microseconds."""
+    """The methods that remove messages return how many selected ones; times are microseconds."""
 
     def __init__(self, consumer: str) -> None:
         self._consumer = consumer
-        self._count = 0
+        self._count = self._removed_selected = 0
         self._file = sqlite3.connect("", check_same_thread=False)  # deleted when it is closed
         self._file.executescript(_SCHEMA)
         weakref.finalize(self, self._file.close)
@@ -47,13 +50,22 @@ class Candidates:
         """Return the number of messages."""
         return self._count
 
-    def add(self, rows: Sequence[SentRow]) -> None:
-        """Add messages."""
+    def add(self, rows: Sequence[SentRow], *, is_selected: bool = True) -> None:
+        """Add messages; those outside the selection only take their share of a backlog."""
         self._count += len(rows)
         self._file.executemany(
-            "insert into candidate values (?, ?, ?, ?, ?, ?, ?, null)",
+            "insert into candidate values (?, ?, ?, ?, ?, ?, ?, ?, null)",
             (
-                (row.seq, row.id, row.key, row.type, row.sent_at, row.due_at, row.expires_at)
+                (
+                    row.seq,
+                    row.id,
+                    row.key,
+                    row.type,
+                    row.sent_at,
+                    row.due_at,
+                    row.expires_at,
+                    is_selected,
+                )
                 for row in rows
             ),
         )
@@ -77,6 +89,10 @@ class Candidates:
             rows if arrived else (),
         )
         return self._removed(self._file.executemany("delete from candidate where id = :id", rows))
+
+    def remove_unselected(self) -> None:
+        """Remove those outside the selection."""
+        self._removed(self._file.execute("delete from candidate where not is_selected"))
 
     def remove_due_before(self, moment: int) -> int:
         """Remove those that may have been published for the first time before then."""
@@ -126,6 +142,7 @@ class Candidates:
             ]
 
     def _removed(self, cursor: sqlite3.Cursor) -> int:
-        count = max(cursor.rowcount, 0)
-        self._count -= count
-        return count
+        self._count -= max(cursor.rowcount, 0)
+        before = self._removed_selected
+        self._removed_selected = self._file.execute("select selected from removed").fetchone()[0]
+        return self._removed_selected - before

@@ -6,9 +6,9 @@ from postroom._internal.reconciling import Reconcilable
 from postroom._internal.tasks import task_group
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound, InvalidOperation
+from postroom.operations.history import History
 from postroom.operations.notices import Notice
 from postroom.operations.reconcile.account import Account
-from postroom.operations.reconcile.history import History
 from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
 from postroom.operations.sources import Sources, require_consumers
@@ -58,6 +58,11 @@ async def compare(
             for account in accounts
         ]
     await _note_gaps(sources)
+    if selection.since and selection.since < (cutoff := histories[sources.main].sent_cutoff):
+        text = (
+            f"messages sent before {cutoff:%Y-%m-%d %H:%M:%S %Z} were pruned, and are not compared"
+        )
+        sources.warnings.append(Notice(code="not_kept", message=text))
     if all(task.result().not_subscribed == sent for task in balances):
         text = "nothing was compared; check the filters, and that this is the producer's outbox"
         sources.warnings.append(Notice(code="nothing_compared", message=text))

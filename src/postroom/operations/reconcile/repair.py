@@ -19,11 +19,11 @@ from postroom.message import Entry, Message
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.model import ReplayProgress
 from postroom.operations.groups import published_topic
+from postroom.operations.history import History
 from postroom.operations.notices import Notice, counted
 from postroom.operations.reconcile.candidates import Candidates, MissingMessage
-from postroom.operations.reconcile.history import History
 from postroom.operations.reconcile.model import Reconciliation
-from postroom.operations.selection import scan_rows
+from postroom.operations.selection import known_consumers, quick_stats, scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, consumer_of
 
@@ -107,6 +107,14 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
     missing, compared = report._candidates, report._sources  # noqa: SLF001
     sources = await Sources(compared.postroom, compared.consumers).open()
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
+    stats = await sources.each(lambda database: quick_stats(database.store))
+    for name in missing:
+        if (home := sources.inbox(name)) in stats and name not in known_consumers(stats[home]):
+            text = (
+                f"consumer {name} has no records in {home.title}; check its name and store, "
+                "because the messages wait until a consumer of that name runs there"
+            )
+            sources.warnings.append(Notice(code="never_seen", message=text))
     for consumer in sources.consumers:
         if consumer.name in missing and consumer.mode == "broker":
             text = (

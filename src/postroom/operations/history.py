@@ -16,6 +16,7 @@ _PAGE = 200
 _OVERLAP = 10
 """Records may commit in another order than that of their numbers."""
 _CUTOFF = re.compile(r"(?:^|, )inbox(?: of (.+?))? before (\d{4}-[^ ,]+)")
+_SENT_CUTOFF = re.compile(r"^sent before ([^ ,]+)")
 _INBOX_PRECISION = timedelta(seconds=1)
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -26,6 +27,8 @@ class History:
     def __init__(self, store: Store) -> None:
         self.discarded: dict[str | None, set[str]] = defaultdict(set)
         """The discarded ids, by consumer."""
+        self.sent_cutoff = _NEVER
+        """Messages that were sent before then may be pruned."""
         self._store = store
         self._number = 0
         self._cutoffs: dict[str, datetime] = defaultdict(lambda: _NEVER)
@@ -44,6 +47,8 @@ class History:
 
     def _read(self, record: AuditRecord) -> None:
         if record.action == "prune":
+            for cutoff in _SENT_CUTOFF.findall(record.detail):
+                self.sent_cutoff = max(self.sent_cutoff, datetime.fromisoformat(cutoff))
             for name, cutoff in _CUTOFF.findall(record.detail):
                 before = min(datetime.fromisoformat(cutoff), record.at + timedelta(days=1))
                 self._cutoffs[name] = max(self._cutoffs[name], before)
@@ -52,6 +57,10 @@ class History:
             self.discarded[detail.get("consumer") or consumer_of(detail["route"])].update(
                 detail["ids"]
             )
+
+    def inbox_cutoff(self, consumer: str) -> datetime:
+        """Return the time before which a prune may have deleted this consumer's ids."""
+        return max(self._cutoffs[consumer], self._cutoffs[""]) + _INBOX_PRECISION
 
     async def pruned_before(self, sources: Sources, consumer: Consumer) -> int:
         """Return the time, by the outbox's clock, before which a missing id proves nothing."""
@@ -64,5 +73,5 @@ class History:
         skew = await sources.main.store.now() - now
         # A job of the user's own may delete old ids without an audit record.
         oldest = next((inbox.first_at for inbox in inboxes if inbox.consumer == name), now)
-        cutoff = max(self._cutoffs[name], self._cutoffs[""], min(oldest, now - retention))
-        return to_micros(cutoff + skew + _INBOX_PRECISION)
+        cutoff = max(self.inbox_cutoff(name), min(oldest, now - retention) + _INBOX_PRECISION)
+        return to_micros(cutoff + skew)
