@@ -184,7 +184,10 @@ def test_an_inbox_shorter_than_what_can_be_replayed_is_refused(tmp_path: Path) -
 def test_two_routes_of_one_name_are_refused(tmp_path: Path) -> None:
     text = "[[routes]]\nname = 'a'\n[[routes]]\nname = 'a'"
 
-    assert refusal(tmp_path, text) == "postroom.toml: routes: two routes have the same name"
+    assert (
+        refusal(tmp_path, text)
+        == "postroom.toml: routes: two routes have the same name; give each its own `name`"
+    )
 
 
 def test_a_route_does_not_take_the_name_of_an_inbox(tmp_path: Path) -> None:
