@@ -47,7 +47,7 @@ class Secretive:
             "refused": self.url.replace(SECRET, f"not-{SECRET}"),
             "nobody listens": self.url.replace(server, f"127.0.0.1:{free_port()}"),
             "no TLS there": self.url.replace(f"{parts.scheme}:", f"{self.encrypted}:", 1),
-            "unknown option": f"{self.url}?passwort={SECRET}",
+            "unknown option": f"{self.url}{'&' if parts.query else '?'}passwort={SECRET}",
             "no such driver": self.url.replace(f"{parts.scheme}:", "unknown:", 1),
             "unreadable": self.url.replace(SECRET, f"{SECRET}/?#["),
         }
@@ -88,9 +88,9 @@ def _redis(server: Server) -> Iterator[Secretive]:
     parts = urlsplit(server.url)
     place = f"{parts.hostname}:{parts.port}/{database}"
     try:
-        yield Secretive(f"redis://{user}:{SECRET}@{place}", "rediss")
+        yield Secretive(f"redis://{user}:{SECRET}@{place}?prefix={user}", "rediss")
     finally:
-        streams.forget(f"redis://{place}", "postroom")
+        streams.forget(f"redis://{place}", user)
         streams.do(server.url, ("ACL", "DELUSER", user))
 
 

@@ -16,6 +16,7 @@ from postroom.lab.brokers.base import (
     MANAGED_SERVER,
     PARTITIONS,
     PROXY,
+    PURGE,
     ROUTING,
     SKIP_REASONS,
     STAND_IN,
@@ -110,6 +111,7 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
     files = {
         "broker-locked": SKIP_REASONS[EMBEDDED_FILE],
         "broker-missing": SKIP_REASONS[EMBEDDED_FILE],
+        "queue-purged": SKIP_REASONS[PURGE],
         **{one.name: SKIP_REASONS[STAND_IN] for one in servicebus.SCENARIOS},
     }
     cluster = {"leader-killed": SKIP_REASONS[CLUSTER]}

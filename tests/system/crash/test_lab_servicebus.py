@@ -10,6 +10,7 @@ from postroom.lab.brokers.base import (
     DURABLE_SERVER,
     EMBEDDED_FILE,
     PARTITIONS,
+    PURGE,
     ROUTING,
     SKIP_REASONS,
 )
@@ -71,6 +72,7 @@ def test_scenarios_that_cannot_apply_are_skipped_with_the_reason():
         "broker-killed-retrying": SKIP_REASONS[DURABLE_SERVER],
         "broker-unbound": SKIP_REASONS[ROUTING],
         "partition-storm": SKIP_REASONS[PARTITIONS],
+        "queue-purged": SKIP_REASONS[PURGE],
         "leader-killed": SKIP_REASONS[CLUSTER],
     }
 
