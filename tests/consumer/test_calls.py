@@ -274,7 +274,7 @@ async def test_a_key_waits_for_the_thread_of_a_cancelled_coroutine(simple):
     await simple.publish(*orders(2, keys=1))
     async with running(simple, caller(simple, call, timeout=0.05)):
         await cancelled.wait()
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(0.1)  # time for a retry to start too early
         release.set()
         await until(lambda: len(ended) == 3)
 

@@ -21,7 +21,7 @@ from tests.docs.test_docs import environment
 from tests.docs.test_web_guides import running, wait
 from tests.integrations.test_celery import VALUES
 from tests.support import rabbitmq
-from tests.support.servers import needed, rabbitmq_servers, redis_servers
+from tests.support.servers import missing, needed, rabbitmq_servers, redis_servers
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.soak
@@ -205,7 +205,7 @@ async def test_a_task_id_can_be_used_again(shop, simple):
 @pytest.fixture
 def own_rabbitmq():
     if (script := installed()) is None:
-        pytest.skip("an alarm needs a RabbitMQ server of its own")
+        missing("RabbitMQ")
     server = RabbitmqServer(script)
     try:
         server.start()

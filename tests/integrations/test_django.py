@@ -86,6 +86,14 @@ class Site:
         assert done.returncode == code, done.stdout + done.stderr
         return done.stdout + done.stderr
 
+    def run_module(self, module, *options):
+        """Run one module's cases, with SQLite's test databases in files."""
+        for alias, settings in self.settings["DATABASES"].items():
+            if settings["ENGINE"] == SQLITE["ENGINE"]:
+                settings["TEST"] = {"NAME": f"test_{alias}.db"}
+        printed = self.manage("test", module, "--noinput", *options)
+        assert int(re.search(r"Ran (\d+) test", printed)[1]) > 0
+
     def run_cases(self, pattern, *options):
         self.settings.setdefault("POSTROOM", {"databases": ["default", "other"]})
         printed = self.manage("test", "shop", "--noinput", "--pattern", pattern, *options)

@@ -1,11 +1,9 @@
 """Runs the cases of `django_site/shop/admin_cases.py`, with ATOMIC_REQUESTS on each database."""
 
-import re
-
 import pytest
 
 from tests.connections.mysql import on_servers
-from tests.integrations.test_django import SQLITE, Site, on_mysql, on_server
+from tests.integrations.test_django import Site, on_mysql, on_server
 from tests.support import mysql, rabbitmq
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers, rabbitmq_servers
@@ -16,15 +14,9 @@ pytestmark = pytest.mark.slow
 
 def run_cases(folder, default=None, *options, **settings):
     site = Site(folder, default, admin=True, **settings)
-    for alias, one in site.settings["DATABASES"].items():
-        one["ATOMIC_REQUESTS"] = True
-        if one["ENGINE"] == SQLITE["ENGINE"]:
-            one["TEST"] = {"NAME": f"test_{alias}.db"}
+    site.settings["DATABASES"]["other"]["ATOMIC_REQUESTS"] = True
     site.settings["POSTROOM"] = {"databases": ["default", "other"], "broker": "memory:"}
-
-    printed = site.manage("test", "shop.admin_cases", "--noinput", *options)
-
-    assert int(re.search(r"Ran (\d+) test", printed)[1]) > 0
+    site.run_module("shop.admin_cases", *options)
 
 
 @pytest.mark.parametrize("option", ["--exclude-tag", pytest.param("--tag", marks=soak)])

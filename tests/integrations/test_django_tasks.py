@@ -1,11 +1,9 @@
 """Runs `django_site/shop/task_cases.py`: the task backend, and Celery's `delay_on_commit`."""
 
-import re
-
 import pytest
 
 from tests.connections.mysql import on_servers
-from tests.integrations.test_django import SQLITE, Site, on_mysql, on_server
+from tests.integrations.test_django import Site, on_mysql, on_server
 from tests.support import mysql
 from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers
@@ -22,13 +20,7 @@ def run_cases(folder, default=None, *options):
         TASKS={"default": {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]}},
         POSTROOM={"databases": ["default", "other"], "celery": "shop.jobs:celery"},
     )
-    for alias, settings in site.settings["DATABASES"].items():
-        if settings["ENGINE"] == SQLITE["ENGINE"]:
-            settings["TEST"] = {"NAME": f"test_{alias}.db"}
-
-    printed = site.manage("test", "shop.task_cases", "--noinput", *options)
-
-    assert int(re.search(r"Ran (\d+) test", printed)[1]) > 0
+    site.run_module("shop.task_cases", *options)
 
 
 @pytest.mark.parametrize("option", ["--exclude-tag", pytest.param("--tag", marks=soak)])

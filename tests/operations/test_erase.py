@@ -1,7 +1,6 @@
 """Erase a key from a producer's and a consumer's database, and search their dumps for it."""
 
 import json
-import shutil
 import sqlite3
 import subprocess
 from contextlib import ExitStack, asynccontextmanager, closing
@@ -15,10 +14,11 @@ from postroom._internal.erasing import Subject
 from postroom.connections import run, sqlite3_transactions
 from postroom.drivers import open_store
 from postroom.errors import InvalidOperation, StoreUnavailable
+from postroom.lab.servers.postgresql import installed
 from postroom.observe.failures import notes_id
 from postroom.operations import Operations, Selection
 from postroom.operations.changes import erase
-from postroom.operations.history import History
+from postroom.operations.history import AuditHistory
 from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.store import Addressed, Failure, Kept, Query
 from postroom.stores.memory import MemoryStore
@@ -28,7 +28,7 @@ from tests.operations.test_reconcile import counts, shop  # noqa: F401 - a fixtu
 from tests.stores.mysql.fixtures import transaction
 from tests.stores.postgresql import fixtures as postgresql_client
 from tests.support import mysql, postgresql
-from tests.support.servers import mysql_servers, needed, postgresql_servers
+from tests.support.servers import missing, mysql_servers, needed, postgresql_servers
 
 MARKER = "Xq7marker"
 KEY = f'zoë "{MARKER}"\\%@example.org'
@@ -114,13 +114,10 @@ class Database:
 
 
 def postgresql_dump(url):
-    if (program := shutil.which("pg_dump")) is None:
-        pytest.skip("pg_dump is not installed")
-    result = subprocess.run([program, url], capture_output=True, text=True, check=False)
-    if "version mismatch" in result.stderr:
-        pytest.skip("pg_dump is older than the server")
-    result.check_returncode()
-    return result.stdout
+    if not (folders := installed()):
+        missing("PostgreSQL")
+    # pg_dump refuses a newer server, and the last folder has the newest version.
+    return subprocess.check_output([folders[-1] / "pg_dump", url], text=True)
 
 
 class Site:
@@ -352,7 +349,7 @@ async def test_a_key_that_equals_a_consumers_name_keeps_its_records(site):
 
     assert (await site.erase("billing").apply(actor="ops")).count == 0
 
-    await (history := History(store)).update()
+    await (history := AuditHistory(store)).update()
     assert history.discarded == {"billing": {"billing-1"}}
 
 

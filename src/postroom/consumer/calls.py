@@ -107,8 +107,8 @@ class CallRunner:
         if puts is None:
             handler, event = options.handlers.of(message, options.max_payload_bytes)
             # Only a transaction checks versions, and waits for the commit of a former owner.
-            is_routine = claim is not None and not suspect and options.versions is None
-            if not (is_routine and await self._is_new(message)):
+            lookup_suffices = claim is not None and not suspect and options.versions is None
+            if not (lookup_suffices and await self._is_new(message)):
                 check = partial(record, None, is_head=is_head)
                 if (checked := await persistently_async(check, options.clock)) is not Result.DONE:
                     return checked

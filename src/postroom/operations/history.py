@@ -15,13 +15,13 @@ from postroom.store import AuditRecord, Retaining, Store, consumer_of
 _PAGE = 200
 _OVERLAP = 10
 """Records may commit in another order than that of their numbers."""
-_CUTOFF = re.compile(r"(?:^|, )inbox(?: of (.+?))? before (\d{4}-[^ ,]+)")
+_INBOX_CUTOFF = re.compile(r"(?:^|, )inbox(?: of (.+?))? before (\d{4}-[^ ,]+)")
 _SENT_CUTOFF = re.compile(r"^sent before ([^ ,]+)")
 _INBOX_PRECISION = timedelta(seconds=1)
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-class History:
+class AuditHistory:
     """Follows one audit log."""
 
     def __init__(self, store: Store) -> None:
@@ -30,28 +30,28 @@ class History:
         self.sent_cutoff = _NEVER
         """Messages that were sent before then may be pruned."""
         self._store = store
-        self._number = 0
-        self._cutoffs: dict[str, datetime] = defaultdict(lambda: _NEVER)
-        """The latest cutoff of a prune, by consumer; that for all has an empty name."""
+        self._last_number = 0
+        self._inbox_cutoffs: dict[str, datetime] = defaultdict(lambda: _NEVER)
+        """The latest cutoff of a prune, by consumer; the empty name stands for all consumers."""
 
     async def update(self) -> None:
         """Read the new records."""
-        after = self._number - _OVERLAP
+        after = self._last_number - _OVERLAP
         while isinstance(self._store, Reconcilable) and (
             page := await self._store.audit_after(after, limit=_PAGE)
         ):
             for _, record in page:
                 with suppress(ValueError, TypeError, KeyError):  # another program's record
                     self._read(record)
-            after = self._number = page[-1][0]
+            after = self._last_number = page[-1][0]
 
     def _read(self, record: AuditRecord) -> None:
         if record.action == "prune":
             for cutoff in _SENT_CUTOFF.findall(record.detail):
                 self.sent_cutoff = max(self.sent_cutoff, datetime.fromisoformat(cutoff))
-            for name, cutoff in _CUTOFF.findall(record.detail):
+            for name, cutoff in _INBOX_CUTOFF.findall(record.detail):
                 before = min(datetime.fromisoformat(cutoff), record.at + timedelta(days=1))
-                self._cutoffs[name] = max(self._cutoffs[name], before)
+                self._inbox_cutoffs[name] = max(self._inbox_cutoffs[name], before)
         elif record.action == "discard":
             detail = dict(json.loads(record.detail))
             self.discarded[detail.get("consumer") or consumer_of(detail["route"])].update(
@@ -60,7 +60,7 @@ class History:
 
     def inbox_cutoff(self, consumer: str) -> datetime:
         """Return the time before which a prune may have deleted this consumer's ids."""
-        return max(self._cutoffs[consumer], self._cutoffs[""]) + _INBOX_PRECISION
+        return max(self._inbox_cutoffs[consumer], self._inbox_cutoffs[""]) + _INBOX_PRECISION
 
     async def pruned_before(self, sources: Sources, consumer: Consumer) -> int:
         """Return the time, by the outbox's clock, before which a missing id proves nothing."""

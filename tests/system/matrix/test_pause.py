@@ -36,7 +36,7 @@ async def test_a_pause_keeps_the_order_and_costs_no_attempt(site):
             if len(handled) == 3:
                 await operations.pause(CONSUMER, actor="ann")
                 await until(lambda: seen(log, events.OperatorPaused))
-                await asyncio.sleep(0.1)
+                await asyncio.sleep(0.1)  # time for the pause to interrupt it by mistake
 
         async def has_left():
             (broker,) = (await operations.status(consumer)).brokers

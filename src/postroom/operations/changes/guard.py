@@ -12,7 +12,7 @@ from postroom.operations.changes.order import overtaken
 from postroom.operations.changes.refs import MessageRef
 from postroom.operations.dead.scan import Scope
 from postroom.operations.dead.sources import BrokerSource
-from postroom.operations.history import History
+from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import Selection, known_consumers, quick_stats, scan_rows
 from postroom.operations.sources import Sources
@@ -59,30 +59,32 @@ def require_bounds(selection: Selection) -> None:
         raise InvalidOperation("the selection covers the whole history", fix="set ids or since")
 
 
-class Window(NamedTuple):
+class DuplicateWindow(NamedTuple):
     """Consumers recognize duplicates of the messages since `start`."""
 
     start: datetime
     age: str
+    """The retention, as errors print it."""
     source: str = "retention.inbox"
+    """Whose retention it is."""
 
 
-async def duplicate_window(sources: Sources) -> Window:
+async def duplicate_window(sources: Sources) -> DuplicateWindow:
     """Use `retention.inbox`, unless a known consumer was pruned by a shorter one of its own."""
     default = sources.postroom.settings.retention.inbox
 
-    async def shorter(store: Store) -> list[Window]:
-        windows, history = [], History(store)
+    async def shorter_windows(store: Store) -> list[DuplicateWindow]:
+        windows, history = [], AuditHistory(store)
         for name in {*sources.homes, *known_consumers(await quick_stats(store))}:
             retention = await store.retention_of(name) if isinstance(store, Retaining) else None
             if retention is not None and retention < default:
                 await history.update()
                 source = f"the retention of {name}"
-                windows.append(Window(history.inbox_cutoff(name), span(retention), source))
+                windows.append(DuplicateWindow(history.inbox_cutoff(name), span(retention), source))
         return windows
 
-    windows = [window for _, window in await sources.optional("the retentions", shorter)]
-    return max([Window(datetime.now(UTC) - default, span(default)), *windows])
+    windows = [window for _, window in await sources.optional("the retentions", shorter_windows)]
+    return max([DuplicateWindow(datetime.now(UTC) - default, span(default)), *windows])
 
 
 async def replay_risk(sources: Sources, refs: Iterable[MessageRef]) -> str | None:
@@ -101,7 +103,7 @@ async def replay_risk(sources: Sources, refs: Iterable[MessageRef]) -> str | Non
     return age_risk(sum(since < window.start for since in times), window)
 
 
-def age_risk(old: int, window: Window) -> str | None:
+def age_risk(old: int, window: DuplicateWindow) -> str | None:
     """Return the risk of replaying this many messages from before the window."""
     if not old:
         return None

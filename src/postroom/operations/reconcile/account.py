@@ -15,7 +15,7 @@ from postroom.errors import ListingUnavailable
 from postroom.message import Message, State
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import published_topic, receives
-from postroom.operations.history import History
+from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
 from postroom.operations.passive import can_browse
 from postroom.operations.reconcile.candidates import Candidates
@@ -36,7 +36,7 @@ class Account:
     """Counts the messages with a known outcome, and keeps the others as candidates."""
 
     def __init__(
-        self, sources: Sources, consumer: Consumer, histories: Sequence[History], now: datetime
+        self, sources: Sources, consumer: Consumer, histories: Sequence[AuditHistory], now: datetime
     ) -> None:
         """`histories` are those of the consumer's database and of the outbox."""
         self.name = consumer.name

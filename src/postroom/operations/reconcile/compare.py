@@ -6,7 +6,7 @@ from postroom._internal.reconciling import Reconcilable
 from postroom._internal.tasks import task_group
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound, InvalidOperation
-from postroom.operations.history import History
+from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
 from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.model import Reconciliation
@@ -31,7 +31,7 @@ async def compare(
     now = await sources.main.store.now()
     if not isinstance(outbox := sources.main.store, Reconcilable):
         raise InvalidOperation(f"the {outbox.name} store driver does not support reconcile")
-    histories = {database: History(database.store) for database in sources.databases}
+    histories = {database: AuditHistory(database.store) for database in sources.databases}
     await sources.each(lambda database: histories[database].update())
     accounts = [
         Account(sources, consumer, [histories[home] for home in (inbox, sources.main)], now)

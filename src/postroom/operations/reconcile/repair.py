@@ -19,7 +19,7 @@ from postroom.message import Entry, Message
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.model import ReplayProgress
 from postroom.operations.groups import published_topic
-from postroom.operations.history import History
+from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
 from postroom.operations.reconcile.candidates import Candidates, MissingMessage
 from postroom.operations.reconcile.model import Reconciliation
@@ -78,7 +78,7 @@ class RepairPlan:
     async def _repair(self, consumer: Consumer, actor: str) -> AsyncIterator[int]:
         missing, store = self.missing[consumer.name], self.sources.inbox(consumer.name).store
         # The report may be old.
-        missing.remove_due_before(await History(store).pruned_before(self.sources, consumer))
+        missing.remove_due_before(await AuditHistory(store).pruned_before(self.sources, consumer))
         missing.remove_expired(to_micros(await self.sources.main.store.now()))
         for page in missing.pages(_BATCH):
             messages = await self._messages(page)
