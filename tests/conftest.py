@@ -32,6 +32,9 @@ settings.register_profile(
 )
 settings.load_profile(os.environ.get("POSTROOM_PROPERTIES", "quick"))
 
+# The AWS SDK must never ask an instance metadata service for credentials.
+os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+
 # A shell that starts the tests in the background lets them ignore it, and so their own processes.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

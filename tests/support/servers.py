@@ -3,9 +3,9 @@
     python tests/support/servers.py pytest tests/stores  # start what is missing, run, end it again
 
 For each server an environment variable comes first, then the default port (except for MySQL,
-MariaDB and Service Bus), then what is installed is started on a free port. Under plain pytest
-nothing is started: a test whose server is missing is skipped and listed in the summary, or fails if
-CI is true.
+MariaDB, Service Bus, SQS and SNS), then what is installed is started on a free port. Under plain
+pytest nothing is started: a test whose server is missing is skipped and listed in the summary, or
+fails if CI is true.
 """
 
 import asyncio
@@ -20,14 +20,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, NoReturn
 
 import pytest
 
 from postroom._internal.redact import redacted
-from postroom.lab.servers import kafka, mysql, nats, rabbitmq, redis, servicebus
-from postroom.lab.servers.postgresql import PostgresqlServer, installed
+from postroom.lab.servers import elasticmq, kafka, mysql, nats, rabbitmq, redis, servicebus
+from postroom.lab.servers.postgresql import PostgresqlServer, free_port, installed
+from postroom.lab.servers.process import ServerProcess
 
 MISSING = "is not installed or not running: see Servers in CONTRIBUTING.md"
 _VARIABLE = "POSTROOM_TEST_POSTGRESQL"
@@ -42,6 +44,8 @@ _NATS_DEFAULT = "nats://127.0.0.1:4222"
 _REDIS = "POSTROOM_TEST_REDIS"
 _REDIS_DEFAULT = "redis://127.0.0.1:6379/0"
 _SERVICEBUS = "POSTROOM_TEST_SERVICEBUS"
+_SQS = "POSTROOM_TEST_SQS"
+_SNS = "POSTROOM_TEST_SNS"
 _MEMORY_FOR_FILES = 8 * 1024**3
 
 
@@ -51,6 +55,21 @@ class Server:
 
     name: str
     url: str
+
+
+class MotoServer(ServerProcess):
+    """moto on loopback, for SNS, SQS and STS."""
+
+    def __init__(self) -> None:
+        super().__init__("moto", None)
+        self.port = free_port()
+        self.url = elasticmq.local_url(self.port)
+
+    def begin(self) -> None:
+        self._serve([sys.executable, "-m", "moto.server", "-H", "127.0.0.1", "-p", str(self.port)])
+
+    def wait(self) -> None:
+        self._wait(lambda: elasticmq.answers(self.port, "/moto-api/"))
 
 
 def postgresql_servers() -> list[Server]:
@@ -115,6 +134,18 @@ def servicebus_servers() -> list[Server]:
     """Return the Service Bus stand-in of the tests; empty without one."""
     given = os.environ.get(_SERVICEBUS)
     return [Server("servicebus", given)] if given else []
+
+
+def sqs_servers() -> list[Server]:
+    """Return the ElasticMQ of the tests, which has SQS only; empty without one."""
+    given = os.environ.get(_SQS)
+    return [Server("elasticmq", given)] if given else []
+
+
+def sns_servers() -> list[Server]:
+    """Return the moto of the tests, which has SNS but no reliable order; empty without one."""
+    given = os.environ.get(_SNS)
+    return [Server("moto", given)] if given else []
 
 
 def needed(servers: list[Server], what: str, *, all_versions: bool = False) -> list[object]:
@@ -188,6 +219,29 @@ def _any(found: list[Server], kind: Any, begin: Callable[[Any], None]) -> Iterat
         yield server.url
     finally:
         server.remove()
+
+
+@contextmanager
+def _aws() -> Iterator[Callable[[], dict[str, str]]]:
+    """Begin ElasticMQ and moto; give a function that waits for them and returns their variables."""
+    servers = {}
+    if not sqs_servers() and elasticmq.installed():
+        servers[_SQS] = elasticmq.any_server()
+    if not sns_servers() and find_spec("moto"):
+        servers[_SNS] = MotoServer()
+
+    def started() -> dict[str, str]:
+        urls = {variable: os.environ.get(variable, "") for variable in (_SQS, _SNS)}
+        for variable, server in servers.items():
+            server.wait()
+            urls[variable] = server.url
+        return urls
+
+    with ExitStack() as stack:
+        for server in servers.values():
+            stack.callback(server.remove)
+            server.begin()
+        yield started
 
 
 @contextmanager
@@ -281,10 +335,12 @@ def _temporary_files_in_memory() -> Iterator[None]:
 def main() -> int:
     """Run the command with the servers up; return its exit code."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
     # Those that take seconds to come up are begun first, and nobody waits for them here.
     with (
         _temporary_files_in_memory(),
         _mysql() as mysql_started,
+        _aws() as aws_started,
         _any(kafka_servers(), kafka, kafka.KafkaServer.begin) as log,
         _any(rabbitmq_servers(), rabbitmq, rabbitmq.RabbitmqServer.begin) as rabbit,
         _any(nats_servers(), nats, nats.NatsServer.start) as jetstream,
@@ -299,6 +355,9 @@ def main() -> int:
         mysql_urls = mysql_started()
         shown = " ".join(map(redacted, mysql_urls.split()))
         sys.stderr.write(f"MySQL, MariaDB: {shown or 'none'}\n")
+        aws_urls = aws_started()
+        sys.stderr.write(f"ElasticMQ: {redacted(aws_urls[_SQS]) or 'none'}\n")
+        sys.stderr.write(f"moto: {redacted(aws_urls[_SNS]) or 'none'}\n")
         every = (
             (_VARIABLE, urls),
             (_MYSQL, mysql_urls),
@@ -307,6 +366,7 @@ def main() -> int:
             (_NATS, jetstream),
             (_REDIS, streams),
             (_SERVICEBUS, bus),
+            *aws_urls.items(),
         )
         sys.stderr.write(f"Redis, Valkey: {redacted(streams) or 'none'}\n")
         found = {name: url for name, url in every if url}

@@ -1,12 +1,11 @@
 """Start, stop, kill and restart a temporary Kafka server."""
 
-import os
-import shutil
 import socket
 import struct
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from postroom.lab.servers import java
 from postroom.lab.servers.postgresql import ServerMissing, free_port
 from postroom.lab.servers.process import ServerProcess
 
@@ -14,10 +13,6 @@ _CLUSTER = "cG9zdHJvb20tbGFiLTEyMw"
 """A fixed cluster id: a random one may start with a hyphen and be parsed as an option."""
 _FORMAT_TIMEOUT = 60.0
 _HEAD = 16
-_JVM = (
-    *("-Xms128m", "-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto"),
-    "-Djava.awt.headless=true",
-)
 _SETTINGS: Mapping[str, str] = {
     "num.partitions": "4",
     "offsets.topic.num.partitions": "4",
@@ -157,16 +152,12 @@ class KafkaServer(ServerProcess):
         }
 
     def _java(self, main: str, *arguments: str) -> list[str]:
-        return [_java(), *_JVM, "-cp", f"{self._libraries}/*", main, *arguments]
+        return java.command(self._libraries, main, *arguments)
 
 
 def installed() -> Path | None:
     """Return the folder with Kafka's libraries that `make servers` fetched; None without Java."""
-    if shutil.which("java") is None:
-        return None
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "postroom"
-    found = sorted(cache.glob("kafka-*/kafka_*.jar"))
-    return found[-1].parent if found else None
+    return java.installed("kafka-*/kafka_*.jar")
 
 
 def any_server(
@@ -210,13 +201,6 @@ def _request(host: str, port: int, request: bytes) -> bytes:
             return connection.recv(_HEAD, socket.MSG_WAITALL)
     except OSError:
         return b""
-
-
-def _java() -> str:
-    found = shutil.which("java")
-    if found is None:
-        raise ServerMissing("`java` is not on the PATH: install Java 17")
-    return found
 
 
 def _listed(ports: Mapping[str, int]) -> str:
