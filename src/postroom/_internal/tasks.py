@@ -1,11 +1,16 @@
-"""Helpers for asyncio task groups and cancellation."""
+"""Helpers for asyncio task groups, cancellation and threads."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from typing import TypeVar
 
 T = TypeVar("T")
+R = TypeVar("R")
+
+_CONCURRENCY = 8
 
 
 @asynccontextmanager
@@ -25,6 +30,34 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
                 continue  # two tasks failed with the same error
             first.add_note(f"at the same time: {other!r}")
         raise first from first.__cause__
+
+
+async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
+    """Return the results of the work on each item, of which a few run at a time."""
+    slots = asyncio.Semaphore(_CONCURRENCY)
+
+    async def run(item: T) -> R:
+        async with slots:
+            return await work(item)
+
+    async with task_group() as group:
+        tasks = [group.create_task(run(item)) for item in items]
+    return [task.result() for task in tasks]
+
+
+def in_daemon_thread(work: Callable[[], T], name: str) -> Future[T]:
+    """Start the work in a new thread; if it hangs, it blocks neither a pool nor the exit."""
+    future = Future[T]()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001 - the caller gets it
+            future.set_exception(error)
+
+    threading.Thread(target=run, name=name, daemon=True).start()
+    return future
 
 
 async def to_its_end(work: Awaitable[T]) -> T:

@@ -3,12 +3,12 @@
 import asyncio
 import inspect
 import pkgutil
-import threading
 from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 
 from postroom._internal.redact import redacted
+from postroom._internal.tasks import in_daemon_thread
 from postroom.errors import PostroomError, SettingsError, printable
 
 Discover = Callable[[], Mapping[str, str] | Awaitable[Mapping[str, str]]]
@@ -51,17 +51,8 @@ class Discoverer:
         if self._call is not None and not self._call.done():
             with suppress(Exception):  # its result is outdated
                 await asyncio.wrap_future(self._call)
-        call = self._call = Future[object]()
-        call.set_running_or_notify_cancel()
-
-        def run() -> None:
-            try:
-                call.set_result(callback())
-            except Exception as error:  # noqa: BLE001 - the caller gets it
-                call.set_exception(error)
-
-        threading.Thread(target=run, name="postroom discovery", daemon=True).start()
-        return await asyncio.wrap_future(call)
+        self._call = in_daemon_thread(callback, "postroom discovery")
+        return await asyncio.wrap_future(self._call)
 
     def _resolve(self) -> Discover:
         # Not in the constructor: the callback's module may be the one that creates `Outboxes`.

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 from azure.servicebus import ServiceBusMessage
 
+from postroom._internal.tasks import for_each
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,
@@ -24,7 +25,7 @@ from postroom.brokers.servicebus.client import Namespace, Options
 from postroom.brokers.servicebus.credentials import as_secret
 from postroom.brokers.servicebus.diagnostics import Diagnostics
 from postroom.brokers.servicebus.layouts import Layouts
-from postroom.brokers.servicebus.management import Management, for_each
+from postroom.brokers.servicebus.management import Management
 from postroom.brokers.servicebus.mapping import encode
 from postroom.brokers.servicebus.names import Names, Source, check_entity
 from postroom.brokers.servicebus.publisher import Outgoing, Publisher

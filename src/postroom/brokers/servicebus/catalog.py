@@ -7,8 +7,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from postroom._internal.tasks import for_each
 from postroom.broker import QueueStatus
-from postroom.brokers.servicebus.management import BASIC, Management, for_each
+from postroom.brokers.servicebus.management import BASIC, Management
 from postroom.brokers.servicebus.names import Names, Source, check_entity, subscription_of
 from postroom.brokers.servicebus.topology import Mark, mark_of
 from postroom.errors import InvalidOperation

@@ -16,11 +16,11 @@ from azure.servicebus import ServiceBusReceivedMessage
 from azure.servicebus.aio import ServiceBusReceiver
 from azure.servicebus.exceptions import MessageLockLostError
 
+from postroom._internal.tasks import for_each
 from postroom.broker import DeadLetter
 from postroom.brokers.client import selection
 from postroom.brokers.servicebus import errors, mapping
 from postroom.brokers.servicebus.client import Link, Namespace
-from postroom.brokers.servicebus.management import for_each
 from postroom.brokers.servicebus.names import Source
 from postroom.brokers.servicebus.publisher import Publisher
 from postroom.brokers.servicebus.rejection import rejection_of

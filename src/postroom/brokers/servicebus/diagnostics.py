@@ -7,9 +7,10 @@ from datetime import timedelta
 from typing import Any
 
 from postroom._internal.clock import span
+from postroom._internal.tasks import for_each
 from postroom.brokers.partitions import MOVE, mismatch
 from postroom.brokers.servicebus.catalog import Catalog, Known
-from postroom.brokers.servicebus.management import BASIC, Entity, Management, for_each
+from postroom.brokers.servicebus.management import BASIC, Entity, Management
 from postroom.brokers.servicebus.mapping import GROUP
 from postroom.brokers.servicebus.names import Source
 from postroom.brokers.servicebus.topology import (

@@ -4,7 +4,7 @@ import asyncio
 import importlib
 import math
 import re
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterable, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from azure.core.exceptions import ResourceNotFoundError
 
-from postroom._internal.tasks import task_group
 from postroom.brokers.client import CLOSED
 from postroom.brokers.servicebus.client import Namespace
 from postroom.brokers.servicebus.errors import text_of
@@ -23,11 +22,9 @@ if TYPE_CHECKING:
     from azure.servicebus.aio.management import ServiceBusAdministrationClient
 
 T = TypeVar("T")
-R = TypeVar("R")
 Request: TypeAlias = Callable[["ServiceBusAdministrationClient"], Awaitable[T]]
 
 BASIC = "Basic"
-_CONCURRENCY = 8
 _PAUSES = (0.2, 0.5, 1.0, 2.0)
 """Seconds before each repetition of a request that was throttled or met a conflict."""
 _TRANSIENT = {HTTPStatus.CONFLICT, HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE}
@@ -246,16 +243,3 @@ class Management:
         if self._client is None:
             self._client = self._module.create(self._namespace)
         return self._client
-
-
-async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:
-    """Return the results of the work on each item, of which a few run at a time."""
-    slots = asyncio.Semaphore(_CONCURRENCY)
-
-    async def run(item: T) -> R:
-        async with slots:
-            return await work(item)
-
-    async with task_group() as group:
-        tasks = [group.create_task(run(item)) for item in items]
-    return [task.result() for task in tasks]

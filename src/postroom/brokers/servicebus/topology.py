@@ -7,9 +7,10 @@ from datetime import timedelta
 from typing import Any
 
 from postroom._internal.clock import check_span, span
+from postroom._internal.tasks import for_each
 from postroom.broker import TopologyPart
 from postroom.brokers.partitions import Move, check_partitions, unfinished
-from postroom.brokers.servicebus.management import BASIC, Entity, Management, for_each
+from postroom.brokers.servicebus.management import BASIC, Entity, Management
 from postroom.brokers.servicebus.mapping import GROUP
 from postroom.brokers.servicebus.names import Names, Source
 from postroom.diagnostics import Problem
