@@ -1,5 +1,6 @@
 """Create stores and brokers from URLs; a driver is imported only when a URL names it."""
 
+import json
 import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -216,6 +217,30 @@ _SERVICEBUS = _Driver(
         "management": _count,
     },
 )
+_SQS = _Driver(
+    module="postroom.brokers.sqs",
+    name="SqsBroker",
+    server=True,
+    extra="sqs",
+    options={
+        "profile": str,
+        "endpoint": str,
+        "account": str,
+        "prefix": str,
+        "queues": _names,
+        "fifo": flag,
+        "declare": flag,
+        "raw_delivery": flag,
+        "attributes": _names,
+        "filters": json.loads,
+        "visibility_timeout": duration,
+        "wait_time": duration,
+        "max_requests": _count,
+        "max_message_bytes": size,
+        "connect_timeout": duration,
+        "cacertfile": str,
+    },
+)
 _CONNECTION_STRING = re.compile(
     r"""(?i)(?:servicebus://)?[\s'"]*(?:endpoint|entitypath|usedevelopmentemulator|sharedaccess\w+)\s*="""
 )
@@ -244,6 +269,7 @@ _BROKERS = {
     "valkey": _REDIS,
     "valkeys": _REDIS,
     "servicebus": _SERVICEBUS,
+    "sqs": _SQS,
     MEMORY: _Driver(module="postroom.brokers.memory", name="MemoryBroker", options={}),
 }
 _SQLALCHEMY_SCHEME = re.compile(
@@ -251,7 +277,17 @@ _SQLALCHEMY_SCHEME = re.compile(
 )
 """Schemes that name a client. Postroom uses its own, which could not open `sqlite+pysqlcipher`."""
 _ALIASES = frozenset(
-    {"kafka+ssl", "valkey", "valkeys", "servicebus", "mysql", "mariadb", "mssql", "sqlserver"}
+    {
+        "kafka+ssl",
+        "valkey",
+        "valkeys",
+        "servicebus",
+        "sqs",
+        "mysql",
+        "mariadb",
+        "mssql",
+        "sqlserver",
+    }
 )
 """Schemes for which a third party's driver takes precedence."""
 _WITH_TLS = {
@@ -261,7 +297,15 @@ _WITH_TLS = {
     "redis": "rediss",
     "valkey": "valkeys",
 }
-_UNSUPPORTED = frozenset({"cockroachdb", "oracle", "mongodb", "sqs", "pubsub", "pulsar"})
+_MISTAKEN_URLS = (
+    ("sb:", "servicebus", "write servicebus://NAMESPACE, or the whole connection string"),
+    (
+        r"sns:|arn:aws|https://s[nq]s\.",
+        "sqs",
+        "write sqs://REGION for SNS topics, or sqs://REGION?queues=NAME for a queue",
+    ),
+)
+_UNSUPPORTED = frozenset({"cockroachdb", "oracle", "mongodb", "pubsub", "pulsar"})
 
 
 def open_store(url: str, **options: object) -> Store:
@@ -281,8 +325,8 @@ def open_broker(url: str, **options: object) -> Broker:
 
     Accepts `sqlite:///relative.db`, `amqp://user@host/vhost`, `amqps://...`, `kafka://host`,
     `nats://host`, `tls://host` (also NATS), `redis://host/0`, `rediss://...`,
-    `servicebus://namespace`, a Service Bus connection string and `memory:`. Third parties add
-    schemes with an entry point in the group `postroom.brokers`.
+    `servicebus://namespace`, a Service Bus connection string, `sqs://region` and `memory:`. Third
+    parties add schemes with an entry point in the group `postroom.brokers`.
     """
     if _CONNECTION_STRING.match(url):
         return cast("Broker", _build("broker", _SERVICEBUS, url, options))
@@ -489,8 +533,9 @@ def _unknown_scheme(what: str, url: str, known: Iterable[str]) -> str:
         # Without a valid scheme, `redacted` cannot tell where the credentials begin.
         shown = redacted(f"***@{url.rpartition('@')[2]}" if "@" in url else url)
         return f"{what}: {shown!r} is not a URL such as sqlite:///postroom.db"
-    if scheme == "sb" and "servicebus" in known:
-        return f"{what}: write servicebus://NAMESPACE, or the whole connection string"
+    for pattern, driver, hint in _MISTAKEN_URLS:
+        if driver in known and re.match(pattern, url.strip(), re.IGNORECASE):
+            return f"{what}: {hint}"
     if scheme == "jdbc":
         return f"{what}: write the URL without 'jdbc:', with its credentials before the host"
     plain = scheme.partition("+")[0]

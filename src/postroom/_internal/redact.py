@@ -28,7 +28,9 @@ _ODBC = re.compile(r"odbc_connect=(?P<value>[^&\s]+)", re.IGNORECASE)
 """SQLAlchemy's option for a percent-encoded connection string, which may have a password."""
 _BARE_KEY = re.compile(r"(?<![\w+/])(?P<value>[A-Za-z0-9+/]{43}=)(?![\w=])")
 """An Azure access key, copied in place of its connection string."""
-_SCHEME = r"(?<![\w.-])(?:postg|mysql|maria|mssql|amq|redis|nats|kafka|servicebus|http)[\w+]{0,20}+"
+_SCHEME = (
+    r"(?<![\w.-])(?:postg|mysql|maria|mssql|amq|redis|nats|kafka|servicebus|sqs|http)[\w+]{0,20}+"
+)
 _MANGLED = tuple(
     re.compile(pattern, re.IGNORECASE)
     for pattern in (

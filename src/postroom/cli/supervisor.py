@@ -43,6 +43,7 @@ _ORDER_FIXES = {
     "redis": _PARTITIONS,
     "amqp": "use queues without single_active_consumer=false",
     "servicebus": "use subscriptions without sessions=false",
+    "sqs": "use FIFO queues, without fifo=false",
 }
 
 

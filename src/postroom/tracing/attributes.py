@@ -19,7 +19,7 @@ CONSUMER = "messaging.consumer.group.name"
 MESSAGE_ID = "messaging.message.id"
 OPERATION = "messaging.operation.name"
 
-_SYSTEMS = {"": "postroom", "amqp": "rabbitmq"}
+_SYSTEMS = {"": "postroom", "amqp": "rabbitmq", "sqs": "aws_sqs"}
 """Where `messaging.system` differs from the driver's name, which is empty without a broker."""
 _OPERATION_TYPES = {"put": "create", "send": "send", "process": "process"}
 _MAX_TEXT, _MAX_SECRET = 10_000, 1_000

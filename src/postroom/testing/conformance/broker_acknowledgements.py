@@ -158,9 +158,13 @@ _ANSWERS: dict[str, Callable[[Delivery], Awaitable[None]]] = {
 class RedeliveryTests(BrokerHooks):
     """Consumers that leave, close, freeze or die."""
 
+    async def _publish_in_order(self, stage: Stage, *names: str) -> None:
+        key = "k" if self.reorders_unkeyed else None
+        await stage.publish(*(stage.message(name, key=key) for name in names))
+
     async def test_leaving_gives_back_what_is_out_uncounted(self, stage: Stage) -> None:
         async with stage.subscribe() as deliveries:
-            await stage.publish(stage.message("a"), stage.message("b"))
+            await self._publish_in_order(stage, "a", "b")
             await receive(deliveries)
 
         async with stage.subscribe() as deliveries:
@@ -168,12 +172,14 @@ class RedeliveryTests(BrokerHooks):
             assert first.message.id == "a"
             assert first.redelivered
             assert first.attempt == (1 if stage.features.counts_attempts else None)
+            if self.reorders_unkeyed:
+                await first.ack()
             assert (await receive(deliveries)).message.id == "b"
 
     @pytest.mark.parametrize("answer", _ANSWERS)
     async def test_a_late_answer_after_leaving_is_refused(self, stage: Stage, answer: str) -> None:
         async with stage.subscribe() as deliveries:
-            await stage.publish(stage.message("a"), stage.message("b"))
+            await self._publish_in_order(stage, "a", "b")
             late = await receive(deliveries)
 
         async with stage.subscribe() as deliveries:

@@ -60,7 +60,7 @@ class PublishingTests(BrokerHooks):
 
         async with stage.subscribe() as deliveries:
             names = [(await receive(deliveries)).message.id for _ in range(2)]
-        assert names in (["a", "a"], ["a", "end"])
+        assert (sorted(names) if self.reorders_unkeyed else names) in (["a", "a"], ["a", "end"])
 
     async def test_a_topic_without_groups_takes_messages_or_says_no(self, stage: Stage) -> None:
         kinds = await stage.attempt(stage.message("a"))

@@ -113,7 +113,9 @@ class PrefetchTests(BrokerHooks):
             assert not waiting.done()
 
             await out[0].ack()
-            assert (await waiting).message.id == "c"
+            last = await waiting
+            assert sorted(delivery.message.id for delivery in (*out, last)) == names
+            assert last.message.id == "c" or self.reorders_unkeyed
 
     @pytest.mark.parametrize("end", ["ack", "retry", "release", "reject"])
     async def test_every_answer_makes_room(self, stage: Stage, end: str) -> None:

@@ -28,6 +28,8 @@ class BrokerHooks:
     pytestmark = pytest.mark.asyncio
     reorders_keys = False
     """Whether one consumer receives different keys on separate connections, so in any order."""
+    reorders_unkeyed = False
+    """Whether one consumer receives messages without a key in any order."""
 
     def make_broker(self, directory: Path) -> Broker:
         """Return an unopened client of the server under test.

@@ -1,0 +1,259 @@
+"""Find settings of queues, topics and subscriptions that lose or reorder messages."""
+
+import json
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from datetime import timedelta
+
+from postroom._internal.clock import span
+from postroom._internal.tasks import for_each
+from postroom.brokers.sqs import mapping, policy
+from postroom.brokers.sqs.catalog import Catalog, Known, message_count
+from postroom.brokers.sqs.client import Client
+from postroom.brokers.sqs.errors import AccessDenied
+from postroom.brokers.sqs.names import Source
+from postroom.brokers.sqs.topology import MAX_RETENTION, Layout
+from postroom.diagnostics import Problem
+
+CREATE = "run `postroom topology MODULE:CONSUMER --apply`"
+ALLOW = "allow that action"
+_RAISE_RETENTION = f"set its MessageRetentionPeriod to {MAX_RETENTION} (14 days)"
+_DEFAULT_RETENTION = 4 * 24 * 3600
+_SNS_BYTES = 256 * 1024
+_FEW_RECEIVES = 100
+_LARGE_BACKLOG = 100_000
+
+Attributes = Mapping[str, str]
+
+
+class Diagnostics:
+    """Checks only what Postroom uses. Methods raise BrokerUnavailable."""
+
+    def __init__(
+        self, client: Client, catalog: Catalog, known: Known, layout: Layout, sent: Collection[str]
+    ) -> None:
+        """`sent` are the headers that are copied to attributes."""
+        self._client, self._catalog, self._known = client, catalog, known
+        self._layout, self._names = layout, layout.names
+        self._filterable = {mapping.TYPE, "traceparent", "$or", *sent}
+
+    async def check_source(self, source: Source) -> list[Problem]:
+        """Return the problems of a queue, its dead-letter queue and its subscriptions."""
+        problems: list[Problem] = []
+        try:
+            if (queue := await self._client.queue_attributes(source.queue)) is None:
+                return [missing_queue(source.queue)]
+            problems += _retention(source.queue, queue)
+            problems += _redrive(source, queue)
+            problems += _queue_limits(source, queue)
+            problems += await self._check_topics(source, queue)
+            problems += await self._check_dead_letters(source, queue)
+        except AccessDenied as error:
+            problem = f"queue {source.queue} was not fully checked: {error.reason}"
+            problems.append(Problem(problem=problem, fix=ALLOW, advisory=True))
+        return problems
+
+    async def diagnose(self) -> list[Problem]:
+        """Return the problems of topics and queues that no known consumer receives."""
+        sources = await self._catalog.sources()
+        consumed = set[str]().union(*self._known.groups.values())
+        checked = {source.queue for source in sources}
+        topics = [
+            topic
+            for topic in sorted(self._known.topics - consumed)
+            if not (self._names.is_queue(topic) and self._names.queue(topic) in checked)
+        ]
+        others = [source for source in sources if source not in self._known.sources(source.group)]
+        results = await for_each(topics, self._check_destination)
+        results += await for_each(others, self._check_if_it_exists)
+        return list(dict.fromkeys(problem for problems in results for problem in problems))
+
+    async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
+        """Return the longest retention of the known queues of these topics."""
+        names = {
+            source.queue
+            for group, own in self._known.groups.items()
+            for source in self._names.sources(group, own.intersection(topics))
+        }
+        queues = filter(None, await for_each(names, self._client.queue_attributes))
+        return max(filter(None, map(_retention_of, queues)), default=None)
+
+    async def message_limit(self) -> int | None:
+        """Return what fits in every known queue and topic, also if it needs base64."""
+        limit = min(await for_each(self._known.topics, self._limit), default=None)
+        return limit and min(limit, mapping.MAX_BYTES - mapping.DEAD_LETTER_BYTES) * 3 // 4
+
+    async def _limit(self, topic: str) -> int:
+        if not self._names.is_queue(topic):
+            return _SNS_BYTES
+        return _size_of(await self._client.queue_attributes(self._names.queue(topic)) or {})
+
+    async def _check_if_it_exists(self, source: Source) -> list[Problem]:
+        exists = await self._client.queue_attributes(source.queue)
+        return await self.check_source(source) if exists else []
+
+    async def _check_destination(self, topic: str) -> list[Problem]:
+        if self._names.is_queue(topic):
+            name = self._names.queue(topic)
+            if queue := await self._client.queue_attributes(name):
+                return list(_retention(name, queue))
+            return [missing_queue(name)]
+        name = self._names.sns_topic(topic)
+        if not (subscriptions := await self._client.subscriptions(name)):
+            state = "does not exist" if subscriptions is None else "has no subscription"
+            problem = f"topic {name} {state}, so its messages reach no consumer"
+            return [Problem(problem=problem, fix=f"{CREATE}, or set allow_no_subscribers")]
+        topic_arn, problems = await self._client.topic_arn(name), list[Problem]()
+        own_queues = await self._client.queue_arn("")
+        for endpoint in (item["Endpoint"] for item in subscriptions):
+            if endpoint.startswith(own_queues):
+                with suppress(AccessDenied):  # it is another service's queue
+                    problems += await self._check_subscriber(endpoint, topic_arn)
+        return problems
+
+    async def _check_subscriber(self, queue_arn: str, topic_arn: str) -> list[Problem]:
+        if queue := await self._client.queue_attributes(name := _name_in(queue_arn)):
+            return list(_admission(queue, topic_arn))
+        problem = f"topic {_name_in(topic_arn)} delivers to {name}, which is missing or not visible"
+        fix = "if that queue was deleted, its messages are dropped: create it, or unsubscribe it"
+        return [Problem(problem=problem, fix=fix, advisory=True)]
+
+    async def _check_dead_letters(self, source: Source, queue: Attributes) -> list[Problem]:
+        name = source.dead_queue
+        if (dead := await self._client.queue_attributes(name)) is None:
+            problem = f'queue {name} does not exist, and mode="broker" needs it for dead letters'
+            return [Problem(problem=problem, fix=CREATE, advisory=True)]
+        problems = list(_retention(name, dead))
+        if await self._client.queue_attributes(source.lock_queue) is None:
+            problem = f"queue {source.lock_queue} does not exist, so dead letters cannot be read"
+            problems.append(Problem(problem=problem, fix=CREATE, advisory=True))
+        if _size_of(dead) < _size_of(queue):
+            problem = f"queue {name} cannot take the largest messages of {source.queue}"
+            problems.append(Problem(problem=problem, fix="raise its MaximumMessageSize"))
+        if message_count(dead):
+            kept = span(_retention_of(dead) or timedelta(seconds=MAX_RETENTION))
+            problem = f"queue {name} has dead letters, and SQS deletes each after {kept}"
+            problems.append(Problem(problem=problem, fix="replay them in time", advisory=True))
+        return problems
+
+    async def _check_topics(self, source: Source, queue: Attributes) -> list[Problem]:
+        async def check(topic: str) -> list[Problem]:
+            problems = list(_admission(queue, await self._client.topic_arn(topic)))
+            for item in await self._client.subscriptions(topic) or ():
+                if item["Endpoint"] == queue["QueueArn"]:
+                    reply = await self._client.call(
+                        "sns:GetSubscriptionAttributes", SubscriptionArn=item["SubscriptionArn"]
+                    )
+                    return [*problems, *self._subscription(source, topic, reply["Attributes"])]
+            problem = f"queue {source.queue} is not subscribed to {topic}, and misses its messages"
+            return [Problem(problem=problem, fix=CREATE)]
+
+        results = await for_each(source.sns_topics, check)
+        return [problem for problems in results for problem in problems]
+
+    def _subscription(self, source: Source, topic: str, settings: Attributes) -> Iterator[Problem]:
+        about = f"the subscription of {source.queue} to {topic}"
+        actual = json.loads(settings.get("FilterPolicy") or "{}")
+        wanted = self._layout.filters.get(source.group, {})
+        if actual != wanted:
+            yield Problem(
+                problem=f"{about} has the filter policy {json.dumps(actual)}, but the option "
+                f"filters says {json.dumps(wanted)}; SNS drops what does not match",
+                fix="change the subscription's FilterPolicy, or the option",
+                advisory=not wanted,
+            )
+        unsent = sorted(actual.keys() - self._filterable)
+        if unsent and settings.get("FilterPolicyScope") != "MessageBody":
+            yield Problem(
+                problem=f"{about} filters on attributes that Postroom does not send",
+                fix=f"give the relays and this URL the option attributes={','.join(unsent)}",
+            )
+        if settings.get("RawMessageDelivery") == "true" and not self._layout.raw_delivery:
+            yield Problem(
+                problem=f"{about} has raw delivery, so other senders' messages arrive without "
+                "their topic, and SNS drops those with more than ten attributes",
+                fix="set its RawMessageDelivery to false, or accept this with raw_delivery=true",
+                advisory=True,
+            )
+
+
+def missing_queue(name: str) -> Problem:
+    """Return the problem of a queue that does not exist."""
+    return Problem(problem=f"queue {name} does not exist", fix=CREATE)
+
+
+def _retention(name: str, queue: Attributes) -> Iterator[Problem]:
+    if (retention := _retention_of(queue)) and retention.total_seconds() < MAX_RETENTION:
+        yield Problem(
+            problem=f"queue {name} deletes messages that have waited for {span(retention)}",
+            fix=_RAISE_RETENTION,
+            advisory=retention.total_seconds() >= _DEFAULT_RETENTION,
+        )
+
+
+def _redrive(source: Source, queue: Attributes) -> Iterator[Problem]:
+    if not (redrive := json.loads(queue.get("RedrivePolicy") or "{}")):
+        return
+    target, receives = _name_in(redrive["deadLetterTargetArn"]), int(redrive["maxReceiveCount"])
+    problem = (
+        f"queue {source.queue} has a redrive policy, which moves a message to {target} after "
+        f"{receives} receives, counting those during restarts and outages"
+    )
+    if source.fifo:
+        problem += "; later messages of its key then overtake it"
+    if target != source.dead_queue:
+        problem += "; Postroom does not see it there"
+    if source.fifo or target != source.dead_queue or receives < _FEW_RECEIVES:
+        fix = "remove its RedrivePolicy: consumers dead-letter failing messages themselves"
+        yield Problem(problem=problem, fix=fix, advisory=not source.fifo)
+
+
+def _queue_limits(source: Source, queue: Attributes) -> Iterator[Problem]:
+    if source.sns_topics and _size_of(queue) < mapping.MAX_BYTES:
+        yield Problem(
+            problem=f"queue {source.queue} takes {_size_of(queue)} bytes, and SNS drops a message "
+            "that is larger with its envelope",
+            fix=f"set its MaximumMessageSize to {mapping.MAX_BYTES}",
+            advisory=_size_of(queue) >= _SNS_BYTES,
+        )
+    if source.fifo and message_count(queue) >= _LARGE_BACKLOG:
+        yield Problem(
+            problem=f"queue {source.queue} has {message_count(queue)} messages, and SQS searches "
+            "only the first 120,000 for a free key, so one slow key can block all",
+            fix='add consumers, or use mode="store-first"',
+            advisory=True,
+        )
+
+
+def _admission(queue: Attributes, topic_arn: str) -> Iterator[Problem]:
+    name, topic = _name_in(queue["QueueArn"]), _name_in(topic_arn)
+    admitted = policy.admits(queue.get("Policy", ""), queue["QueueArn"], topic_arn)
+    if admitted is None:
+        yield Problem(
+            problem=f"Postroom cannot evaluate the policy of queue {name}",
+            fix=f"check that it lets {topic} send: SNS drops what a queue refuses",
+            advisory=True,
+        )
+    elif not admitted:
+        problem = f"the policy of queue {name} refuses {topic}, so SNS drops its messages"
+        yield Problem(problem=problem, fix=CREATE)
+    if key := queue.get("KmsMasterKeyId"):
+        yield Problem(
+            problem=f"queue {name} is encrypted with {key}; if SNS cannot use that key, it drops "
+            "the messages",
+            fix="use SSE-SQS, or a key of your own that allows sns.amazonaws.com the actions "
+            "kms:GenerateDataKey and kms:Decrypt",
+            advisory=not key.endswith("alias/aws/sqs"),
+        )
+
+
+def _retention_of(queue: Attributes) -> timedelta | None:
+    return timedelta(seconds=int(queue.get("MessageRetentionPeriod", 0))) or None
+
+
+def _size_of(queue: Attributes) -> int:
+    return int(queue.get("MaximumMessageSize", mapping.MAX_BYTES))
+
+
+def _name_in(arn: str) -> str:
+    return arn.rpartition(":")[2]

@@ -1,0 +1,281 @@
+"""Convert between Postroom messages and the bodies and attributes of SQS and SNS."""
+
+import base64
+import hashlib
+import json
+import re
+import zlib
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Literal
+
+import msgspec
+
+from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.cloudevents import Binding
+from postroom.broker import ALL_TOPICS
+from postroom.brokers.mapping import INT64, decode_text, invalid_unicode, sender_of
+from postroom.brokers.sqs.client import Fields
+from postroom.brokers.sqs.names import FIFO, Source
+from postroom.codecs import received
+from postroom.errors import RefusedForGood
+from postroom.message import NO_HEADERS, REPLAY, Message
+
+METADATA, TYPE = "postroom", "postroom-type"
+"""The attributes of every message. The type is a copy, for filter policies."""
+MAX_BYTES = 1024 * 1024
+DEAD_LETTER_BYTES = 8 * 1024
+"""Room that a published message leaves for the reason of its dead letter."""
+
+_MAX_COPIED = 7
+_ATTRIBUTE_NAME = re.compile(r"(?!aws\.|amazon\.|postroom(-type)?$)[\w-]+(\.[\w-]+)*", re.ASCII)
+_MAX_ATTRIBUTE_NAME = 256
+_FORBIDDEN = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
+_GROUP_ID = re.compile(r"(?!postroom-)[!-~]{1,128}")
+_EVENTS = Binding("ce-", "ce_")
+_DECODE_ERRORS = (ValueError, msgspec.MsgspecError, RecursionError, zlib.error)
+
+
+class Rejection(msgspec.Struct):
+    """Why and when, in microseconds since 1970, a message became a dead letter."""
+
+    reason: str
+    attempts: int
+    at: int
+
+
+class _Metadata(msgspec.Struct, omit_defaults=True, kw_only=True):
+    """All fields but the payload. They share one attribute, because a message may have only ten."""
+
+    id: str
+    type: str
+    topic: str = ""
+    key: str | None = None
+    content_type: str = "application/json"
+    version: int | None = None
+    deliver_at: int | None = None
+    expires_at: int | None = None
+    headers: dict[str, str] = {}
+    encoding: Literal["text", "base64", "empty", "zlib-base85"] = "text"
+    rejection: Rejection | None = None
+
+
+class _Notification(msgspec.Struct, rename="pascal"):
+    """The envelope that SNS adds without raw delivery."""
+
+    type: Literal["Notification"]
+    message_id: str
+    topic_arn: str
+    message: str
+    subject: str | None = None
+    message_attributes: dict[str, dict[str, Any]] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Encoded:
+    """An entry of SendMessageBatch without its `Id`, and its size as the service counts it."""
+
+    fields: Fields
+    size: int
+
+
+def check_attributes(names: Collection[str]) -> None:
+    """Raise ValueError unless these headers can be copied to attributes."""
+    if isinstance(names, str) or len(names) > _MAX_COPIED:
+        raise ValueError(f"attributes must be a list of up to {_MAX_COPIED} header names")
+    for name in names:
+        if len(name) > _MAX_ATTRIBUTE_NAME or not _ATTRIBUTE_NAME.fullmatch(name.lower()):
+            raise ValueError(f"attributes: {name[:80]!r} is reserved, or not a valid name in SQS")
+
+
+def encode(message: Message, *, fifo: bool, attributes: Collection[str] = ()) -> Encoded:
+    """Return a message to publish, with copies of these headers. Raises RefusedForGood."""
+    if message.version is not None and message.version not in INT64:
+        raise RefusedForGood("its version does not fit into 64 bits")
+    copies = {name: message.headers.get(name, "") for name in ("traceparent", *attributes)}
+    try:
+        encoded = _encode(message, _metadata_of(message), {TYPE: message.type, **copies})
+        if fifo:
+            encoded.fields.update(fifo_fields(message.key, _deduplication_id(message)))
+    except UnicodeEncodeError as error:
+        raise invalid_unicode() from error
+    if encoded.size > MAX_BYTES - DEAD_LETTER_BYTES:
+        raise RefusedForGood(
+            f"it has {encoded.size} bytes with its headers and encoding, which is over the limit "
+            f"of {MAX_BYTES - DEAD_LETTER_BYTES} for SQS"
+        )
+    return encoded
+
+
+def encode_copy(message: Message, rejection: Rejection | None, *, compress: bool) -> Fields:
+    """Return a received message as a dead letter or, without a rejection, as its replay."""
+    metadata = _metadata_of(message)
+    metadata.rejection = rejection
+    if compress:
+        metadata.encoding = "zlib-base85"
+    return _encode(message, metadata, {}).fields
+
+
+def fifo_fields(key: str | None, deduplication_id: str) -> Fields:
+    """Return what a FIFO queue or topic requires. A message without a key is its own group."""
+    if key is None:
+        group = f"postroom-unkeyed-{deduplication_id}"
+    elif _GROUP_ID.fullmatch(key):
+        group = key
+    else:
+        group = f"postroom-key-{hashlib.sha256(key.encode()).hexdigest()}"
+    return {"MessageGroupId": group, "MessageDeduplicationId": deduplication_id}
+
+
+def _deduplication_id(message: Message) -> str:
+    """Return an id that only a resend shares, because the service confirms what it drops."""
+    row = message.headers.get("postroom-seq"), message.headers.get(REPLAY)
+    identity = (message.id, message.topic, message.type, message.key, *sender_of(message), *row)
+    return hashlib.sha256(msgspec.json.encode(identity) + message.payload).hexdigest()
+
+
+def _metadata_of(message: Message) -> _Metadata:
+    return _Metadata(
+        id=message.id,
+        type=message.type,
+        topic=message.topic,
+        key=message.key,
+        content_type=message.content_type,
+        version=message.version,
+        deliver_at=to_micros(message.deliver_at) if message.deliver_at else None,
+        expires_at=to_micros(message.expires_at) if message.expires_at else None,
+        headers=dict(message.headers),
+    )
+
+
+def _encode(message: Message, metadata: _Metadata, copies: Mapping[str, str]) -> Encoded:
+    if metadata.encoding == "zlib-base85":
+        body = base64.b85encode(zlib.compress(message.payload)).decode()
+    elif not message.payload:
+        metadata.encoding, body = "empty", "-"
+    elif not _is_allowed(body := _utf8_or_empty(message.payload)):
+        metadata.encoding, body = "base64", base64.b64encode(message.payload).decode()
+    packed = msgspec.json.encode(metadata).decode()
+    if not packed.isascii():
+        packed = packed.replace("\ufffe", r"\ufffe").replace("\uffff", r"\uffff")
+    size = len(message.payload) if metadata.encoding == "text" else len(body)
+    attributes = {}
+    for name, text in ((METADATA, packed), *copies.items()):
+        if _is_allowed(text):
+            attributes[name] = {"DataType": "String", "StringValue": text}
+            size += len(name) + len("String") + len(text.encode())
+    return Encoded({"MessageBody": body, "MessageAttributes": attributes}, size)
+
+
+def _utf8_or_empty(payload: bytes) -> str:
+    try:
+        return payload.decode()
+    except UnicodeDecodeError:
+        return ""
+
+
+def _is_allowed(text: str) -> bool:
+    return bool(text) and not text.isspace() and _FORBIDDEN.search(text) is None
+
+
+def decode(raw: Fields, source: Source) -> tuple[Message, Rejection | None]:
+    """Convert a message from any sender, whatever it contains, with or without SNS's envelope."""
+    body, message_id, sns_topic = _valid_unicode(raw.get("Body", "")), raw["MessageId"], None
+    attributes = {
+        name: _valid_unicode(value.get("StringValue") or decode_text(value.get("BinaryValue", b"")))
+        for name, value in raw.get("MessageAttributes", {}).items()
+    }
+    if METADATA not in attributes and (notification := _notification(body)):
+        body, message_id = notification.message, notification.message_id
+        sns_topic = notification.topic_arn.rpartition(":")[2]
+        attributes |= _attributes_of(notification)
+    topic = _topic(source, sns_topic)
+    if METADATA in attributes:
+        try:
+            metadata = msgspec.json.decode(attributes[METADATA], type=_Metadata)
+            if source.topic == ALL_TOPICS:
+                topic = metadata.topic or topic
+            return received(_own_message(metadata, body, topic), typed=True), metadata.rejection
+        except _DECODE_ERRORS:
+            message_id = ""  # a consumer dead-letters it; the service's id would hide duplicates
+    # On a standard queue, a message group is a tenant and not a unit of order.
+    key = raw.get("Attributes", {}).get("MessageGroupId") if source.fifo else None
+    return _foreign_message(message_id, body, attributes, topic, key), None
+
+
+def _topic(source: Source, sns_topic: str | None) -> str:
+    """Return the topic; empty for a raw delivery that may be from one of several."""
+    if source.topic != ALL_TOPICS:
+        return source.topic
+    if sns_topic is not None:
+        return source.sns_topics.get(sns_topic, sns_topic.removesuffix(FIFO))
+    return next(iter(source.sns_topics.values())) if len(source.sns_topics) == 1 else ""
+
+
+def _own_message(metadata: _Metadata, body: str, topic: str) -> Message:
+    return Message(
+        id=metadata.id,
+        type=metadata.type,
+        topic=topic,
+        key=metadata.key,
+        content_type=metadata.content_type,
+        payload=_payload(body, metadata.encoding),
+        version=metadata.version,
+        headers=metadata.headers or NO_HEADERS,
+        deliver_at=None if metadata.deliver_at is None else nearest_moment(metadata.deliver_at),
+        expires_at=None if metadata.expires_at is None else nearest_moment(metadata.expires_at),
+    )
+
+
+def _payload(body: str, encoding: str) -> bytes:
+    if encoding == "zlib-base85":
+        decompressor = zlib.decompressobj()
+        payload = decompressor.decompress(base64.b85decode(body), 2 * MAX_BYTES)
+        if not decompressor.eof:
+            raise ValueError("the compressed payload is truncated or too large")
+        return payload
+    if encoding == "base64":
+        return base64.b64decode(body, validate=True)
+    return b"" if encoding == "empty" else body.encode()
+
+
+def _foreign_message(
+    message_id: str, body: str, attributes: Mapping[str, str], topic: str, key: str | None
+) -> Message:
+    headers = {_EVENTS.received(name) or name: text for name, text in attributes.items()}
+    content_types = (
+        text for name, text in headers.items() if re.fullmatch("(?i)content[-_]?type", name)
+    )
+    message = Message(
+        id=headers.pop("postroom-id", message_id),
+        type=headers.pop(TYPE, topic),
+        topic=topic,
+        key=key,
+        content_type=next(content_types, "application/octet-stream"),
+        payload=body.encode(),
+        headers=headers or NO_HEADERS,
+    )
+    return received(message, typed=TYPE in attributes)
+
+
+def _notification(body: str) -> _Notification | None:
+    try:
+        return msgspec.json.decode(body, type=_Notification) if '"TopicArn"' in body else None
+    except _DECODE_ERRORS:
+        return None
+
+
+def _attributes_of(notification: _Notification) -> dict[str, str]:
+    attributes = {"sns-subject": notification.subject} if notification.subject else {}
+    for name, attribute in (notification.message_attributes or {}).items():
+        value = attribute.get("Value")
+        attributes[name] = value if isinstance(value, str) else json.dumps(value)
+        if attribute.get("Type") == "Binary":
+            with suppress(ValueError):
+                attributes[name] = decode_text(base64.b64decode(attributes[name], validate=True))
+    return attributes
+
+
+def _valid_unicode(text: str) -> str:
+    return text if text.isascii() else text.encode("utf-8", "backslashreplace").decode()

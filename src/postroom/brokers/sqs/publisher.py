@@ -1,0 +1,252 @@
+"""Publish in concurrent batches, with one result for each message and in order per key.
+
+A successful request can contain failed entries, whose successors the service accepts. Each key
+therefore has only one message in flight.
+"""
+
+import asyncio
+import logging
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+from postroom._internal.cache import BoundedCache
+from postroom._internal.tasks import task_group
+from postroom.broker import APPLY
+from postroom.brokers.results import BatchResults
+from postroom.brokers.sqs import errors
+from postroom.brokers.sqs.client import BATCH, Client, Fields, missing
+from postroom.brokers.sqs.mapping import Encoded
+from postroom.brokers.sqs.names import Names
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    NotAttempted,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+)
+from postroom.message import Message
+
+_BATCH_BYTES = 256 * 1024
+"""What every queue and topic accepts by default. A larger message is sent alone."""
+_SUBSCRIBED_FOR = 30.0
+"""Seconds between checks of a topic; an account may list subscriptions 30 times a second."""
+_PROBE = "postroom-ping"
+"""A name that need not exist: "not found" shows that the service accepts the credentials."""
+_log = logging.getLogger(__name__)
+
+Batch = dict[int, Encoded]
+"""Messages of one topic, by their positions in the call."""
+
+
+class _Call:
+    """The state of one call of `publish`: which messages may be sent next, and the results."""
+
+    def __init__(self, messages: Sequence[Message], encode: Callable[[Message], Encoded]) -> None:
+        self._messages, self._encode = messages, encode
+        self._results = BatchResults([message.key for message in messages])
+        self._ready: dict[str, deque[int]] = {}
+        self.successors: dict[str | None, deque[int]] = {}
+        """For each key, the messages that wait for an earlier one."""
+        self.in_flight: set[int] = set()
+        self.lookups: dict[str, asyncio.Task[str | BrokerError]] = {}
+        self.outage: BrokerError | None = None
+        self.answered = False
+        self.ended = asyncio.Event()
+        for position, message in enumerate(messages):
+            if message.key in self.successors:
+                self.successors[message.key].append(position)
+                continue
+            if message.key is not None:
+                self.successors[message.key] = deque()
+            self._ready.setdefault(message.topic, deque()).append(position)
+
+    def next_batch(self) -> tuple[str, Batch] | None:
+        while self._ready and self.outage is None:
+            topic = next(iter(self._ready))
+            positions, batch, size = self._ready.pop(topic), Batch(), 0
+            while positions and len(batch) < BATCH:
+                try:
+                    encoded = self._encode(self._messages[positions[0]])
+                except RefusedForGood as refusal:
+                    self._results.record(positions.popleft(), refusal)
+                    continue
+                size += encoded.size
+                if batch and size > _BATCH_BYTES:
+                    break
+                batch[positions.popleft()] = encoded
+            if positions:
+                self._ready[topic] = positions
+            if batch:
+                return topic, batch
+        return None
+
+    def record(self, position: int, result: BrokerError | None) -> None:
+        self.answered = True
+        self._results.record(position, result)
+        if isinstance(result, BrokerUnavailable | OutcomeUnknown):
+            self.outage = result
+        elif result is None and (waiting := self.successors.get(self._messages[position].key)):
+            following = waiting.popleft()
+            self._ready.setdefault(self._messages[following].topic, deque()).append(following)
+
+    def results(self, timeout_reason: str) -> list[BrokerError | None]:
+        for position in self.in_flight:
+            self.record(position, OutcomeUnknown(timeout_reason, timed_out=True))
+        for waiting in self.successors.values():
+            for position in waiting:
+                self._results.skip_if_stopped(position)
+        if self.answered and self.outage is None:
+            return self._results.as_list(NotAttempted("earlier batches used up the time"))
+        reason = self.outage.reason if self.outage else timeout_reason
+        return self._results.as_list(BrokerUnavailable(reason))
+
+
+class Publisher:
+    """Sends to queues and topics."""
+
+    def __init__(
+        self, client: Client, names: Names, encode: Callable[[Message], Encoded], max_requests: int
+    ) -> None:
+        self._client, self._names, self._encode = client, names, encode
+        self._max_requests = max_requests
+        self._requests = asyncio.Semaphore(max_requests)
+        self._calls: set[_Call] = set()
+        self._subscribed_at = BoundedCache[str, float]()
+        self._uses_sns = False
+
+    async def ping(self) -> None:
+        """Raise BrokerUnavailable unless the service last published to accepts the credentials."""
+        # A paused relay only pings, so one queue's state must not fail the ping for good.
+        with suppress(errors.NotFound, errors.AccessDenied):
+            name = self._names.prefix + _PROBE
+            if self._uses_sns:
+                await self._client.subscriptions(name)
+            else:
+                await self._client.queue_url(name, cached=False)
+
+    async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
+        """Return one result per message by this event loop time."""
+        call = _Call(messages, self._encode)
+        earlier = [other for other in self._calls if other.successors.keys() & call.successors]
+        self._calls.add(call)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(until):
+                    for other in earlier:
+                        await other.ended.wait()
+                    # A request that starts late would time out, which looks like an outage.
+                    await self._send_all(call, last_start=(_now() + until) / 2)
+        finally:
+            self._calls.remove(call)
+            call.ended.set()
+        return call.results(f"{self._client.options.address.place} did not answer in time")
+
+    async def _send_all(self, call: _Call, *, last_start: float) -> None:
+        running: set[asyncio.Task[None]] = set()
+        async with task_group() as group:
+            while True:
+                may_start = len(running) < self._max_requests and _now() < last_start
+                if may_start and (ready := call.next_batch()):
+                    topic, batch = ready
+                    if topic not in call.lookups:
+                        call.lookups[topic] = group.create_task(self._look_up(topic))
+                    running.add(group.create_task(self._send(call, topic, batch)))
+                elif running:
+                    _, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+                else:
+                    return
+
+    async def _send(self, call: _Call, topic: str, batch: Batch) -> None:
+        target = await call.lookups[topic]
+        if isinstance(target, BrokerError):
+            for position in batch:
+                call.record(position, target)
+            return
+        async with self._requests:
+            call.in_flight.update(batch)
+            results = await self._request(topic, target, [item.fields for item in batch.values()])
+            call.in_flight.difference_update(batch)
+        refused = []
+        for position, error in zip(batch, results, strict=True):
+            if isinstance(error, errors.InvalidRequest) and len(batch) > 1:
+                refused.append(position)
+            else:
+                call.record(position, error and self._result(error, topic))
+        # The service may refuse a whole batch for one entry, or for its total size.
+        for position in refused:
+            await self._send(call, topic, {position: batch[position]})
+
+    async def _request(
+        self, topic: str, target: str, entries: Sequence[Fields]
+    ) -> list[BrokerUnavailable | None]:
+        # Only throttling proves that nothing was sent, which an at-most-once route depends on.
+        send, retry = self._client.call_batch, (errors.Throttled,)
+        if self._names.is_queue(topic):
+            return await send("sqs:SendMessageBatch", entries, retry=retry, QueueUrl=target)
+        entries = [
+            {"Message" if name == "MessageBody" else name: value for name, value in entry.items()}
+            for entry in entries
+        ]
+        return await send("sns:PublishBatch", entries, retry=retry, TopicArn=target)
+
+    async def _look_up(self, topic: str) -> str | BrokerError:
+        """Return the queue's URL, the topic's ARN, or the result of all of its messages."""
+        try:
+            if self._names.is_queue(topic):
+                self._uses_sns = False
+                return await self._client.queue_url(self._names.queue(topic))
+            name = self._names.sns_topic(topic)
+            arn = await self._client.topic_arn(name)
+            self._uses_sns = True
+            if await self._may_have_subscribers(name):
+                return arn
+        except (errors.NotFound, errors.AccessDenied) as error:
+            return self._result(error, topic)
+        except BrokerUnavailable as error:
+            return BrokerUnavailable(error.reason)
+        return RefusedForNow(f"topic {name} has no subscription: {APPLY}", no_subscribers=True)
+
+    async def _may_have_subscribers(self, name: str) -> bool:
+        """Check first, because SNS confirms and drops what has no subscriber. Raises NotFound."""
+        if _now() - self._subscribed_at.get(name, -math.inf) < _SUBSCRIBED_FOR:
+            return True
+        try:
+            subscriptions = await self._client.subscriptions(name)
+        except errors.AccessDenied:
+            if name not in self._subscribed_at:
+                _log.warning(
+                    "topic %s drops messages if it has no subscription, and this process cannot "
+                    "check that: allow sns:ListSubscriptionsByTopic",
+                    name,
+                )
+        else:
+            if subscriptions is None:
+                raise missing("topic", name)
+            if not subscriptions:
+                return False
+        self._subscribed_at[name] = _now()
+        return True
+
+    def _result(self, error: BrokerUnavailable, topic: str) -> BrokerError:
+        match error:
+            case errors.NotFound() if self._names.is_queue(topic):
+                # Never `no_subscribers`: SQS says the same of a queue that may not be accessed.
+                return RefusedForNow(missing("queue", self._names.queue(topic)).reason)
+            case errors.NotFound():
+                reason = missing("topic", self._names.sns_topic(topic)).reason
+                return RefusedForNow(reason, no_subscribers=True)
+            case errors.InvalidMessage():
+                return RefusedForGood(error.reason)
+            case errors.InvalidRequest() | errors.AccessDenied():
+                return RefusedForNow(error.reason)
+            case errors.ConnectionLost() | errors.TimedOut():
+                return OutcomeUnknown(error.reason, timed_out=isinstance(error, errors.TimedOut))
+            case _:
+                return BrokerUnavailable(error.reason)
+
+
+def _now() -> float:
+    return asyncio.get_running_loop().time()

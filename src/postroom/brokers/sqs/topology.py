@@ -1,0 +1,259 @@
+"""Describe, create and delete the queues, topics, subscriptions and policies of groups."""
+
+import asyncio
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from postroom._internal.tasks import for_each
+from postroom.broker import ALL_TOPICS, TopologyPart
+from postroom.brokers.sqs import errors, policy
+from postroom.brokers.sqs.catalog import Catalog, message_count, tags_of
+from postroom.brokers.sqs.client import Client, Fields, missing
+from postroom.brokers.sqs.names import FIFO, Names, Source
+from postroom.errors import InvalidOperation, SettingsError
+
+MAX_RETENTION = 14 * 24 * 3600
+_MAX_TAG = 256
+_CREATION_SECONDS = 5
+_FIFO_QUEUE = {
+    "FifoQueue": "true",
+    "DeduplicationScope": "messageGroup",
+    "FifoThroughputLimit": "perMessageGroupId",
+}
+_FIFO_TOPIC = {"FifoTopic": "true", "FifoThroughputScope": "MessageGroup"}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Layout:
+    """The options that decide what is created."""
+
+    names: Names
+    raw_delivery: bool
+    filters: Mapping[str, Mapping[str, object]]
+    """The filter policy for the subscriptions of each group."""
+
+    def __post_init__(self) -> None:
+        """Raise ValueError for invalid filters."""
+        policies = self.filters.values() if isinstance(self.filters, Mapping) else [None]
+        if not all(isinstance(item, dict) and item for item in policies):
+            raise ValueError(
+                'filters must map groups to filter policies, as in {"billing": {"region": ["eu"]}}'
+            )
+
+    def plan(self, groups: Mapping[str, Sequence[str]]) -> list[Source]:
+        """Return the groups' sources. Raises ValueError if two would share a queue."""
+        by_queue: dict[str, Source] = {}
+        for group, topics in groups.items():
+            for source in self.names.sources(group, topics):
+                if (other := by_queue.setdefault(source.queue, source)) != source:
+                    raise ValueError(_conflict(source, other))
+                if max(map(len, tags_of(source).values())) > _MAX_TAG:
+                    raise ValueError(f"the group or topic of {source.queue} is too long: rename it")
+                if group in self.filters and source.topic != ALL_TOPICS:
+                    raise ValueError(f"queue {source.queue} cannot have a filter: use an SNS topic")
+        return list(by_queue.values())
+
+    def parts(self, groups: Mapping[str, Sequence[str]]) -> list[TopologyPart]:
+        """Return what the groups need, and the queues of the option `queues`."""
+        parts = [part for source in self.plan(groups) for part in self._parts(source)]
+        parts += [_queue_part(self.names.queue(topic)) for topic in self.names.queues]
+        return list(dict.fromkeys(parts))
+
+    def subscription_attributes(self, group: str) -> dict[str, str]:
+        """Return the settings of a group's new subscriptions."""
+        attributes = {"RawMessageDelivery": json.dumps(self.raw_delivery)}
+        if group in self.filters:
+            attributes["FilterPolicy"] = json.dumps(self.filters[group])
+        return attributes
+
+    def _parts(self, source: Source) -> Iterator[TopologyPart]:
+        yield _queue_part(source.queue)
+        yield _queue_part(source.dead_queue)
+        tags = _listed(tags_of(source))
+        yield TopologyPart(kind="queue", name=source.lock_queue, detail=f"FIFO, tags {tags}")
+        if source.sns_topics:
+            detail = f"SNS may send from this account's topics {self.names.prefix}*"
+            yield TopologyPart(kind="queue policy", name=source.queue, detail=detail)
+        for name in source.sns_topics:
+            yield TopologyPart(kind="topic", name=name, detail=_type_of(name))
+            detail = _listed(self.subscription_attributes(source.group))
+            yield TopologyPart(kind="subscription", name=f"{name} -> {source.queue}", detail=detail)
+
+
+class Builder:
+    """Creates what is missing. Of existing resources, it changes only the queue's policy."""
+
+    def __init__(self, client: Client, catalog: Catalog, layout: Layout) -> None:
+        self._client, self._catalog, self._layout = client, catalog, layout
+        self._names = layout.names
+
+    async def apply(self, sources: Sequence[Source], queues: Sequence[str] = ()) -> None:
+        """Create the sources, and these queues without a group. Raises SettingsError."""
+        await self.require_ownership(sources)
+        try:
+            await for_each(sources, self._create_source)
+            await for_each(map(self._names.queue, queues), self._create_queue)
+        except errors.InvalidRequest as error:
+            raise SettingsError(error.reason) from error
+
+    async def require_ownership(self, sources: Sequence[Source]) -> bool:
+        """Return whether Postroom created any. Raises SettingsError if it did for another group."""
+        owners = await for_each((source.lock_queue for source in sources), self._catalog.owner)
+        for source, owner in zip(sources, owners, strict=True):
+            if owner is not None and owner.group != source.group:
+                raise SettingsError(
+                    f"{_conflict(source, owner)}; if {owner.group} was renamed, delete the queue "
+                    f"{source.lock_queue} and apply the topology again"
+                )
+        return any(owners)
+
+    async def drop(self, source: Source, topics: Sequence[str] | None) -> int:
+        """Unsubscribe a group; return how many messages were deleted with its queues."""
+        if source.topic != ALL_TOPICS:
+            if topics is None or source.topic in topics:
+                await self._delete_queue(source.lock_queue)  # senders still use the queue itself
+            return 0
+        if (attributes := await self._client.queue_attributes(source.queue)) is None:
+            return 0
+        if topics is None and await self._catalog.owner(source.lock_queue) != source:
+            raise InvalidOperation(
+                f"Postroom did not create the queue {source.queue}, so it may belong to another "
+                "application",
+                fix="name the topics whose subscription is to be deleted",
+            )
+        await self._unsubscribe(attributes["QueueArn"], topics)
+        if topics is not None:
+            return 0
+        count = sum(await for_each((source.queue, source.dead_queue), self._delete_queue))
+        await self._delete_queue(source.lock_queue)
+        return count
+
+    async def _create_source(self, source: Source) -> None:
+        admission = await self._with_topics("", source) if source.sns_topics else None
+        await self._create_queue(source.queue, queue_policy=admission)
+        await self._create_queue(source.dead_queue)
+        await self._create_queue(source.lock_queue, tags_of(source))
+        if source.sns_topics:
+            queue_arn = await self._admit_topics(source)
+            await for_each(source.sns_topics, lambda name: self._subscribe(source, queue_arn, name))
+
+    async def _create_queue(
+        self, name: str, tags: Mapping[str, str] | None = None, queue_policy: str | None = None
+    ) -> None:
+        if await self._client.queue_attributes(name) is not None:
+            return
+        with suppress(errors.AccessDenied):
+            if not tags and await self._client.queue_attributes(other := _other_type(name)):
+                raise _wrong_type("queue", other)
+        attributes = {"MessageRetentionPeriod": str(MAX_RETENTION)}
+        attributes |= _FIFO_QUEUE if name.endswith(FIFO) else {}
+        attributes |= {"Policy": queue_policy} if queue_policy else {}
+        tagging: Fields = {"tags": tags} if tags else {}
+        await self._client.call("sqs:CreateQueue", QueueName=name, Attributes=attributes, **tagging)
+        await self._wait_for_queue(name)
+
+    async def _wait_for_queue(self, name: str) -> dict[str, str]:
+        """Return a queue's attributes; a new queue can take a second to appear."""
+        for _ in range(_CREATION_SECONDS):
+            if attributes := await self._client.queue_attributes(name):
+                return attributes
+            await asyncio.sleep(1)
+        raise missing("queue", name)
+
+    async def _with_topics(self, current: str, source: Source) -> str:
+        """Add one statement for all topics to a policy.
+
+        Concurrent edits of a list would undo each other, and SNS drops messages during the minute
+        that a change can take to apply.
+        """
+        pattern = await self._client.topic_arn(f"{self._names.prefix}*")
+        return policy.with_statement(current, await self._client.queue_arn(source.queue), pattern)
+
+    async def _admit_topics(self, source: Source) -> str:
+        """Let SNS send to the queue, and return its ARN."""
+        client = self._client
+        attributes = await self._wait_for_queue(source.queue)
+        queue_arn, current = attributes["QueueArn"], attributes.get("Policy", "")
+        topic_arns = [await client.topic_arn(name) for name in source.sns_topics]
+        if any(policy.admits(current, queue_arn, arn) is False for arn in topic_arns):
+            changed = await self._with_topics(current, source)
+            if any(policy.admits(changed, queue_arn, arn) is False for arn in topic_arns):
+                raise SettingsError(
+                    f"the policy of queue {source.queue} denies SNS the action sqs:SendMessage: "
+                    "remove that statement"
+                )
+            url = await client.queue_url(source.queue)
+            await client.call(
+                "sqs:SetQueueAttributes", QueueUrl=url, Attributes={"Policy": changed}
+            )
+        return queue_arn
+
+    async def _subscribe(self, source: Source, queue_arn: str, topic: str) -> None:
+        client = self._client
+        if (subscriptions := await client.subscriptions(topic)) is None:
+            with suppress(errors.AccessDenied):
+                if await client.subscriptions(other := _other_type(topic)) is not None:
+                    raise _wrong_type("topic", other)
+            settings: Fields = {"Attributes": _FIFO_TOPIC} if source.fifo else {}
+            await client.call("sns:CreateTopic", Name=topic, **settings)
+        if not any(item["Endpoint"] == queue_arn for item in subscriptions or ()):
+            await client.call(
+                "sns:Subscribe",
+                TopicArn=await client.topic_arn(topic),
+                Protocol="sqs",
+                Endpoint=queue_arn,
+                Attributes=self._layout.subscription_attributes(source.group),
+            )
+
+    async def _unsubscribe(self, queue_arn: str, topics: Sequence[str] | None) -> None:
+        if topics is None:
+            subscriptions = await self._client.list_all("sns:ListSubscriptions", "Subscriptions")
+        else:
+            lists = await for_each(map(self._names.sns_topic, topics), self._client.subscriptions)
+            subscriptions = [item for items in lists for item in items or ()]
+        for item in subscriptions:
+            if item["Endpoint"] == queue_arn and item["SubscriptionArn"].startswith("arn:"):
+                await self._client.call("sns:Unsubscribe", SubscriptionArn=item["SubscriptionArn"])
+
+    async def _delete_queue(self, name: str) -> int:
+        if attributes := await self._client.queue_attributes(name):
+            await self._client.call("sqs:DeleteQueue", QueueUrl=await self._client.queue_url(name))
+        return message_count(attributes)
+
+
+def _conflict(source: Source, other: Source) -> str:
+    """Describe two sources that are the same queue."""
+    if source.group == other.group:
+        return f"group {source.group} would use the queue {source.queue} twice: rename the group"
+    return (
+        f"the groups {other.group} and {source.group} would each get only a part of the queue "
+        f"{source.queue}: use an SNS topic, or a queue for each"
+    )
+
+
+def _other_type(name: str) -> str:
+    return name.removesuffix(FIFO) if name.endswith(FIFO) else name + FIFO
+
+
+def _wrong_type(kind: str, existing: str) -> SettingsError:
+    """Refuse a second resource, which would get none of the existing one's messages."""
+    kind, fix = (
+        (f"FIFO {kind}", "remove") if existing.endswith(FIFO) else (f"standard {kind}", "add")
+    )
+    return SettingsError(
+        f"{existing} exists as a {kind}: {fix} the option fifo=false, or choose another name"
+    )
+
+
+def _type_of(name: str) -> str:
+    return "FIFO, high throughput" if name.endswith(FIFO) else "standard (no order)"
+
+
+def _queue_part(name: str) -> TopologyPart:
+    return TopologyPart(kind="queue", name=name, detail=f"{_type_of(name)}, retention 14 days")
+
+
+def _listed(settings: Mapping[str, str]) -> str:
+    return ", ".join(f"{name}={value}" for name, value in settings.items())

@@ -1,0 +1,42 @@
+"""Parse `sqs://REGION` and the endpoint. No error quotes either, because it may hold a secret."""
+
+import re
+from dataclasses import dataclass, field
+from urllib.parse import unquote
+
+_URL = re.compile(r"(?i:sqs)://(?:([^:@/]*)(?::([^@/]*))?@)?([^@]*?)/?")
+_REGION = re.compile(r"[a-z]+(?:-[a-z]+)*(?:-?[0-9]+)?")
+_ENDPOINT = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[\w./-]*)?", re.ASCII)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Address:
+    """Where to connect, and the URL's credentials."""
+
+    region: str
+    endpoint: str | None
+    access_key: str | None = field(repr=False)
+    secret_key: str | None = field(repr=False)
+
+    @property
+    def place(self) -> str:
+        """The endpoint or the region, safe to print."""
+        return self.endpoint or f"AWS region {self.region}"
+
+
+def parse(url: str, endpoint: str | None = None) -> Address:
+    """Raise ValueError for an invalid URL or endpoint."""
+    match = _URL.fullmatch(url.strip())
+    if match is None or not _REGION.fullmatch(match[3]) or match[3] == "localhost":
+        raise ValueError(
+            "the URL must name only a region, as in sqs://eu-west-1; give a queue in the option "
+            "queues, and a server as in endpoint=http://localhost:9324"
+        )
+    access_key, secret_key = (unquote(part) if part else None for part in match.group(1, 2))
+    if (access_key is None) != (secret_key is None):
+        raise ValueError("give both the access key id and the secret access key, or neither")
+    if endpoint is not None and not _ENDPOINT.fullmatch(endpoint):
+        raise ValueError(
+            "endpoint must be a URL without credentials, such as http://localhost:9324"
+        )
+    return Address(region=match[3], endpoint=endpoint, access_key=access_key, secret_key=secret_key)
