@@ -106,6 +106,7 @@ nav:
       - drivers/nats.md
       - drivers/redis.md
       - drivers/servicebus.md
+      - drivers/sqs.md
   - Reference:
       - reference/api.md
       - reference/python.md

@@ -14,7 +14,7 @@ MODULES = """
     broker codecs connections consumer errors events ids operations outcome relay settings statement
     store integrations.sqlalchemy stores.memory stores.postgresql stores.sqlite
     brokers.kafka brokers.memory brokers.nats brokers.rabbitmq brokers.redis brokers.sqlite
-    brokers.servicebus stores.mssql stores.mysql diagnostics outboxes web
+    brokers.servicebus brokers.sqs stores.mssql stores.mysql diagnostics outboxes web
     integrations.alembic integrations.asgi integrations.django integrations.django.admin
     integrations.django.operations integrations.django.testing
     testing.clock testing.delivering testing.fixtures testing.recording testing.scripted

@@ -22,6 +22,7 @@ BROKERS: Mapping[str, str] = {
     "NATS": "nats://127.0.0.1",
     "Redis": "redis://127.0.0.1/",
     "Service Bus": "servicebus://shop",
+    "SQS": "sqs://eu-west-1",
 }
 
 

@@ -6,6 +6,7 @@ from postroom.brokers.kafka import url as kafka
 from postroom.brokers.nats import url as nats
 from postroom.brokers.redis import url as redis
 from postroom.brokers.servicebus import url as servicebus
+from postroom.brokers.sqs import url as sqs
 
 SEEDS = [
     b"kafka://ann:p%40w@a:1,[::1]:2/?linger.ms=5&acks=all",
@@ -17,6 +18,7 @@ SEEDS = [
     b"rediss://a?ssl_cert_reqs=CERT_NONE&ssl_check_hostname=false&password=x&ssl=true",
     b"Endpoint=sb://a.b/;SharedAccessKeyName=n;SharedAccessKey=k+/=;EntityPath=q",
     b"servicebus://n:k%2F@[::1]:1?emulator=true",
+    b"sqs://id:k%2F@us-gov-west-1/",
 ]
 
 
@@ -31,6 +33,8 @@ def check(data: bytes) -> None:
         servers.append(f"{found.host}:{found.port}")
     with suppress(ValueError):
         assert servicebus.parse(url).host
+    with suppress(ValueError):
+        assert sqs.parse(url).region.isascii()
     for server in servers:
         host, _, port = server.rpartition(":")
         assert host

@@ -1,5 +1,11 @@
 """The SQS driver keeps the contract: queues on ElasticMQ, and SNS topics on moto."""
 
+import asyncio
+import os
+import subprocess
+import sys
+from contextlib import closing
+
 import pytest
 
 from postroom.testing.conformance import sqs_suite
@@ -42,3 +48,24 @@ class TestSnsTopics(sqs_suite.SqsSuite):
 
     def url(self):
         return f"{self.server.url}&wait_time=0s"
+
+
+@pytest.mark.soak
+async def test_the_documented_command_runs_and_cleans_up(sns, tmp_path):
+    module, region = "postroom.testing.conformance.own_account", "eu-north-1"  # no other test's
+    url = f"sqs://test:dummy-secret@{region}?endpoint={sns.endpoint}"
+
+    ended = await asyncio.to_thread(
+        subprocess.run,
+        [sys.executable, "-m", "pytest", "--tb=short", "--pyargs", module, "-k", "only_subscribed"],
+        cwd=tmp_path,
+        env={**os.environ, "POSTROOM_TEST_BROKER": url},
+        capture_output=True,
+        text=True,
+    )
+
+    assert (ended.returncode, "3 passed" in ended.stdout) == (0, True), ended.stdout
+    with closing(sns.session.client("sqs", region, endpoint_url=sns.endpoint)) as client:
+        assert not client.list_queues().get("QueueUrls")
+    with closing(sns.session.client("sns", region, endpoint_url=sns.endpoint)) as client:
+        assert not client.list_topics()["Topics"]

@@ -30,7 +30,13 @@ from postroom.brokers.sqs.topology import Builder, Layout
 from postroom.brokers.sqs.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerError, BrokerUnavailable, ListingUnavailable, SettingsError
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    ListingUnavailable,
+    RefusedForGood,
+    SettingsError,
+)
 from postroom.message import Message
 
 _log = logging.getLogger(__name__)
@@ -320,7 +326,14 @@ class SqsBroker:
     def _encode(self, message: Message) -> mapping.Encoded:
         if self._limit is not None and len(message.payload) > self._limit:
             raise too_large(len(message.payload), self._limit)
-        return mapping.encode(message, fifo=self._names.fifo, attributes=self._attributes)
+        encoded = mapping.encode(message, fifo=self._names.fifo, attributes=self._attributes)
+        limit = mapping.QUEUE_BYTES if self._names.is_queue(message.topic) else mapping.TOPIC_BYTES
+        if encoded.size > limit:
+            raise RefusedForGood(
+                f"it has {encoded.size} bytes with its headers and encoding, which is over the "
+                f"limit of {limit} for {message.topic}"
+            )
+        return encoded
 
 
 def _seconds(name: str, value: timedelta, least: int, most: int) -> int:

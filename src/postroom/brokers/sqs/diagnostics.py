@@ -19,7 +19,6 @@ CREATE = "run `postroom topology MODULE:CONSUMER --apply`"
 ALLOW = "allow that action"
 _RAISE_RETENTION = f"set its MessageRetentionPeriod to {MAX_RETENTION} (14 days)"
 _DEFAULT_RETENTION = 4 * 24 * 3600
-_SNS_BYTES = 256 * 1024
 _FEW_RECEIVES = 100
 _LARGE_BACKLOG = 100_000
 
@@ -81,11 +80,11 @@ class Diagnostics:
     async def message_limit(self) -> int | None:
         """Return what fits in every known queue and topic, also if it needs base64."""
         limit = min(await for_each(self._known.topics, self._limit), default=None)
-        return limit and min(limit, mapping.MAX_BYTES - mapping.DEAD_LETTER_BYTES) * 3 // 4
+        return limit and min(limit, mapping.QUEUE_BYTES) * 3 // 4
 
     async def _limit(self, topic: str) -> int:
         if not self._names.is_queue(topic):
-            return _SNS_BYTES
+            return mapping.TOPIC_BYTES
         return _size_of(await self._client.queue_attributes(self._names.queue(topic)) or {})
 
     async def _check_if_it_exists(self, source: Source) -> list[Problem]:
@@ -214,7 +213,7 @@ def _queue_limits(source: Source, queue: Attributes) -> Iterator[Problem]:
             problem=f"queue {source.queue} takes {_size_of(queue)} bytes, and SNS drops a message "
             "that is larger with its envelope",
             fix=f"set its MaximumMessageSize to {mapping.MAX_BYTES}",
-            advisory=_size_of(queue) >= _SNS_BYTES,
+            advisory=_size_of(queue) >= mapping.TOPIC_BYTES,
         )
     if source.fifo and message_count(queue) >= _LARGE_BACKLOG:
         yield Problem(

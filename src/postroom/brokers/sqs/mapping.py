@@ -25,8 +25,10 @@ from postroom.message import NO_HEADERS, REPLAY, Message
 METADATA, TYPE = "postroom", "postroom-type"
 """The attributes of every message. The type is a copy, for filter policies."""
 MAX_BYTES = 1024 * 1024
-DEAD_LETTER_BYTES = 8 * 1024
-"""Room that a published message leaves for the reason of its dead letter."""
+QUEUE_BYTES = MAX_BYTES - 8 * 1024
+"""The limit for a publish, which leaves room for the reason of a dead letter."""
+TOPIC_BYTES = 256 * 1024
+"""SNS's default limit. With its envelope, a larger message could exceed the limit of a queue."""
 
 _MAX_COPIED = 7
 _ATTRIBUTE_NAME = re.compile(r"(?!aws\.|amazon\.|postroom(-type)?$)[\w-]+(\.[\w-]+)*", re.ASCII)
@@ -52,7 +54,7 @@ class _Metadata(msgspec.Struct, omit_defaults=True, kw_only=True):
     type: str
     topic: str = ""
     key: str | None = None
-    content_type: str = "application/json"
+    content_type: str
     version: int | None = None
     deliver_at: int | None = None
     expires_at: int | None = None
@@ -100,11 +102,6 @@ def encode(message: Message, *, fifo: bool, attributes: Collection[str] = ()) ->
             encoded.fields.update(fifo_fields(message.key, _deduplication_id(message)))
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
-    if encoded.size > MAX_BYTES - DEAD_LETTER_BYTES:
-        raise RefusedForGood(
-            f"it has {encoded.size} bytes with its headers and encoding, which is over the limit "
-            f"of {MAX_BYTES - DEAD_LETTER_BYTES} for SQS"
-        )
     return encoded
 
 
@@ -208,7 +205,7 @@ def _topic(source: Source, sns_topic: str | None) -> str:
     """Return the topic; empty for a raw delivery that may be from one of several."""
     if source.topic != ALL_TOPICS:
         return source.topic
-    if sns_topic is not None:
+    if sns_topic:
         return source.sns_topics.get(sns_topic, sns_topic.removesuffix(FIFO))
     return next(iter(source.sns_topics.values())) if len(source.sns_topics) == 1 else ""
 
@@ -245,7 +242,7 @@ def _foreign_message(
 ) -> Message:
     headers = {_EVENTS.received(name) or name: text for name, text in attributes.items()}
     content_types = (
-        text for name, text in headers.items() if re.fullmatch("(?i)content[-_]?type", name)
+        text for name, text in attributes.items() if re.fullmatch("(?i)content[-_]?type", name)
     )
     message = Message(
         id=headers.pop("postroom-id", message_id),

@@ -17,7 +17,7 @@ from postroom.broker import APPLY
 from postroom.brokers.results import BatchResults
 from postroom.brokers.sqs import errors
 from postroom.brokers.sqs.client import BATCH, Client, Fields, missing
-from postroom.brokers.sqs.mapping import Encoded
+from postroom.brokers.sqs.mapping import TOPIC_BYTES, Encoded
 from postroom.brokers.sqs.names import Names
 from postroom.errors import (
     BrokerError,
@@ -29,8 +29,6 @@ from postroom.errors import (
 )
 from postroom.message import Message
 
-_BATCH_BYTES = 256 * 1024
-"""What every queue and topic accepts by default. A larger message is sent alone."""
 _SUBSCRIBED_FOR = 30.0
 """Seconds between checks of a topic; an account may list subscriptions 30 times a second."""
 _PROBE = "postroom-ping"
@@ -74,7 +72,7 @@ class _Call:
                     self._results.record(positions.popleft(), refusal)
                     continue
                 size += encoded.size
-                if batch and size > _BATCH_BYTES:
+                if batch and size > TOPIC_BYTES:  # older queues have that limit too
                     break
                 batch[positions.popleft()] = encoded
             if positions:

@@ -2,9 +2,10 @@
 
 import asyncio
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 
 from postroom._internal.tasks import for_each
 from postroom.broker import ALL_TOPICS, TopologyPart
@@ -92,9 +93,18 @@ class Builder:
     async def apply(self, sources: Sequence[Source], queues: Sequence[str] = ()) -> None:
         """Create the sources, and these queues without a group. Raises SettingsError."""
         await self.require_ownership(sources)
+        unowned = [self._names.queue(topic) for topic in queues]
+        await for_each(
+            {*unowned, *(source.queue for source in sources)},
+            partial(_require_type, "queue", self._client.queue_attributes),
+        )
+        await for_each(
+            {topic for source in sources for topic in source.sns_topics},
+            partial(_require_type, "topic", self._client.subscriptions),
+        )
         try:
             await for_each(sources, self._create_source)
-            await for_each(map(self._names.queue, queues), self._create_queue)
+            await for_each(unowned, self._create_queue)
         except errors.InvalidRequest as error:
             raise SettingsError(error.reason) from error
 
@@ -144,9 +154,6 @@ class Builder:
     ) -> None:
         if await self._client.queue_attributes(name) is not None:
             return
-        with suppress(errors.AccessDenied):
-            if not tags and await self._client.queue_attributes(other := _other_type(name)):
-                raise _wrong_type("queue", other)
         attributes = {"MessageRetentionPeriod": str(MAX_RETENTION)}
         attributes |= _FIFO_QUEUE if name.endswith(FIFO) else {}
         attributes |= {"Policy": queue_policy} if queue_policy else {}
@@ -193,9 +200,6 @@ class Builder:
     async def _subscribe(self, source: Source, queue_arn: str, topic: str) -> None:
         client = self._client
         if (subscriptions := await client.subscriptions(topic)) is None:
-            with suppress(errors.AccessDenied):
-                if await client.subscriptions(other := _other_type(topic)) is not None:
-                    raise _wrong_type("topic", other)
             settings: Fields = {"Attributes": _FIFO_TOPIC} if source.fifo else {}
             await client.call("sns:CreateTopic", Name=topic, **settings)
         if not any(item["Endpoint"] == queue_arn for item in subscriptions or ()):
@@ -233,18 +237,18 @@ def _conflict(source: Source, other: Source) -> str:
     )
 
 
-def _other_type(name: str) -> str:
-    return name.removesuffix(FIFO) if name.endswith(FIFO) else name + FIFO
-
-
-def _wrong_type(kind: str, existing: str) -> SettingsError:
-    """Refuse a second resource, which would get none of the existing one's messages."""
-    kind, fix = (
-        (f"FIFO {kind}", "remove") if existing.endswith(FIFO) else (f"standard {kind}", "add")
-    )
-    return SettingsError(
-        f"{existing} exists as a {kind}: {fix} the option fifo=false, or choose another name"
-    )
+async def _require_type(kind: str, look_up: Callable[[str], Awaitable[object]], name: str) -> None:
+    """Refuse a new resource beside one of the other type, whose messages it would not get."""
+    if name.endswith(FIFO):
+        other, other_type, fix = name.removesuffix(FIFO), "standard", "add"
+    else:
+        other, other_type, fix = name + FIFO, "FIFO", "remove"
+    with suppress(errors.AccessDenied):
+        if await look_up(name) is None and await look_up(other) is not None:
+            raise SettingsError(
+                f"{other} exists as a {other_type} {kind}: {fix} the option fifo=false, or choose "
+                "another name"
+            )
 
 
 def _type_of(name: str) -> str:

@@ -1,0 +1,237 @@
+"""Each message gets its own result, and a failure stops only its key."""
+
+import asyncio
+import socket
+import sqlite3
+import threading
+from contextlib import closing
+
+import pytest
+
+from postroom import Postroom, Settings
+from postroom.errors import (
+    BrokerUnavailable,
+    NotAttempted,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+)
+from postroom.message import new_id
+from postroom.operations import Operations, Selection
+from tests.brokers.relaying import settled
+from tests.brokers.sqs.fixtures import (
+    SECOND,
+    TIMEOUT,
+    attempt,
+    cut,
+    error,
+    message,
+    on_calls,
+    publish,
+)
+
+SEND = "SendMessageBatch"
+
+
+def groups_of(requests):
+    return [[entry["MessageGroupId"] for entry in request["Entries"]] for request in requests]
+
+
+async def test_a_batch_has_ten_messages_and_one_of_each_key(sqs):
+    broker = await sqs.broker("billing")
+
+    await publish(broker, *(message(f"{key}-{n}", str(key)) for key in range(20) for n in range(2)))
+
+    assert [len(set(groups)) for groups in groups_of(sqs.requests[SEND])] == [10] * 4
+
+
+async def test_concurrent_calls_keep_the_order_of_a_key(sqs):
+    broker = await sqs.broker("billing")
+
+    await asyncio.gather(
+        *(publish(broker, *(message(name, "k") for name in names)) for names in ("abc", "de", "f"))
+    )
+
+    assert sqs.take_all() == list("abcdef")
+
+
+@pytest.mark.parametrize(
+    ("code", "sender_fault", "result"),
+    [
+        ("InternalError", False, BrokerUnavailable),
+        ("RequestThrottled", True, BrokerUnavailable),
+        ("InvalidMessageContents", True, RefusedForGood),
+        ("SomethingNew", True, RefusedForNow),
+    ],
+)
+async def test_a_failed_entry_stops_its_key(sqs, code, sender_fault, result):
+    broker = await sqs.broker("billing")
+
+    def fail_first(reply):
+        reply["Successful"] = [entry for entry in reply["Successful"] if entry["Id"] != "0"]
+        reply["Failed"] = [{"Id": "0", "Code": code, "SenderFault": sender_fault}]
+
+    sqs.after[SEND] = fail_first
+
+    results = await attempt(broker, message("k1", "k"), message("k2", "k"), message("l1", "l"))
+
+    assert results == [result, NotAttempted, None]
+    assert "k2" not in sqs.take_all()
+
+
+async def test_errors_of_a_whole_request(sqs):
+    broker = await sqs.broker("billing")
+    cases = {
+        ("RequestThrottled", 403): BrokerUnavailable,
+        ("ThrottlingException", 400): BrokerUnavailable,
+        ("KMS.ThrottlingException", 400): BrokerUnavailable,
+        ("KMS.NotFoundException", 400): BrokerUnavailable,
+        ("KmsAccessDenied", 400): BrokerUnavailable,
+        ("ServiceUnavailable", 503): BrokerUnavailable,
+        ("403", 403): BrokerUnavailable,
+        ("ExpiredToken", 403): BrokerUnavailable,
+        ("AccessDenied", 403): RefusedForNow,
+        ("AWS.SimpleQueueService.NonExistentQueue", 400): RefusedForNow,
+        ("InvalidParameterValue", 400): RefusedForNow,
+        ("InvalidParameterValue", 400, "Message must be shorter than 1024 bytes."): RefusedForGood,
+        ("AWS.SimpleQueueService.BatchRequestTooLong", 400): RefusedForGood,
+    }
+
+    for reply, result in cases.items():
+        sqs.before[SEND] = error(*reply)
+        assert await attempt(broker, message("a"), message("b")) == [result] * 2, reply
+
+
+@pytest.mark.parametrize("code", ["RequestThrottled", "BatchRequestTooLong"])
+async def test_a_throttled_or_long_batch_is_sent_within_the_call(sqs, code):
+    broker = await sqs.broker("billing")
+    sqs.before[SEND] = on_calls({1}, error(code))
+
+    await publish(broker, message("a", "k"), message("b", "l"), message("c", "k"))
+
+    assert sorted(sqs.take_all()) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("fault", [cut, dict.clear])
+async def test_a_resend_after_a_lost_response_is_absorbed(sqs, fault):
+    broker = await sqs.broker("billing")
+    sqs.after[SEND] = on_calls({1}, fault)
+
+    results = await attempt(broker, message("a", "k"), message("b", "k"))
+    await publish(broker, message("a", "k", headers={"postroom-epoch": "2"}), message("b", "k"))
+
+    assert results == [OutcomeUnknown, NotAttempted]
+    assert sqs.take_all() == ["a", "b"]
+
+
+async def test_different_messages_with_one_id_are_not_absorbed(sqs):
+    broker = await sqs.broker("billing")
+    variants = [{}, {"payload": b"1"}, {"type": "other"}, {"headers": {"postroom-outbox": "acme"}}]
+
+    await publish(broker, *(message("1", "k", **fields) for fields in variants))
+
+    assert sqs.take_all() == ["1"] * 4
+
+
+async def test_outages_cost_no_attempt_and_every_replay_arrives(sqs, tmp_path):
+    broker = await sqs.broker("billing")
+    sqs.before[SEND] = on_calls(range(8), error("RequestThrottled"))
+    name = str(new_id())
+    settings = Settings(store=f"sqlite:///{tmp_path}/shop.db", broker="memory:")
+    async with Postroom(settings, observers=()) as app:
+        await app.store.migrate()
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
+            connection.execute("begin")
+            app.put(connection, message(name, "k"))
+        await settled(app.store, broker, sent=1, attempts=1)
+
+        for _ in range(2):
+            await Operations(app).replay(Selection(ids=[name])).apply(actor="test")
+            await settled(app.store, broker, sent=1, attempts=1)
+
+    assert sqs.take_all() == [name] * 3
+
+
+async def test_a_hung_request_is_unknown_and_the_rest_unsent(sqs):
+    broker, released = await sqs.broker("billing", max_requests=1), threading.Event()
+    sqs.before[SEND] = lambda parameters: released.wait() and cut(parameters)
+
+    results = await attempt(broker, *(message(str(n)) for n in range(11)), timeout=SECOND)
+    released.set()
+
+    assert results == [OutcomeUnknown] * 10 + [BrokerUnavailable]
+
+
+async def test_a_long_key_ends_before_the_timeout_without_an_outage(sqs, monkeypatch):
+    broker, loop = await sqs.broker("billing"), asyncio.get_running_loop()
+    monkeypatch.setattr(
+        "postroom.brokers.sqs.publisher._now", lambda: loop.time() + 20 * len(sqs.requests[SEND])
+    )
+
+    results = await attempt(broker, *(message(name, "k") for name in "abcd"))
+
+    assert results == [None, None, NotAttempted, NotAttempted]
+
+
+async def test_a_refused_connection_is_an_outage(sqs):
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        broker = await sqs.broker(endpoint=f"http://127.0.0.1:{unused.getsockname()[1]}")
+
+        assert await attempt(broker, message("a")) == [BrokerUnavailable]
+        with pytest.raises(BrokerUnavailable, match="cannot connect"):
+            await broker.ping()
+
+
+async def test_a_missing_queue_is_refused_and_others_continue(sqs):
+    broker = await sqs.broker("billing")
+
+    missing, sent = await broker.publish([message("a", topic="no"), message("b")], timeout=TIMEOUT)
+
+    assert (type(missing), missing.no_subscribers, sent) == (RefusedForNow, False, None)
+    assert "topology" in missing.reason
+
+
+async def test_the_size_limit_counts_base64(sqs):
+    broker = await sqs.broker("billing")
+    payloads = {"text": b"x" * 1_000_000, "binary": b"\xff" * 800_000, "small": b"\xff" * 700_000}
+
+    results = await attempt(broker, *(message(n, payload=data) for n, data in payloads.items()))
+
+    assert results == [None, RefusedForGood, None]
+
+
+async def test_a_topic_has_a_lower_size_limit(sns):
+    broker = await sns.broker("billing")
+
+    results = await attempt(broker, *(message("a", payload=b"x" * n) for n in (260_000, 262_144)))
+
+    assert results == [None, RefusedForGood]
+
+
+async def test_a_topic_without_subscribers_is_refused(sns):
+    broker = await sns.broker("billing")
+    await broker.drop_group("billing", ["orders"])
+
+    results = await broker.publish([message("a"), message("b", topic="no")], timeout=TIMEOUT)
+
+    assert [result.no_subscribers for result in results] == [True, True]
+    assert not sns.requests["PublishBatch"]
+    await broker.ping()
+
+
+async def test_a_relay_that_cannot_list_subscriptions_warns(sns, caplog):
+    broker = await sns.broker("billing")
+    sns.before["ListSubscriptionsByTopic"] = error("AuthorizationError", 403)
+
+    await publish(broker, message("a"))
+    await broker.ping()
+
+    assert "allow sns:ListSubscriptionsByTopic" in caplog.text
+
+
+async def test_a_server_without_sns_names_the_option(sqs):
+    broker = await sqs.broker(queues=[])
+
+    with pytest.raises(BrokerUnavailable, match=r"queues=\*"):
+        await broker.apply_topology({"billing": ["orders"]})

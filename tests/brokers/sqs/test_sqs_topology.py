@@ -1,0 +1,209 @@
+"""What `topology` creates, and what `doctor` finds."""
+
+import json
+import re
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from postroom.brokers import sqs as driver
+from postroom.brokers.sqs import SqsBroker, policy
+from postroom.errors import InvalidOperation, SettingsError
+from postroom.testing.conformance.broker_stage import drain
+from tests.brokers.sqs.fixtures import error, message, publish, subscribe
+
+QUEUE, TOPIC = "arn:aws:sqs:r:111:billing", "arn:aws:sns:r:111:orders"
+
+
+async def findings(broker, topics=("orders",), *, repair=False):
+    problems = await broker.check_subscription("billing", topics, repair=repair)
+    return "\n".join(
+        f"{'warning' if item.advisory else 'problem'}: {item.problem}; {item.fix}"
+        for item in (*problems, *await broker.diagnose())
+    )
+
+
+def test_the_names_are_stable():
+    broker = SqsBroker("sqs://eu-west-1", prefix="prod-", queues=["jobs.fifo"])
+
+    parts = broker.topology({"billing@acme": ["shop.order-placed"]})
+
+    assert [f"{part.kind} {part.name}" for part in parts] == [
+        "queue prod-billing-acme-7132cf7f9b.fifo",
+        "queue prod-billing-acme-7132cf7f9b-dead.fifo",
+        "queue prod-billing-acme-7132cf7f9b-lock.fifo",
+        "queue policy prod-billing-acme-7132cf7f9b.fifo",
+        "topic prod-shop-order-placed-1a511f493a.fifo",
+        "subscription prod-shop-order-placed-1a511f493a.fifo -> prod-billing-acme-7132cf7f9b.fifo",
+        "queue prod-jobs.fifo",
+    ]
+
+
+def test_different_groups_get_different_valid_queues():
+    groups = ["a.b", "a-b", "a_b", "a", "A", "a-dead", "a-lock", "ü", "ö", "x" * 70, "x" * 71]
+
+    parts = SqsBroker("sqs://eu-west-1").topology({group: ["orders"] for group in groups})
+
+    names = {part.name for part in parts if part.kind == "queue"}
+    assert len(names) == 3 * len(groups)
+    assert all(re.fullmatch(r"[A-Za-z0-9_-]{1,75}\.fifo", name) for name in names)
+
+
+@pytest.mark.parametrize("groups", [{"a": ["jobs"], "b": ["jobs"]}, {"jobs": ["jobs", "orders"]}])
+def test_a_shared_queue_is_refused(groups):
+    with pytest.raises(ValueError, match=r"queue jobs\.fifo"):
+        SqsBroker("sqs://eu-west-1", queues=["jobs"]).topology(groups)
+
+
+async def test_a_new_topology_has_no_findings_and_is_applied_once(sns):
+    broker = await sns.broker("billing")
+    sns.requests.clear()
+
+    await broker.apply_topology({"billing": ["orders"]})
+
+    assert await findings(broker) == ""
+    assert await broker.kept_for(["orders"]) == timedelta(days=14)
+    assert await broker.message_limit() == 196_608
+    assert all(operation.startswith(("Get", "List")) for operation in sns.requests)
+
+
+async def test_settings_that_lose_or_reorder_messages_are_found(sns):
+    broker = await sns.broker("billing")
+    target = sns.attributes("billing-dead.fifo")["QueueArn"]
+    redrive = json.dumps({"deadLetterTargetArn": target, "maxReceiveCount": 5})
+    cases = [
+        ("MessageRetentionPeriod", "345600", "warning: .* deletes messages that have waited"),
+        ("MessageRetentionPeriod", "3600", "problem: .* deletes messages that have waited"),
+        ("RedrivePolicy", redrive, "problem: .* after 5 receives.* overtake"),
+        ("KmsMasterKeyId", "alias/aws/sqs", "problem: .* encrypted"),
+        ("MaximumMessageSize", "1024", "problem: .* takes 1024 bytes"),
+        ("Policy", policy.with_statement("", QUEUE, TOPIC), "problem: the policy .* refuses"),
+    ]
+
+    for name, value, expected in cases:
+        sns.configure("billing.fifo", **{name: value})
+        assert re.search(expected, await findings(broker))
+
+
+async def test_a_producer_finds_topics_that_deliver_nothing(sns):
+    await sns.broker("billing", topics=["orders", "unread"])
+    sns.sns.unsubscribe(SubscriptionArn=sns.subscription("unread.fifo"))
+    sns.configure("billing.fifo", Policy=policy.with_statement("", QUEUE, TOPIC))
+    producer = await sns.broker()
+    producer.know_topics(["orders", "unread", "missing"], group=None)
+
+    problems = [item.problem.replace(sns.prefix, "") for item in await producer.diagnose()]
+
+    assert [problem.partition(",")[0] for problem in problems] == [
+        "topic missing.fifo does not exist",
+        "the policy of queue billing.fifo refuses orders.fifo",
+        "topic unread.fifo has no subscription",
+    ]
+
+
+async def test_applying_keeps_the_other_statements_of_a_policy(sns):
+    broker = await sns.broker("billing")
+    foreign = policy.with_statement("", QUEUE, TOPIC)
+    sns.configure("billing.fifo", Policy=foreign)
+
+    await broker.apply_topology({"billing": ["orders"]})
+
+    statements = json.loads(sns.attributes("billing.fifo")["Policy"])["Statement"]
+    assert statements[:1] == json.loads(foreign)["Statement"]
+    assert await findings(broker) == ""
+
+
+async def test_a_consumer_adds_a_new_topic_or_reports_it(sns):
+    broker, topics = await sns.broker("billing"), ["orders", "new"]
+    sns.before["Subscribe"] = error("AuthorizationError", 403)
+
+    assert "is not subscribed" in await findings(broker, topics, repair=True)
+    sns.before.clear()
+    assert await findings(broker, topics, repair=True) == ""
+
+
+async def test_a_consumer_works_with_only_the_rights_to_receive(sns, caplog):
+    await publish(await sns.broker("billing"), message("a"))
+    for operation in ("ListQueueTags", "ListQueues", "GetQueueAttributes"):
+        sns.before[operation] = error("AccessDenied", 403)
+    broker = await sns.broker()
+
+    assert not await broker.check_subscription("billing", ["orders"], repair=True)
+    assert "not fully checked" in caplog.text
+    async with subscribe(broker) as deliveries:
+        assert await drain(deliveries, 1) == ["a"]
+
+
+async def test_filters_are_created_and_compared(sns):
+    filters = {"billing": {"region": ["eu"]}}
+    broker = await sns.broker("billing", "audit", filters=filters, attributes=["region"])
+
+    await publish(broker, *(message(name, headers={"region": name}) for name in ("us", "eu")))
+
+    assert {queue.group: queue.ready for queue in await broker.queues()} == {
+        "billing": 1,
+        "audit": 2,
+    }
+    assert await findings(broker) == ""
+    unaware = await findings(await sns.broker())
+    assert re.search(r"warning: .* filter policy .*\nproblem: .* attributes=region", unaware)
+
+
+async def test_a_resource_of_the_other_type_is_refused(sns):
+    await sns.broker("billing", fifo=False)
+
+    with pytest.raises(SettingsError, match="billing exists as a standard queue: add"):
+        await sns.broker("billing")
+    with pytest.raises(SettingsError, match="orders exists as a standard topic: add"):
+        await sns.broker("audit")
+    await sns.broker("audit", fifo=False)
+
+
+async def test_only_an_own_group_is_dropped(sns):
+    await publish(await sns.broker("billing", "audit"), message("a"))
+    await sns.broker("billing", prefix=f"{sns.prefix}staging-")
+    sns.sqs.create_queue(QueueName=f"{sns.prefix}foreign.fifo", Attributes={"FifoQueue": "true"})
+    operator = await sns.broker()
+
+    assert await operator.drop_group("billing") == 1
+    with pytest.raises(InvalidOperation, match="did not create"):
+        await operator.drop_group("foreign")
+    assert [queue.group for queue in await operator.queues()] == ["audit"]
+    operator.know_topics(["orders"], group=None)
+    assert not await operator.diagnose()
+
+
+@pytest.mark.parametrize(
+    ("changes", "admitted"),
+    [
+        ([], False),
+        ([{}], True),
+        ([{"Principal": {"AWS": "*"}, "Action": ["SQS:*"], "Resource": [QUEUE]}], True),
+        ([{"Principal": {"AWS": "arn:aws:iam::111:root"}}], False),
+        ([{"Action": "sqs:ReceiveMessage"}], False),
+        ([{"Resource": f"{QUEUE}-other"}], False),
+        ([{"Condition": {"ArnEquals": {"AWS:SourceArn": ["other", TOPIC]}}}], True),
+        ([{"Condition": {"StringEquals": {"aws:SourceArn": "arn:aws:sns:r:111:*"}}}], False),
+        ([{"Condition": {"StringEquals": {"aws:SourceAccount": "222"}}}], False),
+        ([{"Condition": {"StringEquals": {"aws:SourceOrgID": "o-1"}}}], None),
+        ([{}, {"Effect": "Deny", "Condition": {"Bool": {"aws:SecureTransport": False}}}], True),
+        ([{}, {"Effect": "Deny", "Condition": {"ArnNotLike": {"aws:SourceArn": "x*"}}}], False),
+        ([{}, {"Effect": "Deny", "NotPrincipal": "x"}], None),
+        ([{"Condition": 1}], None),
+    ],
+)
+def test_policies(changes, admitted):
+    allow = {"Effect": "Allow", "Principal": "*", "Action": "sqs:SendMessage"}
+    document = json.dumps({"Statement": [allow | change for change in changes]})
+
+    assert policy.admits(document, QUEUE, TOPIC) is admitted
+
+
+def test_the_page_lists_every_action():
+    source = "".join(path.read_text() for path in Path(driver.__file__).parent.glob("*.py"))
+    page = (Path(__file__).parents[3] / "docs/drivers/sqs.md").read_text()
+
+    used = set(re.findall(r'"(s[nqt]s:[A-Z]\w+?)(?:Batch)?"', source))
+
+    assert used - set(re.findall(r"`(s[nqt]s:\w+)`", page)) == set()
