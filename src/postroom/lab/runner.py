@@ -8,7 +8,7 @@ from pathlib import Path
 
 from postroom._internal.tasks import task_group
 from postroom.lab import brokers, inspection, verification
-from postroom.lab.brokers.base import CLUSTER, EMBEDDED, SKIP_REASONS, BrokerProvider
+from postroom.lab.brokers.base import CLUSTER, EMBEDDED, SKIP_REASONS, STAND_IN, BrokerProvider
 from postroom.lab.brokers.provider import ManagedServerProvider, broker_provider
 from postroom.lab.cleanup import CleanupManifest
 from postroom.lab.databases.provider import (
@@ -170,8 +170,9 @@ class _Run:
     async def _run_all(self, scenarios: Sequence[Scenario]) -> list[Result]:
         """Run the untimed scenarios concurrently, then the timed ones one at a time."""
         results: dict[str, Result] = {}
-        # With a connection for each Service Bus session, one scenario keeps two cores busy.
-        slots = asyncio.Semaphore(1 if self.broker_provider.name == "servicebus" else CONCURRENCY)
+        # With the SDK and the stand-in of a hosted broker, one scenario keeps two cores busy.
+        hosted = STAND_IN in brokers.capabilities(self.plan.broker)
+        slots = asyncio.Semaphore(1 if hosted else CONCURRENCY)
 
         async def run_concurrently(scenario: Scenario) -> None:
             async with slots:

@@ -17,13 +17,14 @@ from postroom.lab.brokers.base import (
     PARTITIONS,
     PROXY,
     PURGE,
+    REQUESTS,
     ROUTING,
     SKIP_REASONS,
     STAND_IN,
 )
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
-from postroom.lab.scenarios import servicebus
+from postroom.lab.scenarios import hosted, requests
 from postroom.lab.servers import kafka, nats, redis
 from postroom.lab.servers.postgresql import installed as postgresql_installed
 from tests.brokers.redis.fixtures import do
@@ -112,7 +113,8 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
         "broker-locked": SKIP_REASONS[EMBEDDED_FILE],
         "broker-missing": SKIP_REASONS[EMBEDDED_FILE],
         "queue-purged": SKIP_REASONS[PURGE],
-        **{one.name: SKIP_REASONS[STAND_IN] for one in servicebus.SCENARIOS},
+        **{one.name: SKIP_REASONS[STAND_IN] for one in hosted.SCENARIOS},
+        **{scenario.name: SKIP_REASONS[REQUESTS] for scenario in requests.SCENARIOS},
     }
     cluster = {"leader-killed": SKIP_REASONS[CLUSTER]}
     servers = {

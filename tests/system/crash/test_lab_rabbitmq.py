@@ -16,13 +16,14 @@ from postroom.lab.brokers.base import (
     DURABLE_SERVER,
     EMBEDDED_FILE,
     MANAGED_SERVER,
+    REQUESTS,
     SIZE_LIMIT,
     SKIP_REASONS,
     STAND_IN,
 )
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
-from postroom.lab.scenarios import servicebus
+from postroom.lab.scenarios import hosted, requests
 from postroom.lab.servers.postgresql import installed as postgresql_installed
 from postroom.lab.servers.rabbitmq import PID_FILES, ask, installed, make_vhost, remove_vhost
 from tests.support.rabbitmq import until_up
@@ -97,7 +98,8 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
     files = {
         "broker-locked": SKIP_REASONS[EMBEDDED_FILE],
         "broker-missing": SKIP_REASONS[EMBEDDED_FILE],
-        **{one.name: SKIP_REASONS[STAND_IN] for one in servicebus.SCENARIOS},
+        **{one.name: SKIP_REASONS[STAND_IN] for one in hosted.SCENARIOS},
+        **{scenario.name: SKIP_REASONS[REQUESTS] for scenario in requests.SCENARIOS},
     }
     servers = {
         "leader-killed": SKIP_REASONS[CLUSTER],

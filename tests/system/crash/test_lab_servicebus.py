@@ -11,12 +11,14 @@ from postroom.lab.brokers.base import (
     EMBEDDED_FILE,
     PARTITIONS,
     PURGE,
+    REQUESTS,
     ROUTING,
     SKIP_REASONS,
 )
 from postroom.lab.faults.storm import schedule
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
+from postroom.lab.scenarios import requests
 from postroom.lab.servers import postgresql, servicebus
 from tests.support.servers import Server, needed
 from tests.system.crash.running import LONGEST, run_lab, scenarios_on
@@ -74,6 +76,7 @@ def test_scenarios_that_cannot_apply_are_skipped_with_the_reason():
         "partition-storm": SKIP_REASONS[PARTITIONS],
         "queue-purged": SKIP_REASONS[PURGE],
         "leader-killed": SKIP_REASONS[CLUSTER],
+        **{scenario.name: SKIP_REASONS[REQUESTS] for scenario in requests.SCENARIOS},
     }
 
 

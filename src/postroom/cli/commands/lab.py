@@ -72,7 +72,7 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
             "--broker",
             metavar="BROKER",
             help="embedded; rabbitmq, kafka, nats or redis, to start a temporary server; "
-            "servicebus, to start a stand-in for Azure Service Bus; or a broker URL.",
+            "servicebus or sqs, to start a stand-in for that service; or a broker URL.",
         ),
     ] = "embedded",
     messages: Annotated[

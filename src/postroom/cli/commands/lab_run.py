@@ -236,7 +236,7 @@ def _check(plan: Plan) -> None:
     if plan.broker != kind and STAND_IN in brokers.capabilities(kind):
         raise CommandFailed(
             Exit.USAGE,
-            "the lab cannot use a Service Bus namespace: only its own stand-in can expire locks, "
+            "the lab cannot use a hosted broker: only its own stand-in can expire locks, "
             "throttle requests and cut connections on demand",
             fix=f"use --broker {kind}",
         )

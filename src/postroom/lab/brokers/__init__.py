@@ -16,6 +16,7 @@ from postroom.lab.brokers.base import (
     PARTITIONS,
     PROXY,
     PURGE,
+    REQUESTS,
     ROUTING,
     SIZE_LIMIT,
     STAND_IN,
@@ -84,6 +85,14 @@ BROKERS: Mapping[str, BrokerInfo] = {
         managed=frozenset({MANAGED_SERVER, STAND_IN, TOPOLOGY, PROXY, BLOCKING, SIZE_LIMIT}),
         note="the broker is an in-memory stand-in for Service Bus, not Azure",
     ),
+    "sqs": BrokerInfo(
+        scheme="sqs",
+        package="boto3",
+        capabilities=frozenset(),
+        managed=frozenset({MANAGED_SERVER, STAND_IN, TOPOLOGY, PROXY, BLOCKING, SIZE_LIMIT})
+        | {REQUESTS, ROUTING, PURGE},
+        note="the broker is ElasticMQ with a stand-in for one SNS topic, not AWS",
+    ),
 }
 """The broker servers, by their `--broker` name."""
 
@@ -118,7 +127,7 @@ def describe_capability(capability: str) -> str:
     """Describe which brokers have a capability, for display."""
     if capability == EMBEDDED_FILE:
         return "the embedded broker"
-    # The stand-in is always started by the lab, so it needs no such remark.
+    # A stand-in is always started by the lab, so it needs no such remark.
     always = {name: info.capabilities or info.managed for name, info in BROKERS.items()}
     every = [name for name in BROKERS if capability in always[name]]
     managed = [name for name in BROKERS if capability in capabilities(name) - always[name]]

@@ -6,12 +6,11 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from signal import Signals
-from typing import Protocol, runtime_checkable
+from typing import Literal, Protocol, runtime_checkable
 
 from postroom.broker import Broker
 from postroom.lab.brokers.urls import split_options, with_options
 from postroom.lab.servers.process import PID_FILE
-from postroom.lab.servers.servicebus import Control
 
 EMBEDDED = "embedded"
 LEASE = 2.0
@@ -25,6 +24,7 @@ MANAGED_SERVER = "own server"
 DURABLE_SERVER = "durable server"
 CLUSTER = "cluster"
 STAND_IN = "stand-in"
+REQUESTS = "requests"
 BLOCKING = "alarm"
 SIZE_LIMIT = "limit"
 PARTITIONS = "partitions"
@@ -38,7 +38,8 @@ SKIP_REASONS: Mapping[str, str] = {
     MANAGED_SERVER: "needs a broker server started by the lab",
     DURABLE_SERVER: "needs a broker server started by the lab that keeps its messages on disk",
     CLUSTER: "needs a broker of which the lab can start a cluster",
-    STAND_IN: "needs the Service Bus stand-in",
+    STAND_IN: "needs the stand-in for Service Bus or SQS",
+    REQUESTS: "needs a broker with an HTTP API, whose requests the lab can fail",
     BLOCKING: "needs a broker on which the lab can block publishes",
     SIZE_LIMIT: "needs a broker with a known message size limit",
     PARTITIONS: "needs a broker with the option `partitions`",
@@ -157,26 +158,61 @@ class Purgeable(Protocol):
         ...
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FaultCounters:
+    """Totals that show whether a fault of a `StandIn` has affected a client."""
+
+    throttled: int
+    expired_locks: int
+    acquired_locks: int
+    dropped_duplicates: int
+
+
 @runtime_checkable
 class StandIn(Protocol):
-    """A shop's topic on the Service Bus stand-in (capability STAND_IN)."""
+    """A shop's topic on a local stand-in for a hosted broker (capability STAND_IN).
+
+    A lock is a session lock on Service Bus, and a message's visibility timeout on SQS.
+    """
 
     detects_duplicates: bool
     """Whether the next `create` turns duplicate detection on."""
 
     @property
-    def control(self) -> Control:
-        """The client that injects faults and reads counters."""
-        ...
-
-    @property
     def lock_duration(self) -> float:
-        """Seconds after which a session lock expires unless it is renewed."""
+        """Seconds after which a lock expires unless it is renewed."""
         ...
 
-    @property
-    def subscriptions(self) -> str:
-        """The path of any of the topic's subscriptions, without its name."""
+    def counters(self, group: str | None = None) -> FaultCounters:
+        """Return the counters of a group; by default, those of the topic and all groups."""
+        ...
+
+    def expire_locks(self, group: str | None) -> int:
+        """Expire the locks of a group, or of all; return how many."""
+        ...
+
+    def cut_connections(self) -> int:
+        """Drop the connections of all clients; return how many."""
+        ...
+
+    def throttle(self, per_second: int | None) -> None:
+        """Limit the messages per second; None lifts the limit."""
+        ...
+
+
+RequestFault = Literal["failed entry", "lost request", "lost reply"]
+
+
+@runtime_checkable
+class RequestProxy(Protocol):
+    """A broker whose HTTP requests pass through the lab (capability REQUESTS)."""
+
+    def fail_next(self, action: str, fault: RequestFault) -> None:
+        """Inject a fault into the next request of this API action."""
+        ...
+
+    def has_failed(self, action: str) -> bool:
+        """Return whether that fault has happened."""
         ...
 
 

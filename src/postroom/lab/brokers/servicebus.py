@@ -12,7 +12,7 @@ from azure.servicebus.management import ServiceBusAdministrationClient
 
 from postroom.brokers.servicebus import ServiceBusBroker
 from postroom.lab.async_helpers import connected, run_shielded
-from postroom.lab.brokers.base import BrokerBackend, DeadLetter, PrefixBackend
+from postroom.lab.brokers.base import BrokerBackend, DeadLetter, FaultCounters, PrefixBackend
 from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.servicebus import (
@@ -45,7 +45,6 @@ class ServiceBusShop:
         self._shop_url = shop_url
         self._management_port = int(options["management"])
         self.topic = f"{options['name']}.order-placed"
-        self.subscriptions = f"{self.topic}/subscriptions/"
         self.host, self.port = host_and_port(self._url, port=0)
         self.control = Control(self._management_port)
         self.detects_duplicates = False
@@ -110,6 +109,28 @@ class ServiceBusShop:
         """Enable the topic."""
         self._set_status("Active")
 
+    def counters(self, group: str | None = None) -> FaultCounters:
+        """Return the stand-in's counters."""
+        counters = self.control.counters(self._path(group))
+        return FaultCounters(
+            throttled=counters.throttled,
+            expired_locks=counters.expired_locks,
+            acquired_locks=counters.accepted_sessions,
+            dropped_duplicates=counters.dropped_duplicates,
+        )
+
+    def expire_locks(self, group: str | None) -> int:
+        """Expire the session locks."""
+        return self.control.expire_locks(self._path(group))
+
+    def cut_connections(self) -> int:
+        """Drop the connections that use the topic."""
+        return self.control.cut_connections(self.topic)
+
+    def throttle(self, per_second: int | None) -> None:
+        """Limit the messages that are sent and delivered per second."""
+        self.control.throttle(self.topic, per_second)
+
     def remove(self) -> None:
         """Delete the topic with its subscriptions."""
         with self._administration() as client, suppress(ResourceNotFoundError):
@@ -118,6 +139,9 @@ class ServiceBusShop:
 
     def close(self) -> None:
         """Do nothing: every request has its own connection."""
+
+    def _path(self, group: str | None) -> str:
+        return self.topic if group is None else f"{self.topic}/subscriptions/{group}"
 
     def _create_topic(self) -> None:
         with self._administration() as client, suppress(ResourceExistsError):
@@ -130,7 +154,7 @@ class ServiceBusShop:
 
     def _held(self, path: str) -> Sequence[HeldMessage]:
         with _requesting():
-            return self.control.messages(self.subscriptions + path)
+            return self.control.messages(self._path(path))
 
     @contextmanager
     def _administration(self) -> Iterator[ServiceBusAdministrationClient]:

@@ -12,7 +12,7 @@ from typing import Any, Literal
 from postroom.lab import inspection
 from postroom.lab.brokers.base import StandIn
 from postroom.lab.errors import Unavailable, WaitTimeout
-from postroom.lab.faults import broker_outages, database_outages, servicebus
+from postroom.lab.faults import broker_outages, database_outages, hosted
 from postroom.lab.harness import MAX_WAIT, Harness
 from postroom.lab.processes import Process
 from postroom.lab.shop import CONSUMERS
@@ -70,7 +70,7 @@ _STAND_IN_WEIGHTS: Mapping[FaultKind, float] = {
     "broker-cut": 0.4,
     "broker-freeze": 0.2,
 }
-"""Weights of the faults of the Service Bus stand-in, which a restart would leave empty."""
+"""Weights of the faults of a stand-in, which a restart would leave empty."""
 
 
 def schedule(
@@ -78,8 +78,8 @@ def schedule(
 ) -> Sequence[Fault]:
     """Return the fault schedule; a longer storm with the same seed starts the same way.
 
-    `server`, `broker` and `stand_in` add faults for a database server, a durable broker or the
-    Service Bus stand-in that the lab started.
+    `server`, `broker` and `stand_in` add faults for a database server, a durable broker or a
+    stand-in for a hosted broker that the lab started.
     """
     rng = random.Random(seed)  # noqa: S311
     kinds = {
@@ -297,11 +297,11 @@ class Storm:
         async with self._stand_in:
             match fault.kind:
                 case "lock-expiry":
-                    self._hits["locks expired"] += await servicebus.expire_locks(harness)
+                    self._hits["locks expired"] += await hosted.expire_locks(harness)
                 case "broker-cut":
-                    self._hits["connections were cut"] += await servicebus.cut_connections(harness)
+                    self._hits["connections were cut"] += await hosted.cut_connections(harness)
                 case "throttle":
-                    refused = await servicebus.refuse_requests(harness, fault.duration)
+                    refused = await hosted.refuse_requests(harness, fault.duration)
                     self._hits["requests were throttled"] += refused
                 case _:
                     async with broker_outages.frozen(harness):

@@ -12,11 +12,12 @@ from postroom.lab.scenarios import (
     contention,
     database_servers,
     failover,
+    hosted,
     ordering,
     partitions,
     reconcile,
     relays,
-    servicebus,
+    requests,
     writers,
 )
 
@@ -26,7 +27,8 @@ SCENARIOS: Sequence[Scenario] = (
     *brokers.SCENARIOS,
     *broker_servers.SCENARIOS,
     *clusters.SCENARIOS,
-    *servicebus.SCENARIOS,
+    *hosted.SCENARIOS,
+    *requests.SCENARIOS,
     *ordering.SCENARIOS,
     *contention.SCENARIOS,
     *consumers.SCENARIOS,

@@ -83,7 +83,7 @@ async def peak_day(harness: Harness) -> None:
         services = [harness.start("orders", per_second=100) for _ in range(3)]
 
         def out_of_time(relay: Process) -> bool:
-            # The Service Bus driver leaves a batch unsent if it would time out.
+            # The Service Bus and SQS drivers leave a batch unsent if it would time out.
             calls = relay.logged("Published") if isinstance(harness.env.broker, StandIn) else ()
             return bool(relay.logged("Paused")) or any(not call["confirmed"] for call in calls)
 

@@ -1,12 +1,12 @@
-"""Service Bus scenarios: locks, throttling, cut connections, sessions and duplicate detection."""
+"""Service Bus and SQS scenarios: locks, throttling, cut connections and duplicate detection."""
 
 import signal
 from collections.abc import Sequence
 from functools import partial
 
 from postroom.lab import inspection
-from postroom.lab.brokers.base import STAND_IN
-from postroom.lab.faults import broker_outages, servicebus
+from postroom.lab.brokers.base import STAND_IN, RequestProxy
+from postroom.lab.faults import broker_outages, hosted
 from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.harness import Harness
 from postroom.lab.processes import Process
@@ -29,7 +29,7 @@ _CREDITS = 20
 
 
 async def lock_expiry(harness: Harness) -> None:
-    """Session locks expire while handlers run, and another process may get the session."""
+    """Locks expire while handlers run, and another process may get the key."""
     harness.start("relay", **LONG_LEASE)
     harness.start_consumers(2, pause=0.5)
     for _ in range(_ROUNDS):
@@ -38,11 +38,11 @@ async def lock_expiry(harness: Harness) -> None:
             for number in range(2 * harness.customers):
                 harness.place_order(number % harness.customers)
             await harness.wait_until(f"{group} runs a handler", partial(_handling, harness, group))
-            await servicebus.expire_locks(harness, group)
+            await hosted.expire_locks(harness, group)
     harness.start_recovery()
     await check_no_attempts(harness)
     for group in harness.env.consumers:
-        expired = servicebus.counters(harness, group).expired_locks
+        expired = hosted.counters(harness, group).expired_locks
         harness.check(f"locks of {group} expired ({expired})", expired >= _ROUNDS)
         dropped = _ids("Duplicate", *_processes(harness, group))
         harness.check(f"{group} dropped redelivered messages ({len(dropped)})", bool(dropped))
@@ -56,8 +56,8 @@ def _handling(harness: Harness, group: str) -> bool:
 
 
 async def lock_renewal(harness: Harness) -> None:
-    """A handler runs for twice the lock duration, and renewals keep its session."""
-    lock_duration = servicebus.stand_in(harness).lock_duration
+    """A handler runs for twice the lock duration, and renewals keep its lock."""
+    lock_duration = hosted.stand_in(harness).lock_duration
     harness.place_order(0)
     harness.start("relay", **LONG_LEASE)
     consumers = harness.start_consumers(pause=2 * lock_duration)
@@ -66,19 +66,17 @@ async def lock_renewal(harness: Harness) -> None:
     await check_no_attempts(harness)
     took = min(float(str(one.logged("Committed")[0]["seconds"])) for one in consumers)
     harness.check(f"the handlers outlasted the lock duration ({took:.1f} s)", took > lock_duration)
-    counters = servicebus.counters(harness)
+    counters = hosted.counters(harness)
     harness.check("no lock expired", counters.expired_locks == 0)
-    harness.check(
-        "each consumer accepted the session once", counters.accepted_sessions == len(consumers)
-    )
+    harness.check("each consumer acquired the lock once", counters.acquired_locks == len(consumers))
     harness.check("nothing was delivered twice", not _ids("Duplicate", *consumers))
 
 
 async def throttled(harness: Harness) -> None:
-    """The namespace refuses every request, and then allows less than the shop needs."""
+    """The broker refuses every request, and then allows less than the shop needs."""
     services = await open_shop(harness)
     reports = OutageReports(harness, BROKER_OUTAGE, "relay")
-    with servicebus.throttled(harness, 0):
+    with hosted.throttled(harness, 0):
         await reports.wait_for_all()
         for group in harness.env.consumers:
             await harness.wait_until(
@@ -86,7 +84,7 @@ async def throttled(harness: Harness) -> None:
             )
     before = _throttled_publishes(harness)
     harness.check(f"publishes were throttled ({before})", before > 0)
-    with servicebus.throttled(harness, _CREDITS):
+    with hosted.throttled(harness, _CREDITS):
         await harness.wait_for_effects(2 * _CREDITS)
         await harness.wait_until(
             "publishes exceed the limit", lambda: _throttled_publishes(harness) > before
@@ -98,12 +96,12 @@ async def throttled(harness: Harness) -> None:
 
 
 def _is_throttled(harness: Harness, group: str) -> bool:
-    return servicebus.counters(harness, group).throttled > 0
+    return hosted.counters(harness, group).throttled > 0
 
 
 def _throttled_publishes(harness: Harness) -> int:
-    total = servicebus.counters(harness).throttled
-    return total - sum(servicebus.counters(harness, one).throttled for one in harness.env.consumers)
+    total = hosted.counters(harness).throttled
+    return total - sum(hosted.counters(harness, one).throttled for one in harness.env.consumers)
 
 
 async def connections_cut(harness: Harness) -> None:
@@ -111,19 +109,20 @@ async def connections_cut(harness: Harness) -> None:
     services = await open_shop(harness)
     for _ in range(_ROUNDS):
         reports = OutageReports(harness, BROKER_OUTAGE, "consumer")
-        sessions = servicebus.counters(harness).accepted_sessions
-        cut = await servicebus.cut_connections(harness)
+        before = hosted.counters(harness).acquired_locks
+        cut = await hosted.cut_connections(harness)
         harness.start_recovery()
-        await reports.wait_for_all()
+        if not isinstance(harness.env.broker, RequestProxy):  # an HTTP request is just repeated
+            await reports.wait_for_all()
         await harness.check_recovery(f"{cut} connections were cut", RECOVERY_TIMEOUT)
-        sessions = servicebus.counters(harness).accepted_sessions - sessions
-        harness.check(f"sessions were accepted again ({sessions})", sessions > 0)
+        locks = hosted.counters(harness).acquired_locks - before
+        harness.check(f"locks were acquired again ({locks})", locks > 0)
     await harness.stop(*services)
     await check_no_attempts(harness)
 
 
-async def competing_sessions(harness: Harness) -> None:
-    """Two processes of each consumer share the sessions; one freezes, and one is killed.
+async def competing_consumers(harness: Harness) -> None:
+    """Two processes of each consumer share the keys; one freezes, and one is killed.
 
     Both stop between a commit and its acknowledgement, so the successor gets that message again.
     """
@@ -147,12 +146,12 @@ async def competing_sessions(harness: Harness) -> None:
     for first, second in pairs:
         last = first.logged("Committed")[-1]
         await harness.wait_until(
-            f"{second.name} takes over a session of {first.name}",
+            f"{second.name} takes over a key of {first.name}",
             partial(_dropped, second, str(last["id"])),
         )
         shared = float(str(second.logged("Committed")[0]["t"])) < float(str(last["t"]))
         harness.check(f"{first.name} and {second.name} both worked before the fault", shared)
-    expired = servicebus.counters(harness, frozen.config.consumer).expired_locks
+    expired = hosted.counters(harness, frozen.config.consumer).expired_locks
     harness.check(f"the locks of the frozen process expired ({expired})", expired > 0)
     frozen.resume()
     killed.start(point=None)
@@ -170,7 +169,7 @@ def _dropped(process: Process, message_id: str) -> bool:
 async def duplicate_detection(harness: Harness) -> None:
     """The broker drops what a relay resends after a crash, but delivers an operator's replay."""
     async with broker_outages.without_topology(harness):
-        servicebus.stand_in(harness).detects_duplicates = True
+        hosted.stand_in(harness).detects_duplicates = True
     ids = [harness.place_order(number % harness.customers) for number in range(20)]
     relay = harness.start("relay", point=KillPoint(event="Published"))
     await harness.wait_exited(relay)
@@ -179,7 +178,7 @@ async def duplicate_detection(harness: Harness) -> None:
     consumers = harness.start_consumers()
     harness.start_recovery()
     await harness.drain()
-    dropped = servicebus.counters(harness).dropped_duplicates
+    dropped = hosted.counters(harness).dropped_duplicates
     harness.check(f"the broker dropped the resent messages ({dropped})", dropped >= arrived > 0)
     harness.check("no resent message was accepted", harness.resent() == 0)
 
@@ -203,20 +202,20 @@ def _ids(event: str, *processes: Process) -> set[str]:
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="lock-expiry",
-        summary="session locks expire while handlers run; the inbox drops the redeliveries",
+        summary="session locks or visibility timeouts expire while handlers run",
         run=lock_expiry,
         needs_broker=STAND_IN,
         customers=3,
     ),
     Scenario(
         name="lock-renewal",
-        summary="a handler outlasts the lock duration, and renewals keep its session",
+        summary="a handler outlasts the lock duration, and renewals keep its lock",
         run=lock_renewal,
         needs_broker=STAND_IN,
     ),
     Scenario(
         name="throttled",
-        summary="the namespace throttles relays and consumers; no attempt is counted",
+        summary="the broker throttles relays and consumers; no attempt is counted",
         run=throttled,
         needs_broker=STAND_IN,
         timed=True,
@@ -229,9 +228,9 @@ SCENARIOS: Sequence[Scenario] = (
         timed=True,
     ),
     Scenario(
-        name="competing-sessions",
-        summary="two processes of each consumer share the sessions; one freezes, one is killed",
-        run=competing_sessions,
+        name="competing-consumers",
+        summary="two processes of each consumer share the keys; one freezes, one is killed",
+        run=competing_consumers,
         needs_broker=STAND_IN,
         customers=20,
     ),
