@@ -12,12 +12,14 @@ from bench import (
     report,
     suite,
 )
-from bench.brokers import servicebus
+from bench.brokers import servicebus, sqs
 from bench.brokers import suite as brokers
 from bench.report import Measure, Result
 from bench.workers import suite as workers
 
 Measurements = Mapping[str, Measure]
+_HOSTED = {servicebus.NAME: servicebus, sqs.NAME: sqs}
+"""Brokers of which only the driver is measured, on a stand-in."""
 
 
 def main() -> None:
@@ -44,8 +46,8 @@ def main() -> None:
 def _opened(arguments: argparse.Namespace) -> Iterator[tuple[str, Measurements]]:
     """Yield what the database is, and the measurements on it."""
     quick = arguments.quick
-    if arguments.broker == servicebus.NAME:
-        with servicebus.opened(quick=quick) as opened:
+    if arguments.broker in _HOSTED:
+        with _HOSTED[arguments.broker].opened(quick=quick) as opened:
             yield opened
         return
     store = "postgresql" if arguments.store == "sqlite" else arguments.store
@@ -93,8 +95,8 @@ def _arguments() -> argparse.Namespace:
         metavar="BROKER",
         help=(
             f"measure a broker, with a relay from PostgreSQL: {', '.join(brokers.BENCHMARKS)} (a "
-            "server is started), or an address such as amqp://...; or servicebus, to measure "
-            "only that driver on a stand-in"
+            "server is started), or an address such as amqp://...; or servicebus or sqs, to "
+            "measure only that driver on a stand-in"
         ),
     )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results as a list")
@@ -110,7 +112,8 @@ def _arguments() -> argparse.Namespace:
             f"on PostgreSQL {', '.join(suite.POSTGRESQL)}; "
             f"on MySQL and MariaDB {', '.join(suite.MYSQL)}; "
             f"with --workers {', '.join(workers.NAMES)}; "
-            f"of a broker {', '.join(brokers.NAMES)})"
+            f"of sqs {', '.join(sqs.NAMES)}; "
+            f"of another broker {', '.join(brokers.NAMES)})"
         ),
     )
     parser.add_argument(
@@ -132,16 +135,16 @@ def _arguments() -> argparse.Namespace:
         names = workers.NAMES
     elif arguments.contestant or arguments.messages or arguments.rounds:
         parser.error("--contestant, --messages and --rounds need --workers")
-    elif arguments.broker == servicebus.NAME:
-        names = servicebus.NAMES
+    elif arguments.broker in _HOSTED:
+        names = _HOSTED[arguments.broker].NAMES
     elif arguments.broker:
         if names is suite.MYSQL:
             parser.error("--broker: brokers are measured with a relay from PostgreSQL")
         benchmark = brokers.find_benchmark(arguments.broker)
         if benchmark is None:
             parser.error(
-                f"--broker: use {servicebus.NAME}, one of {', '.join(brokers.BENCHMARKS)}, or the "
-                "address of one of those"
+                f"--broker: use {', '.join(_HOSTED)}, one of {', '.join(brokers.BENCHMARKS)}, or "
+                "the address of one of those"
             )
         names = brokers.names(benchmark)
     if unknown := set(arguments.only or ()) - set(names):
