@@ -48,7 +48,7 @@ class ProcessConfig:
     on_dead: Literal["continue", "park"] = "continue"
     attempts: int = 6
     publish_timeout: float = 1
-    max_message_bytes: int = 262_144
+    max_message_bytes: int = 131_072
 
     # consumers
     consumer: str = ""

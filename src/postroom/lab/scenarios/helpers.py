@@ -11,8 +11,8 @@ RECOVERY_TIMEOUT = 10
 """The recovery deadline in seconds."""
 LONG_LEASE: Mapping[str, Any] = {"lease": 60, "publish_timeout": 15}
 """For a relay whose duplicates or attempts are counted: load must not cause a timeout."""
-OVERSIZED = "x" * 300_000
-"""A note that makes a message larger than the relays' default limit."""
+OVERSIZED = "x" * 150_000
+"""A note that makes a message larger than the relays' default limit, but not than SNS's."""
 RAISED_LIMIT = 1_048_576
 """A relay's size limit in bytes that admits every message."""
 _PER_SECOND = 8

@@ -10,7 +10,7 @@ from typing import cast
 from postroom._internal.tasks import task_group
 from postroom.app import Postroom
 from postroom.lab import inspection, shop
-from postroom.lab.brokers.base import PURGE, TOPOLOGY, Purgeable
+from postroom.lab.brokers.base import PURGE, TOPOLOGY, Purgeable, RequestProxy
 from postroom.lab.environment import create_topology
 from postroom.lab.faults.database_outages import server_of
 from postroom.lab.harness import MAX_WAIT, Harness
@@ -62,7 +62,8 @@ async def consumer_restored(harness: Harness) -> None:
 
 async def nothing_missing(harness: Harness) -> None:
     """`reconcile` runs repeatedly while four services place orders."""
-    await open_shop(harness, per_second=50)
+    # The SQS proxy is too slow for the full rate: its backlog would not drain in time.
+    await open_shop(harness, per_second=10 if isinstance(harness.env.broker, RequestProxy) else 50)
     harness.start("orders", per_second=20, flaky=0.1)
     runs = []
     # They overlap, because each may watch a backlog for many seconds.

@@ -9,9 +9,6 @@ from uuid import uuid4
 
 from postroom.lab.servers.sqs_proxy.protocol import ErrorReply, Fields, Upstream, metadata
 
-_SIZE_LIMIT = 400_000
-"""Bytes in a batch: above most scenarios' messages, below the outbox's limit."""
-
 
 class Queue:
     """Forwards the requests for a subscribed queue and records them, because SQS cannot peek."""
@@ -125,8 +122,6 @@ class Topic:
     def _publish(self, entries: Sequence[Fields]) -> None:
         if self.blocked:
             raise ErrorReply("KMSDisabled", "the topic's encryption key is disabled")
-        if sum(len(entry["MessageBody"].encode()) for entry in entries) > _SIZE_LIMIT:
-            raise ErrorReply("BatchRequestTooLong", f"the limit is {_SIZE_LIMIT} bytes")
         if not self.detects_duplicates:
             entries = [{**entry, "MessageDeduplicationId": uuid4().hex} for entry in entries]
         with self._publishing:
