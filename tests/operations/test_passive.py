@@ -31,6 +31,7 @@ RABBITMQ = needed(servers.rabbitmq_servers(), "RabbitMQ")
 NATS = needed(servers.nats_servers(), "NATS")
 REDIS = needed(servers.redis_servers(), "Redis")
 SERVICEBUS = needed(servers.servicebus_servers(), "the Service Bus stand-in")
+SQS = needed(servers.sqs_servers(), "ElasticMQ") + needed(servers.sns_servers(), "moto")
 GROUP = "billing"
 
 
@@ -262,6 +263,35 @@ async def test_servicebus(server, tmp_path, monkeypatch):
         assert await postroom.broker.dead_letters(group) == before
         outcomes = await replay_one_and_discard_one(postroom, ids, group)
     assert outcomes == [Outcome(finished=1), Outcome(pending=1)]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", SQS)
+async def test_sqs(server, tmp_path, monkeypatch):
+    from botocore.client import BaseClient  # noqa: PLC0415
+
+    actions, call = [], BaseClient._make_api_call
+
+    def record(client, action, parameters):
+        actions.append(action)
+        return call(client, action, parameters)
+
+    async def run_recorded_queries(message_id):
+        with monkeypatch.context() as patch:
+            patch.setattr(BaseClient, "_make_api_call", record)
+            assert await run_all_queries(postroom, consumer, message_id) == 0
+
+    queues = "&queues=*" if server.name == "elasticmq" else ""
+    url = f"{server.url}&prefix={uuid4().hex[:10]}-&declare=true&wait_time=0s{queues}"
+    async with opened(tmp_path, url, "bill") as (postroom, consumer):
+        await run_recorded_queries("none")
+        ids = await reject(postroom.broker, "bill", 3)
+        await run_recorded_queries(ids[0])
+        outcomes = await replay_one_and_discard_one(postroom, ids)
+
+    assert actions
+    assert [action for action in actions if not action.startswith(("Get", "List"))] == []
+    assert [outcome.unknown for outcome in outcomes] == [1, 1]
 
 
 @pytest.mark.soak

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.soak
 GROUP = GROUPS[0]
 BROKERS = [
     pytest.param((kind, *server.values), id=kind, marks=server.marks)
-    for kind in ("rabbitmq", "kafka", "nats", "redis", "servicebus")
+    for kind in ("rabbitmq", "kafka", "nats", "redis", "servicebus", "sqs")
     for server in servers.needed(getattr(servers, f"{kind}_servers")()[:1], kind)
 ]
 
@@ -209,7 +209,7 @@ async def test_an_unnamed_consumer_of_one_of_many_outboxes(broker, tmp_path, gro
     assert problem.startswith(f"outbox bolt: group {group}: the oldest message")
 
 
-@pytest.mark.parametrize("broker", only("rabbitmq", "servicebus"), indirect=True)
+@pytest.mark.parametrize("broker", only("rabbitmq", "servicebus", "sqs"), indirect=True)
 @pytest.mark.parametrize("moves", [False, True])
 async def test_a_single_check_of_another_producers_backlog(broker, tmp_path, moves):
     path = tmp_path / "shop.db"

@@ -5,7 +5,7 @@ from collections import defaultdict
 from zlib import crc32
 
 _PATTERNS = (
-    r"test_matrix\.py::.*((mysql|mariadb)-|servicebus)",
+    r"test_matrix\.py::.*((mysql|mariadb)-|servicebus|sqs|sns)",
     r"test_a_killed_relay_loses_nothing\[.*(kafka|nats|redis)",
     r"test_field_14_a_short_outage_burns_no_delivery_budget\[postgresql-(kafka|redis|embedded)",
     r"test_field_11_a_message_that_kills_the_process\[postgresql-(kafka|redis)",

@@ -152,6 +152,7 @@ def on_postgresql(broker, option=""):
         on_postgresql("nats", "&partitions=6"),
         on_postgresql("redis", "&partitions=6"),
         on_postgresql("servicebus"),
+        on_postgresql("sqs"),
     ],
     indirect=["site"],
 )
@@ -163,10 +164,12 @@ def test_random_kills_under_load(site, option, tmp_path):
     store = f"{sandbox.url}?schema={quote(sandbox.schema)}"
     outbox = deploy(tmp_path, place, store, begin, lease=3000, seconds=0.03)
     engine, stop = sandbox.engine("psycopg"), threading.Event()
+    # On SQS, each message of a key takes one request to publish and one to delete.
+    interval = 2 if place.url.startswith("sqs:") else 0.5
 
     def produce():
         total = 0
-        while not stop.wait(0.5):
+        while not stop.wait(interval):
             with engine.begin() as connection:
                 outbox.put(connection, *orders(total, total + 30))
             total += 30

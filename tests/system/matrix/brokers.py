@@ -5,6 +5,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 from uuid import uuid4
@@ -35,10 +36,11 @@ class Place:
 
     def prepare(self) -> None:
         """Make what the groups need."""
+        groups = GROUPS[:1] if "queues=*" in self.url else GROUPS  # an SQS queue has one group
 
         async def make(broker: Broker) -> None:
             if isinstance(broker, Builder):
-                await broker.apply_topology({group: [self.topic] for group in GROUPS})
+                await broker.apply_topology({group: [self.topic] for group in groups})
 
         self.do(make)
 
@@ -139,6 +141,12 @@ def _servicebus(server: Server, _folder: Path) -> Iterator[Place]:
     yield Place(f"{server.url}&lock_duration={LEASE}", _topic())
 
 
+@contextmanager
+def _sqs(server: Server, _folder: Path, options: str = "&queues=*") -> Iterator[Place]:
+    url = f"{server.url}&prefix={_topic()}-&visibility_timeout={LEASE}&wait_time=1s{options}"
+    yield Place(url, "shop.order-placed")
+
+
 _KINDS: dict[str, Callable[[Server, Path], AbstractContextManager[Place]]] = {
     "embedded": _embedded,
     "rabbitmq": _rabbitmq,
@@ -146,6 +154,8 @@ _KINDS: dict[str, Callable[[Server, Path], AbstractContextManager[Place]]] = {
     "nats": _nats,
     "redis": _redis,
     "servicebus": _servicebus,
+    "sqs": _sqs,
+    "sns": partial(_sqs, options=""),
 }
 
 

@@ -22,6 +22,8 @@ from tests.support.servers import (
     rabbitmq_servers,
     redis_servers,
     servicebus_servers,
+    sns_servers,
+    sqs_servers,
 )
 from tests.system.matrix.brokers import GROUPS, Place, place
 from tests.system.matrix.databases import Database, database
@@ -185,6 +187,8 @@ _SERVERS: dict[str, list[Any]] = {
     "nats": list(needed(nats_servers(), "NATS")),
     "redis": list(needed(redis_servers()[:1], "Redis")),
     "servicebus": list(needed(servicebus_servers(), "the Service Bus stand-in")),
+    "sqs": list(needed(sqs_servers(), "ElasticMQ")),
+    "sns": list(needed(sns_servers(), "moto")),
 }
 """One of each kind, as parameters; without one they are skipped."""
 

@@ -24,7 +24,13 @@ OTHERS = pairs(
     "sqlite-nats", "postgresql-redis", "sqlite-rabbitmq", "sqlite-kafka", "postgresql-servicebus"
 )
 """Tried with what the broker has a part in."""
-everywhere = pytest.mark.parametrize("site", WHOLE + OTHERS, indirect=True)
+everywhere = pytest.mark.parametrize(
+    "site", WHOLE + OTHERS + pairs("postgresql-sqs"), indirect=True
+)
+# Two groups need SNS, which only moto has.
+with_two_groups = pytest.mark.parametrize(
+    "site", WHOLE + OTHERS + pairs("postgresql-sns"), indirect=True
+)
 whole = pytest.mark.parametrize("site", WHOLE, indirect=True)
 
 
@@ -88,7 +94,7 @@ def test_copies(site: Site, sent: str) -> None:
     assert not site.dead()
 
 
-@everywhere
+@with_two_groups
 def test_copies_in_two_processes_at_the_same_time(site: Site) -> None:
     """The second waits for the first to end its transaction, and has nothing to do then."""
     with site.life(group=GROUPS[0]) as one, site.life(group=GROUPS[1]) as other:

@@ -16,7 +16,7 @@ __all__ = ["site"]
 
 pytestmark = pytest.mark.soak
 
-BROKERS = ("embedded", "rabbitmq", "kafka", "nats", "redis", "servicebus")
+BROKERS = ("embedded", "rabbitmq", "kafka", "nats", "redis", "servicebus", "sqs")
 
 
 @pytest.mark.parametrize("site", pairs(*(f"sqlite-{name}" for name in BROKERS)), indirect=True)
