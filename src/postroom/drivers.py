@@ -439,11 +439,12 @@ def _check_server(what: str, url: str) -> None:
         or any(int(port) > _LAST_PORT for port in ports)
         or not all("=" in field for field in fields if field)
     ):
+        example = "key:secret@region" if scheme_of(url) == "sqs" else "user:password@host:port/name"
         raise SettingsError(
             f"{what}: the URL is malformed: in a user or password write / as %2F, ? as %3F, "
             "# as %23, @ as %40, : as %3A, [ as %5B, ] as %5D and % as %25; a port is a number; "
             # The example comes last: redaction would treat a later `@` as part of this URL.
-            f"write it as in {scheme_of(url)}://user:password@host:port/name"
+            f"write it as in {scheme_of(url)}://{example}"
         )
 
 

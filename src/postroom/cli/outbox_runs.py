@@ -17,9 +17,10 @@ from postroom.cli.run_summary import (
     with_outboxes,
 )
 from postroom.cli.run_until import RunUntil
-from postroom.cli.serving import run_consumers, run_together
+from postroom.cli.serving import AllSubscribed, run_consumers, run_together
 from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.status.draining import (
+    Empty,
     count_stored,
     outbox_empty,
     paused_consumers,
@@ -58,14 +59,26 @@ async def consume_outbox(
     prepared = for_outbox(postroom, consumers)
     if until_empty:  # otherwise `run_consumer` does it, where a stop ends the wait for a database
         prepared = [await postroom.prepare(consumer) for consumer in prepared]
-    empty = queues_empty(postroom, prepared) if until_empty else None
-    with postroom.observing(counter):
+    subscribed = AllSubscribed(postroom, prepared)
+    empty = (
+        _after_subscribing(subscribed, queues_empty(postroom, prepared)) if until_empty else None
+    )
+    with postroom.observing(counter), postroom.observing(subscribed):
         await until.run(partial(run_consumers, postroom, prepared), empty, counter)
     done = consumer_counts(consumers, counter)
     if until_empty:
         done["stored"] = await count_stored(prepared)
         done |= left_paused(await paused_consumers(postroom, prepared))
     return done
+
+
+def _after_subscribing(subscribed: asyncio.Event, empty: Empty) -> Empty:
+    """Wait for the checks of a subscription: a queue may be empty because it gets nothing."""
+
+    async def check() -> bool:
+        return await empty() and subscribed.is_set()
+
+    return check
 
 
 async def consume_outboxes(
@@ -110,7 +123,12 @@ async def empty_outbox(
         idle = await all_sent() and await all_handled() and await all_sent()
         return idle and _progress(counter) == before
 
-    await until.run(partial(run_together, postroom, prepared), empty, counter)
+    subscribed, runner = (
+        AllSubscribed(postroom, prepared),
+        partial(run_together, postroom, prepared),
+    )
+    with postroom.observing(subscribed):
+        await until.run(runner, _after_subscribing(subscribed, empty), counter)
     waiting, unserved = await remaining(postroom)
     pauses = [*await paused_routes(postroom), *await paused_consumers(postroom, prepared)]
     left = {"stored": await count_stored(prepared), "waiting": waiting, "unserved": unserved}

@@ -37,7 +37,7 @@ async def run_together(
     The relay starts last, because a subscription may create the queue that it publishes to. It
     stops last, to send what the last handlers have put.
     """
-    subscribed, stop_relay = _Subscribed(host, consumers), asyncio.Event()
+    subscribed, stop_relay = AllSubscribed(host, consumers), asyncio.Event()
     async with task_group() as group:
         consuming = group.create_task(run_consumers(host, consumers, stop))
         with host.observing(subscribed), host.health.part("relay", "waits for the consumers"):
@@ -51,7 +51,7 @@ async def run_together(
         stop_relay.set()
 
 
-class _Subscribed(asyncio.Event):
+class AllSubscribed(asyncio.Event):
     """An observer that is set once every consumer has subscribed, or has failed to."""
 
     def __init__(self, host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
@@ -65,6 +65,7 @@ class _Subscribed(asyncio.Event):
             self.set()
 
     def __call__(self, event: events.Event) -> None:
+        """Note the first result of a consumer."""
         match event:
             case events.Subscribed(consumer=name) | events.ConsumerPaused(consumer=name):
                 part = consumer_part(name)

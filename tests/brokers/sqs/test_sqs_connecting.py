@@ -49,6 +49,11 @@ def test_a_wrong_url_names_the_cause_and_no_secret(url, cause):
     assert "hunter2" not in "".join(traceback.format_exception(raised.value))
 
 
+def test_the_class_says_where_options_go():
+    with pytest.raises(ValueError, match="keyword arguments"):
+        SqsBroker("sqs://eu-west-1?queues=*")
+
+
 def test_keys_in_a_url_are_decoded_and_hidden():
     broker = open_broker("sqs://id:hunter2%2F+@us-gov-west-1/")
 

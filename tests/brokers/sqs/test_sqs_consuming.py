@@ -72,9 +72,12 @@ async def test_no_successor_passes_a_failed_reject(sqs, operation):
     await publish(broker, message("a", "k"), message("b", "k"))
     async with subscribe(broker) as deliveries:
         sqs.before[operation] = error("InternalError", 500)
+        first = await receive(deliveries)
         with pytest.raises(BrokerUnavailable):
-            await (await receive(deliveries)).reject("poison")
+            await first.reject("poison")
         sqs.before.clear()
+        if operation == "SendMessage":
+            await first.retry(0 * SECOND, "as a consumer does")
 
         await (await receive(deliveries)).reject("poison")
         assert await drain(deliveries, 1) == ["b"]

@@ -146,7 +146,7 @@ async def test_outages_cost_no_attempt_and_every_replay_arrives(sqs, tmp_path):
         await settled(app.store, broker, sent=1, attempts=1)
 
         for _ in range(2):
-            await Operations(app).replay(Selection(ids=[name])).apply(actor="test")
+            await Operations(app).replay_sent(Selection(ids=[name])).apply(actor="test")
             await settled(app.store, broker, sent=1, attempts=1)
 
     assert sqs.take_all() == [name] * 3

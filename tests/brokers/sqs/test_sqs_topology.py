@@ -2,16 +2,21 @@
 
 import json
 import re
+import threading
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from postroom import Postroom, events
 from postroom.brokers import sqs as driver
 from postroom.brokers.sqs import SqsBroker, policy
-from postroom.errors import InvalidOperation, SettingsError
+from postroom.cli.counters import EventCounter
+from postroom.cli.outbox_runs import consume_outbox, empty_outbox
+from postroom.cli.run_until import RunUntil
+from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError
 from postroom.testing.conformance.broker_stage import drain
-from tests.brokers.sqs.fixtures import error, message, publish, subscribe
+from tests.brokers.sqs.fixtures import cut, error, message, on_calls, publish, subscribe
 
 QUEUE, TOPIC = "arn:aws:sqs:r:111:billing", "arn:aws:sns:r:111:orders"
 
@@ -121,6 +126,50 @@ async def test_a_consumer_adds_a_new_topic_or_reports_it(sns):
     assert "is not subscribed" in await findings(broker, topics, repair=True)
     sns.before.clear()
     assert await findings(broker, topics, repair=True) == ""
+
+
+async def test_a_running_consumer_notices_changes_and_keeps_the_policy(sns, monkeypatch, caplog):
+    monkeypatch.setattr("postroom.brokers.sqs.broker._RECHECK_AFTER", 0.01)
+    broker, refusing = await sns.broker("billing"), policy.with_statement("", QUEUE, TOPIC)
+    assert await findings(broker, repair=True) == ""
+    async with subscribe(broker) as deliveries:
+        sns.sns.unsubscribe(SubscriptionArn=sns.subscription("orders.fifo"))
+        sns.configure("billing.fifo", Policy=refusing)
+
+        with pytest.raises(BrokerUnavailable, match="has changed"):
+            await drain(deliveries, 1)
+
+    assert re.fullmatch("problem: the policy .* refuses .*", await findings(broker, repair=True))
+    assert re.search("repaired: .* not subscribed", caplog.text)
+    assert sns.attributes("billing.fifo")["Policy"] == refusing
+
+
+@pytest.mark.parametrize("command", ["consume", "run"])
+async def test_a_run_until_empty_reports_why_the_queue_is_empty(sns, tmp_path, command):
+    broker, seen = await sns.broker("billing"), []
+    sns.configure("billing.fifo", Policy=policy.with_statement("", QUEUE, TOPIC))
+    # The consumer's checks end only after the queue was found empty twice.
+    listed_again = threading.Event()
+    sns.before["ListQueues"] = on_calls({3}, lambda _: listed_again.set())
+    sns.before["GetSubscriptionAttributes"] = lambda _: None if listed_again.wait(30) else cut(_)
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker=broker, observers=[seen.append])
+    consumer, until = app.consumer("billing"), RunUntil(None, until_empty=True)
+    consumer.on("orders")(lambda _event: None)
+
+    async with app:
+        await app.store.migrate()
+        if command == "consume":
+            await consume_outbox(app, [consumer], until, until_empty=True)
+        else:
+            await empty_outbox(app, [consumer], until, EventCounter())
+
+    assert any("refuses" in event.problem for event in seen if isinstance(event, events.Warned))
+
+
+async def test_a_filter_for_an_unknown_group_is_reported(sns):
+    broker = await sns.broker("billing", filters={"biling": {"postroom-type": ["a"]}})
+
+    assert "names the group biling" in await findings(broker)
 
 
 async def test_a_consumer_works_with_only_the_rights_to_receive(sns, caplog):

@@ -39,6 +39,7 @@ from postroom.errors import (
 )
 from postroom.message import Message
 
+_RECHECK_AFTER = 300.0
 _log = logging.getLogger(__name__)
 
 
@@ -124,6 +125,7 @@ class SqsBroker:
         self._publisher: Publisher | None = None
         self._catalog: Catalog | None = None
         self._subscriptions: set[Subscription] = set()
+        self._reported: dict[Source, list[Problem]] = {}
 
     def __repr__(self) -> str:
         """Return the region or endpoint, without credentials."""
@@ -254,7 +256,7 @@ class SqsBroker:
             problem, _, fix = error.reason.rpartition(": ")
             return [] if repair else [Problem(problem=problem, fix=fix)]  # `subscribe` raises it
         if repair:
-            checks = for_each(sources, partial(self._repair, may_create=created or self._declare))
+            checks = for_each(sources, partial(self._repair, created=created))
         else:
             checks = for_each(sources, self._diagnostics().check_source)
         return [problem for problems in await checks for problem in problems]
@@ -275,18 +277,35 @@ class SqsBroker:
             return await self._diagnostics().message_limit()
         return None
 
-    async def _repair(self, source: Source, *, may_create: bool) -> list[Problem]:
-        """Return what still loses or reorders messages; `subscribe` reports a missing queue."""
-        problems = await self._diagnostics().check_source(source)
-        if may_create and any(item.fix == CREATE for item in problems):
+    async def _repair(self, source: Source, *, created: bool) -> list[Problem]:
+        """Create what is missing, and return what still loses or reorders messages."""
+        problems = before = await self._diagnostics().check_source(source)
+        if (created or self._declare) and any(CREATE in item.fix for item in problems):
             with suppress(ListingUnavailable, SettingsError):
-                await self._builder().apply([source])
+                await self._builder().apply([source], change_policy=self._declare)
             problems = await self._diagnostics().check_source(source)
-        for item in problems:
+        for item in before:
             if item.fix == ALLOW:
                 _log.warning("%s", item.problem)
-        missing = missing_queue(source.queue)
-        return [item for item in problems if not item.advisory and item != missing]
+            elif created and CREATE in item.fix and item not in problems:
+                _log.warning(
+                    "repaired: %s; `postroom reconcile` finds what was missed", item.problem
+                )
+        self._reported[source] = _serious(source, problems)
+        return self._reported[source]
+
+    async def _recheck(self, sources: Sequence[Source], subscription: Subscription) -> None:
+        """End the subscription if its problems change, so that the next one reports them.
+
+        A queue that SNS no longer delivers to would only look idle.
+        """
+        while True:
+            await asyncio.sleep(_RECHECK_AFTER)
+            for source in filter(self._reported.__contains__, sources):
+                with suppress(BrokerUnavailable):
+                    problems = await self._diagnostics().check_source(source)
+                    if _serious(source, problems) != self._reported[source]:
+                        subscription.fail(f"the setup of queue {source.queue} has changed")
 
     def _plan(self, groups: Mapping[str, Sequence[str]]) -> list[Source]:
         try:
@@ -314,10 +333,12 @@ class SqsBroker:
             await self._builder().require_ownership(sources)
         subscription = Subscription(opened(self._client), prefetch)
         self._subscriptions.add(subscription)
+        rechecking = asyncio.ensure_future(self._recheck(sources, subscription))
         try:
             await subscription.join(sources)
             yield subscription
         finally:
+            rechecking.cancel()
             try:
                 await subscription.leave()
             finally:
@@ -334,6 +355,11 @@ class SqsBroker:
                 f"limit of {limit} for {message.topic}"
             )
         return encoded
+
+
+def _serious(source: Source, problems: Iterable[Problem]) -> list[Problem]:
+    """Omit advice, and a missing queue, which `subscribe` reports."""
+    return [item for item in problems if not item.advisory and item != missing_queue(source.queue)]
 
 
 def _seconds(name: str, value: timedelta, least: int, most: int) -> int:

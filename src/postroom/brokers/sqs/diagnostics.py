@@ -64,6 +64,8 @@ class Diagnostics:
         ]
         others = [source for source in sources if source not in self._known.sources(source.group)]
         results = await for_each(topics, self._check_destination)
+        unknown = sorted(self._layout.filters.keys() - {source.group for source in sources})
+        results.append([_unknown_group(group) for group in unknown])
         results += await for_each(others, self._check_if_it_exists)
         return list(dict.fromkeys(problem for problems in results for problem in problems))
 
@@ -137,14 +139,15 @@ class Diagnostics:
 
     async def _check_topics(self, source: Source, queue: Attributes) -> list[Problem]:
         async def check(topic: str) -> list[Problem]:
-            problems = list(_admission(queue, await self._client.topic_arn(topic)))
+            arn = await self._client.topic_arn(topic)
+            problems = list(_admission(queue, arn))
             for item in await self._client.subscriptions(topic) or ():
                 if item["Endpoint"] == queue["QueueArn"]:
                     reply = await self._client.call(
                         "sns:GetSubscriptionAttributes", SubscriptionArn=item["SubscriptionArn"]
                     )
                     return [*problems, *self._subscription(source, topic, reply["Attributes"])]
-            problem = f"queue {source.queue} is not subscribed to {topic}, and misses its messages"
+            problem = f"queue {source.queue} is not subscribed to {arn}, and misses its messages"
             return [Problem(problem=problem, fix=CREATE)]
 
         results = await for_each(source.sns_topics, check)
@@ -179,6 +182,11 @@ class Diagnostics:
 def missing_queue(name: str) -> Problem:
     """Return the problem of a queue that does not exist."""
     return Problem(problem=f"queue {name} does not exist", fix=CREATE)
+
+
+def _unknown_group(group: str) -> Problem:
+    problem = f"the option filters names the group {group}, which has no queue"
+    return Problem(problem=problem, fix="correct its name, or create its topology", advisory=True)
 
 
 def _retention(name: str, queue: Attributes) -> Iterator[Problem]:
@@ -235,7 +243,7 @@ def _admission(queue: Attributes, topic_arn: str) -> Iterator[Problem]:
         )
     elif not admitted:
         problem = f"the policy of queue {name} refuses {topic}, so SNS drops its messages"
-        yield Problem(problem=problem, fix=CREATE)
+        yield Problem(problem=problem, fix=f"remove any statement that denies it, and {CREATE}")
     if key := queue.get("KmsMasterKeyId"):
         yield Problem(
             problem=f"queue {name} is encrypted with {key}; if SNS cannot use that key, it drops "

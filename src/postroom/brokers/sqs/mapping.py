@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import json
+import logging
 import re
 import zlib
 from collections.abc import Collection, Mapping
@@ -37,6 +38,7 @@ _FORBIDDEN = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 _GROUP_ID = re.compile(r"(?!postroom-)[!-~]{1,128}")
 _EVENTS = Binding("ce-", "ce_")
 _DECODE_ERRORS = (ValueError, msgspec.MsgspecError, RecursionError, zlib.error)
+_log = logging.getLogger(__name__)
 
 
 class Rejection(msgspec.Struct):
@@ -195,6 +197,7 @@ def decode(raw: Fields, source: Source) -> tuple[Message, Rejection | None]:
                 topic = metadata.topic or topic
             return received(_own_message(metadata, body, topic), typed=True), metadata.rejection
         except _DECODE_ERRORS:
+            _log.warning("message %s has an unreadable attribute `postroom`", raw["MessageId"])
             message_id = ""  # a consumer dead-letters it; the service's id would hide duplicates
     # On a standard queue, a message group is a tenant and not a unit of order.
     key = raw.get("Attributes", {}).get("MessageGroupId") if source.fifo else None

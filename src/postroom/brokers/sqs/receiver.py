@@ -192,7 +192,7 @@ class Receiver:
 
 def lost() -> DeliveryLost:
     """Return the error for a message that another consumer may have."""
-    return DeliveryLost("its visibility timeout expired or its subscription ended")
+    return DeliveryLost("its visibility timeout expired, or it was returned to its queue")
 
 
 def _batches(receipts: Sequence[Receipt]) -> list[Sequence[Receipt]]:

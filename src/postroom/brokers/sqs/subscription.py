@@ -221,15 +221,16 @@ class SqsDelivery:
     async def ack(self) -> None:
         """Delete the message."""
         with self._settling():
-            await self._delete()
+            await self._group.receiver.delete(self._received.receipt)
+            self._subscription.advance(self._group)
 
     async def reject(self, reason: str) -> None:
-        """Copy the message to the dead-letter queue, then delete it."""
-        with self._settling():
+        """Copy the message to the dead-letter queue and delete it; if no copy is made, keep it."""
+        if self._group.is_held and not self._settled:
             client, source = self._subscription.client, self._group.source
             attempts = self._received.failures + 1
             await send_dead_letter(client, source, self.message, self.native_id, reason, attempts)
-            await self._delete()
+        await self.ack()
 
     async def retry(self, delay: timedelta, reason: str) -> None:  # noqa: ARG002 - not stored
         """Deliver the message again after the delay."""
@@ -241,10 +242,6 @@ class SqsDelivery:
         """Deliver the message again."""
         with self._settling():
             self._subscription.redeliver(self._group)
-
-    async def _delete(self) -> None:
-        await self._group.receiver.delete(self._received.receipt)
-        self._subscription.advance(self._group)
 
     @contextmanager
     def _settling(self) -> Iterator[None]:

@@ -90,7 +90,9 @@ class Builder:
         self._client, self._catalog, self._layout = client, catalog, layout
         self._names = layout.names
 
-    async def apply(self, sources: Sequence[Source], queues: Sequence[str] = ()) -> None:
+    async def apply(
+        self, sources: Sequence[Source], queues: Sequence[str] = (), *, change_policy: bool = True
+    ) -> None:
         """Create the sources, and these queues without a group. Raises SettingsError."""
         await self.require_ownership(sources)
         unowned = [self._names.queue(topic) for topic in queues]
@@ -103,7 +105,7 @@ class Builder:
             partial(_require_type, "topic", self._client.subscriptions),
         )
         try:
-            await for_each(sources, self._create_source)
+            await for_each(sources, partial(self._create_source, change_policy=change_policy))
             await for_each(unowned, self._create_queue)
         except errors.InvalidRequest as error:
             raise SettingsError(error.reason) from error
@@ -140,13 +142,16 @@ class Builder:
         await self._delete_queue(source.lock_queue)
         return count
 
-    async def _create_source(self, source: Source) -> None:
+    async def _create_source(self, source: Source, *, change_policy: bool) -> None:
         admission = await self._with_topics("", source) if source.sns_topics else None
         await self._create_queue(source.queue, queue_policy=admission)
         await self._create_queue(source.dead_queue)
         await self._create_queue(source.lock_queue, tags_of(source))
         if source.sns_topics:
-            queue_arn = await self._admit_topics(source)
+            attributes = await self._wait_for_queue(source.queue)
+            queue_arn = attributes["QueueArn"]
+            if change_policy:
+                await self._admit_topics(source, queue_arn, attributes.get("Policy", ""))
             await for_each(source.sns_topics, lambda name: self._subscribe(source, queue_arn, name))
 
     async def _create_queue(
@@ -178,11 +183,8 @@ class Builder:
         pattern = await self._client.topic_arn(f"{self._names.prefix}*")
         return policy.with_statement(current, await self._client.queue_arn(source.queue), pattern)
 
-    async def _admit_topics(self, source: Source) -> str:
-        """Let SNS send to the queue, and return its ARN."""
+    async def _admit_topics(self, source: Source, queue_arn: str, current: str) -> None:
         client = self._client
-        attributes = await self._wait_for_queue(source.queue)
-        queue_arn, current = attributes["QueueArn"], attributes.get("Policy", "")
         topic_arns = [await client.topic_arn(name) for name in source.sns_topics]
         if any(policy.admits(current, queue_arn, arn) is False for arn in topic_arns):
             changed = await self._with_topics(current, source)
@@ -195,7 +197,6 @@ class Builder:
             await client.call(
                 "sqs:SetQueueAttributes", QueueUrl=url, Attributes={"Policy": changed}
             )
-        return queue_arn
 
     async def _subscribe(self, source: Source, queue_arn: str, topic: str) -> None:
         client = self._client

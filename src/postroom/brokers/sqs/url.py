@@ -26,6 +26,11 @@ class Address:
 
 def parse(url: str, endpoint: str | None = None) -> Address:
     """Raise ValueError for an invalid URL or endpoint."""
+    if "?" in url:
+        raise ValueError(
+            "give SqsBroker its options as keyword arguments, or pass the whole URL to "
+            "postroom.drivers.open_broker(url, session=...)"
+        )
     match = _URL.fullmatch(url.strip())
     if match is None or not _REGION.fullmatch(match[3]) or match[3] == "localhost":
         raise ValueError(
