@@ -38,6 +38,7 @@ from postroom.broker import Broker, Introduced, TopicsIntroduced
 from postroom.checks.broker import implicit_broker
 from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
 from postroom.checks.finding import Finding
+from postroom.checks.published import Verifier, VerifyingDesk
 from postroom.checks.store import file_of
 from postroom.codecs import PutOptions
 from postroom.connections import AwaitedConnection, SqlalchemySession, SyncConnection
@@ -174,7 +175,7 @@ class Postroom:
         limits = self.settings.limits
         self.outbox = Outbox(self.store, routes=self.routes, limits=limits)
         self.sync_outbox = SyncOutbox(self.store, routes=self.routes, limits=limits)
-        self.desk = Desk(self.store, actor=actor, observers=self.observers)
+        self.desk = self._desk(actor)
         self._failures = FailureRecorder(self.store, Observers(self.observers).emit)
         self._broker_given = broker is not None or DEFAULT_BROKER in (brokers or {})
         self._patient = patient
@@ -478,9 +479,13 @@ class Postroom:
                     return
         self._report(_NOT_DRAINED)
 
+    def _desk(self, actor: str) -> Desk:
+        verifier = Verifier(self.store, self.routes, self.brokers, self.name)
+        return VerifyingDesk(self.store, verifier, actor=actor, observers=self.observers)
+
     async def _prune(self) -> None:
         retention = self.settings.retention
-        desk = Desk(self.store, actor="relay", observers=self.observers)
+        desk = self._desk("relay")
         while retention.automatic:
             try:
                 await desk.prune_old(sent=retention.sent, inbox=retention.inbox)

@@ -62,7 +62,7 @@ _POSTGRESQL = _Driver(
     server=True,
     client_options=".*",
     extra="postgresql",
-    options={"schema": str, "prefix": str, "connections": _count},
+    options={"schema": str, "prefix": str, "connections": _count, "verify_external": flag},
 )
 _MYSQL = _Driver(
     module="postroom.stores.mysql",

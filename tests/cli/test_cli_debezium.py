@@ -163,11 +163,10 @@ def test_a_replay_goes_through_a_relay(shop, postgresql):
     assert shop.cli("prune", "--sent-older-than", "0s", "--json").json["sent"] == 1
 
 
-def test_the_log_position_of_a_row_is_not_a_delivery_time(shop, postgresql):
+def test_the_mark_of_a_verified_row_is_not_a_delivery_time(shop, postgresql):
     put(postgresql, message := order())
     with psycopg.connect(postgresql, autocommit=True) as connection:
-        # A put records it only with wal_level = logical.
-        connection.execute("update postroom_outbox set deliver_at = 4096")
+        connection.execute("update postroom_outbox set deliver_at = created_at")
 
         assert '"deliver_at": null' in shop.cli("show", message.id, "--json").out
         assert shop.cli("replay", message.id, "--yes").code == 0

@@ -5,10 +5,10 @@ database passes only them to the connector.
 """
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncGenerator, Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from typing import Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.errors import InvalidMessage
 from postroom.message import Entry, Message, State
@@ -23,8 +23,8 @@ A publication cannot filter by route or state, because those columns have user-d
 STALL = timedelta(minutes=10)
 """How long a connector may leave a message unconfirmed; by default it confirms once a minute."""
 RESTORED = (
-    "the connector resumed beyond what it is known to have read from the write-ahead log, as "
-    "after a restore from a backup, so it may have skipped messages"
+    "the connector went beyond what it has published, as after a restore from a backup, so it "
+    "may have skipped messages"
 )
 """The `ReplicationStatus.problem` that waiting does not resolve."""
 LOG_RECORD_HEADER = 24
@@ -47,10 +47,6 @@ class ReplicationSource:
     table: str
     row_filter: str
     """The SQL condition that selects the rows of external routes."""
-    offset_limit: str = "cast(null as numeric)"
-    """SQL for the highest offset at which the slot's connector may resume; null if unknown."""
-    saved_offset_limit: str = "cast(null as numeric)"
-    """SQL for that limit as it was when the connector resumed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,9 +69,41 @@ class ReplicationStatus:
         return None if self.confirmed is None else max(self.position - self.confirmed, 0)
 
 
+class Published(NamedTuple):
+    """The headers by which a record in Kafka names its row."""
+
+    seq: int
+    id: str
+    outbox: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Unverified:
+    """One topic's rows of external routes that have not been seen in Kafka."""
+
+    topic: str
+    count: int
+    first_seq: int
+    last_seq: int
+    oldest_at: datetime
+    newest_at: datetime
+
+
+@runtime_checkable
+class Scannable(Protocol):
+    """Optional: a broker that can list what a connector has published."""
+
+    def scan(self, topic: str, *, since: datetime) -> AsyncGenerator[Sequence[Published]]:
+        """Yield the topic's records from that time to its current end. Raises BrokerError."""
+        ...
+
+
 @runtime_checkable
 class Replicating(Protocol):
     """Optional: a store whose rows a connector can read from the database's log."""
+
+    verify_external: bool
+    """Whether a row is pruned only once it was seen in Kafka; if not, once it is confirmed."""
 
     def insert_external(self, messages: Sequence[Addressed], routes: Collection[str]) -> Statement:
         """Return the statement of `insert`, but with the rows of these routes sent and marked."""
@@ -98,7 +126,31 @@ class Replicating(Protocol):
         ...
 
     async def has_external(self, *, before: datetime) -> bool:
-        """Return whether the oldest sent rows include one of an external route before this time."""
+        """Return whether the oldest sent rows include an unverified external one before then."""
+        ...
+
+    async def confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
+        """Return a transaction id before which the connector has confirmed all rows, if known."""
+        ...
+
+    async def unverified(
+        self,
+        *,
+        topic: str | None = None,
+        first_seq: int = 0,
+        last_seq: int | None = None,
+        horizon: int | None = None,
+        before: datetime | None = None,
+    ) -> Sequence[Unverified]:
+        """Summarize the external rows within these limits that have not been seen in Kafka."""
+        ...
+
+    async def mark_verified(self, topic: str, records: Sequence[Published]) -> None:
+        """Let the rows of these records be pruned."""
+        ...
+
+    async def record_skip(self, *, actor: str) -> None:
+        """Report a connector that has skipped rows, until its publication is recreated."""
         ...
 
 

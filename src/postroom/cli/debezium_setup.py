@@ -2,11 +2,14 @@
 
 import asyncio
 import re
+from contextlib import suppress
 from typing import Any
 
 from postroom._internal.external import LOG_RECORD_HEADER, RESTORED, Replicating, ReplicationSource
 from postroom.app import Postroom
-from postroom.errors import OperationError, SettingsError
+from postroom.checks.finding import Finding
+from postroom.checks.published import Verifier
+from postroom.errors import OperationError, SettingsError, StoreError
 
 PASSWORD = "${env:DEBEZIUM_PASSWORD}"  # noqa: S105 - a reference that Kafka Connect resolves
 _POLL_INTERVAL = 0.25
@@ -65,7 +68,6 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
         # Without traffic the slot would not advance, and the server would keep its whole log.
         "heartbeat.interval.ms": "10000",
         "heartbeat.action.query": _heartbeat(source),
-        "database.initial.statements": _save_offset_limit(source),
         "message.prefix.exclude.list": ".*",
         "extended.headers.enabled": "false",
         "errors.tolerance": "none",
@@ -81,20 +83,8 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
     return {"name": source.name, "config": config}
 
 
-def _save_offset_limit(source: ReplicationSource) -> str:
-    """Return a query that saves the limit in the session's name, which needs no privilege.
-
-    The connector may confirm its offset before its first heartbeat, and the slot then shows no gap.
-    """
-    return (
-        f"select set_config('application_name', concat('{source.name} ', "  # noqa: S608
-        f"(select {source.offset_limit} from pg_replication_slots "
-        f"where slot_name = '{source.name}')), false)"
-    )
-
-
 def _heartbeat(source: ReplicationSource) -> str:
-    """Return a query that writes to the log, and flags a connector that resumed beyond the limit.
+    """Return a query that writes to the log, and flags a connector that resumed beyond its end.
 
     The flag is a slot that retains no log: any connector may create it, and any role can see it.
     """
@@ -105,8 +95,7 @@ def _heartbeat(source: ReplicationSource) -> str:
         "from pg_replication_slots join pg_stat_activity on pid = active_pid "
         "cross join cast(substring(query from '^START_REPLICATION .* LOGICAL ([0-9A-F/]+)') "
         f"as pg_lsn) as requested where slot_name = '{slot}' "
-        f"and requested - '0/0' - least(({source.saved_offset_limit}), "
-        f"pg_current_wal_insert_lsn() - '0/0') > {LOG_RECORD_HEADER} "
+        f"and requested - pg_current_wal_insert_lsn() > {LOG_RECORD_HEADER} "
         f"and not exists (select from pg_replication_slots where slot_name = '{slot}_skip'))"
     )
 
@@ -194,6 +183,33 @@ async def wait_until_published(store: Replicating) -> None:
         elif status.confirmed > target:
             return
         await asyncio.sleep(_POLL_INTERVAL)
+
+
+async def verify_published(postroom: Postroom, last_seq: int, *, actor: str) -> list[Finding]:
+    """After `wait_until_published`, look for the rows in Kafka; return why some are not verified.
+
+    Raises OperationError if the connector has skipped one.
+    """
+    store = replicating(postroom)
+    verifier = Verifier(postroom.store, postroom.routes, postroom.brokers, postroom.name)
+    suspects: set[int] = set()
+    while True:
+        try:
+            comparison = await verifier.compare(last_seq=last_seq)
+        except StoreError as error:  # the role may only be allowed to read
+            problem = f"messages are not verified, so they are kept: {error.reason}"
+            return [Finding(about="external routes", problem=problem, severity="warning")]
+        if not comparison.missing:
+            return comparison.warnings
+        if skipped := [rows for rows in comparison.missing if rows.last_seq in suspects]:
+            with suppress(StoreError):
+                await store.record_skip(actor=actor)
+            counts = ", ".join(f"{rows.topic} lacks {rows.count:,}" for rows in skipped)
+            fix = (await store.replication_status()).fix or "reset the connector"
+            raise OperationError(f"{RESTORED}: {counts}", fix=fix)
+        # A row with a low seq may have been committed after the previous wait began.
+        suspects = {rows.last_seq for rows in comparison.missing}
+        await wait_until_published(store)
 
 
 def _table(source: ReplicationSource) -> str:

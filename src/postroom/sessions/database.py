@@ -24,7 +24,14 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import SettingsError
 
-_STORE_OPTIONS = ("schema", "prefix", "connections", "poll_interval", "busy_timeout")
+_STORE_OPTIONS = (
+    "schema",
+    "prefix",
+    "connections",
+    "poll_interval",
+    "busy_timeout",
+    "verify_external",
+)
 _BACKENDS = {"postgres": "postgresql", "sqlserver": "mssql"}
 _CLIENTS = {
     "postgresql": ("psycopg", "psycopg2"),

@@ -103,7 +103,7 @@ class Cutoffs:
     inbox_before: datetime | Mapping[str, datetime] | None
     actor: str
     horizon: int | None = None
-    """Rows of external routes are pruned only if they were written before this transaction."""
+    """Unverified rows of external routes are pruned only if written before this transaction."""
 
     @property
     def detail(self) -> str:

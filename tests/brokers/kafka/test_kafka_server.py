@@ -5,7 +5,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, suppress
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import patch
 from uuid import uuid4
@@ -355,3 +355,30 @@ async def test_tls_is_used_and_a_stranger_is_not_believed(own_kafka: OwnKafka, t
 
     assert kinds(results) == [None, BrokerUnavailable, None]
     assert "certificate" in str(results[1])
+
+
+async def test_a_scan_needs_the_right_to_read_the_topic_but_no_group(
+    own_kafka: OwnKafka, topic: str
+) -> None:
+    admin = AdminClient({"bootstrap.servers": own_kafka.servers})
+    closed = make_topic(own_kafka.servers, f"closed-{uuid4().hex[:8]}")
+    denial = ("User:clerk", "*", AclOperation.ALL, AclPermissionType.DENY)
+    resources = {ResourceType.TOPIC: closed, ResourceType.GROUP: "postroom-verify"}
+    bindings = [
+        AclBinding(kind, name, ResourcePatternType.LITERAL, *denial)
+        for kind, name in resources.items()
+    ]
+    for future in admin.create_acls(bindings).values():
+        future.result(20)
+    broker = KafkaBroker(f"kafka://clerk:clerk-secret@127.0.0.1:{own_kafka.server.sasl_port}")
+    since = datetime.now(UTC) - timedelta(minutes=1)
+    await broker.open()
+    try:
+        await outcome(broker, message("a", topic=topic).with_headers({"postroom-seq": "7"}))
+        seqs = [record.seq async for batch in broker.scan(topic, since=since) for record in batch]
+        with pytest.raises(BrokerError, match="no permission"):
+            await anext(broker.scan(closed, since=since))
+    finally:
+        await broker.close()
+
+    assert seqs == [7]

@@ -11,9 +11,8 @@ import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom.cli.debezium_setup import connector, setup_sql, wait_until_published
-from postroom.errors import OperationError
 from postroom.lab.servers import postgresql
-from tests.stores.postgresql.test_postgresql_replication import hide_start_position
+from postroom.store import Query
 from tests.support import debezium, kafka
 from tests.support.servers import missing
 from tests.support.waiting import until
@@ -21,27 +20,24 @@ from tests.system.crash.test_debezium import SERVERS, SETTINGS, Shop
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
 
+PLAIN_HEARTBEAT = "select pg_logical_emit_message(true, 'postroom', '')"
+CAUGHT_UP = (
+    "select from pg_replication_slots"
+    " where active and pg_current_wal_lsn() - confirmed_flush_lsn < 1000000"
+)
 
-def copy_while_stopped(server, source, target, how):
-    server.stop(how=how)
+
+def copy_while_stopped(server, source, target):
+    server.stop(how=signal.SIGINT)
     for command in (["rm", "-rf", target], ["cp", "-a", source, target]):
         subprocess.run(command, cwd=server._home, check=True)
     server.start()
 
 
 @pytest.mark.parametrize("broker", SERVERS)
-@pytest.mark.parametrize(
-    ("how", "log_grows_first", "checkpoint"),
-    [
-        (signal.SIGINT, False, False),
-        (signal.SIGINT, True, False),
-        (signal.SIGQUIT, True, False),
-        (signal.SIGINT, True, True),
-    ],
-    ids=["short log", "clean shutdown", "crash", "unknown start"],
-)
-async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # noqa: PLR0915
-    broker, tmp_path, how, log_grows_first, checkpoint
+@pytest.mark.parametrize("case", ["short log", "release 0.2.0", "no restart", "second restart"])
+async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # noqa: C901, PLR0915
+    broker, tmp_path, case
 ):
     if not (debezium.installed() and postgresql.installed()):
         missing("Debezium")
@@ -63,13 +59,24 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
         with psycopg.connect(server.url) as connection, connection.transaction():
             postroom.sync_outbox.put(connection, order)
         ids.add(order.id)
+        return order.id
+
+    async def start_connector(*, heartbeat_checks=True):
+        body = connector(source, None)
+        if not heartbeat_checks:
+            body["config"]["heartbeat.action.query"] = PLAIN_HEARTBEAT
+        await asyncio.to_thread(connect.start, json.dumps(body))
+
+    async def stop_connector():
+        connect.kill()
+        await until(lambda: not run("select from pg_replication_slots where active"))
 
     async def publish():
-        await asyncio.to_thread(connect.start, json.dumps(connector(source, None)))
+        await start_connector()
         try:
             await asyncio.wait_for(wait_until_published(postroom.store), 120)
         finally:
-            connect.kill()
+            await stop_connector()
 
     with ExitStack() as stack:
         stack.callback(server.remove)
@@ -81,32 +88,46 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
             source = await postroom.store.replication_source()
             run(setup_sql(source))
             await publish()
-            copy_while_stopped(server, "data", "snapshot", how)
+            copy_while_stopped(server, "data", "snapshot")
+            early_offsets = (tmp_path / "offsets").read_bytes()
             run("create table filler as select generate_series(1, 100000)")
             put()
-            if checkpoint:
-                await hide_start_position(server.url)
             await publish()  # a restart is not taken for a restore
-            copy_while_stopped(server, "snapshot", "data", how)
-            put()
-            if log_grows_first:
+            copy_while_stopped(server, "snapshot", "data")
+            if case == "no restart":
+                # As in a snapshot of memory, the slot has advanced since the server's start.
+                late_offsets = (tmp_path / "offsets").read_bytes()
+                (tmp_path / "offsets").write_bytes(early_offsets)
+                put()
+                await publish()
+                (tmp_path / "offsets").write_bytes(late_offsets)
+            skipped = put()
+            if case != "short log":
                 run("create table traffic as select generate_series(1, 200000)")
                 put()  # gives the connector something to confirm at once
-            if checkpoint:
-                await hide_start_position(server.url)
+            if case == "second restart":
+                # The slot has confirmed the offset before any check runs.
+                await start_connector(heartbeat_checks=False)
+                await until(lambda: run(CAUGHT_UP), within=90)
+                await stop_connector()
 
-            await asyncio.to_thread(connect.start, json.dumps(connector(source, None)))
-            await until(lambda: run("select from pg_replication_slots") == 2, within=90)
-            run("create table filler as select generate_series(1, 200000)")
-            with pytest.raises(OperationError, match="beyond"):
-                await wait_until_published(postroom.store)
-            await shop.command("debezium", "--wait", "1m", code=1)
-            assert [(await shop.prune()).sent for _ in range(2)] == [0, 0]
-            connect.kill()
-            await until(lambda: not run("select from pg_replication_slots where active"))
+            await start_connector(heartbeat_checks=case != "release 0.2.0")
+            if case == "short log":
+                await until(lambda: run("select from pg_replication_slots") == 2, within=90)
+                run("create table traffic as select generate_series(1, 200000)")
+            else:
+                await until(lambda: run(CAUGHT_UP), within=90)
+            await shop.command("debezium", "--wait", "2m", code=1)
+            assert await shop.has_problem("skipped messages")
+            assert skipped not in await asyncio.to_thread(shop.ids_in_kafka)
+            await shop.prune()
+            kept = await postroom.store.find(Query(route="orders"), limit=10)
+            assert [row.message.id for row in kept] == [skipped]
+            await stop_connector()
 
             (tmp_path / "offsets").unlink()
             run("select pg_drop_replication_slot(slot_name) from pg_replication_slots")
             run(f"drop publication {source.name}; {setup_sql(source)}")
             await publish()
             assert await asyncio.to_thread(shop.ids_in_kafka) == ids
+            assert (await shop.prune()).sent == 1

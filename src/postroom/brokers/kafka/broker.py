@@ -2,14 +2,15 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import parse_qsl
 
-from postroom._internal.clock import check_span
+from postroom._internal.clock import check_span, to_micros
+from postroom._internal.external import Published
 from postroom.broker import APPLY, BrokerFeatures, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,
@@ -26,6 +27,7 @@ from postroom.brokers.kafka.lag import read_backlog, read_lag
 from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.publisher import Deadline, Publisher
+from postroom.brokers.kafka.scan import scan
 from postroom.brokers.kafka.subscription import Subscription
 from postroom.brokers.kafka.topics import Topic, TopicAdmin
 from postroom.brokers.kafka.url import parse
@@ -258,6 +260,17 @@ class KafkaBroker:
         """Return each group's lag and its age by topic, and the size of its dead-letter topic."""
         backlogs = await asyncio.gather(*(self._backlog(*group) for group in groups.items()))
         return [queue for queues in backlogs for queue in queues]
+
+    async def scan(self, topic: str, *, since: datetime) -> AsyncGenerator[Sequence[Published]]:
+        """Yield the topic's records from that time to its current end. Raises BrokerError."""
+        topics = await self._admin().describe_topics([topic], self._timeout, to_read=True)
+        if isinstance(metadata := topics[topic], BrokerError):
+            raise metadata
+        config = self._consumer_config("postroom-verify", prefetch=10_000)
+        since_ms = max(to_micros(since) // 1000, 0)
+        async with aclosing(scan(config, metadata, since_ms, self._timeout)) as batches:
+            async for batch in batches:
+                yield batch
 
     async def _lag(self, group: str, topics: Sequence[str]) -> int | None:
         if not (partitions := await self._readable(topics)):

@@ -88,7 +88,7 @@ class _Reader:
 
     def committed(self, partitions: Mapping[str, int]) -> dict[_Partition, int]:
         asked = [TopicPartition(name, n) for name in partitions for n in range(partitions[name])]
-        return _offsets(self._consumer.committed(asked, self._left)) if asked else {}
+        return offsets_of(self._consumer.committed(asked, self._left)) if asked else {}
 
     def unread(self, committed: Mapping[_Partition, int]) -> dict[_Partition, range]:
         """Return the offsets after the committed ones."""
@@ -98,7 +98,7 @@ class _Reader:
 
     def _at(self, partitions: Iterable[_Partition], timestamp: int) -> dict[_Partition, int]:
         asked = [TopicPartition(*key, timestamp) for key in partitions]
-        return _offsets(self._consumer.offsets_for_times(asked, self._left)) if asked else {}
+        return offsets_of(self._consumer.offsets_for_times(asked, self._left)) if asked else {}
 
     def first_times(self, unread: Mapping[_Partition, range]) -> dict[_Partition, datetime | None]:
         """Return the time of each partition's first unread record, or None if it is unknown.
@@ -138,8 +138,9 @@ def _reading(config: Mapping[str, Any], timeout: float) -> Iterator[_Reader]:
             raise BrokerUnavailable(f"cannot read the lag: {describe(error_of(error))}") from error
 
 
-def _offsets(found: list[TopicPartition]) -> dict[tuple[str, int], int]:
-    for one in found:
-        if one.error is not None:
-            raise KafkaException(one.error)
-    return {(one.topic, one.partition): one.offset for one in found}
+def offsets_of(answers: list[TopicPartition]) -> dict[tuple[str, int], int]:
+    """Return the offsets by topic and partition. Raises KafkaException if one has an error."""
+    for answer in answers:
+        if answer.error is not None:
+            raise KafkaException(answer.error)
+    return {(answer.topic, answer.partition): answer.offset for answer in answers}

@@ -7,13 +7,15 @@ from typing import Annotated
 import typer
 
 from postroom._internal.clock import span
-from postroom._internal.external import Replicating
+from postroom.app import Postroom
 from postroom.checks.broker import external_broker
+from postroom.cli.confirmation import actor
 from postroom.cli.debezium_setup import (
     connector,
     removal_sql,
     replicating,
     setup_sql,
+    verify_published,
     wait_until_published,
 )
 from postroom.cli.exit_codes import CommandFailed, Exit
@@ -25,6 +27,8 @@ from postroom.errors import OperationError
 app = typer.Typer()
 
 _REMOVAL_WAIT = timedelta(minutes=5)
+_VERIFIED = "all committed messages of external routes are in Kafka"
+_CONFIRMED = "the connector has confirmed all committed messages, but some may not be in Kafka"
 _NO_ROUTE = "note: no route has external = true, so the connector has nothing to publish yet"
 
 
@@ -62,7 +66,7 @@ def debezium(
 ) -> None:
     """Print the configuration of the Debezium connector that publishes the external routes.
 
-    It is JSON for the REST API of Kafka Connect, and has no password. Changes nothing.
+    It is JSON for the REST API of Kafka Connect, and has no password.
     """
     if sql and (remove_sql or wait is not None):
         raise CommandFailed(Exit.USAGE, "pass only one of --sql, --remove-sql and --wait")
@@ -77,12 +81,11 @@ def debezium(
             if remove_sql:
                 last = await store.last_external()
                 if last is not None and not force:
-                    await _require_published(store, limit or _REMOVAL_WAIT)
+                    await _require_published(postroom, limit or _REMOVAL_WAIT)
                 typer.echo(removal_sql(source, last or 0))
                 return
             if limit is not None:
-                await _wait(store, limit)
-                echo("all committed messages of external routes are in Kafka")
+                echo(_VERIFIED if await _wait(postroom, limit) else _CONFIRMED)
                 return
         if sql:
             typer.echo(setup_sql(source))
@@ -96,13 +99,22 @@ def debezium(
     run(work())
 
 
-async def _wait(store: Replicating, limit: timedelta) -> None:
+async def _wait(postroom: Postroom, limit: timedelta) -> bool:
+    """Return False, after a warning, if the messages are confirmed but cannot be verified."""
+    store, confirmed = replicating(postroom), False
+    last_seq = await store.last_external() or 0
     try:
         async with asyncio.timeout(limit.total_seconds()):
             await wait_until_published(store)
+            confirmed = True
+            warnings = await verify_published(postroom, last_seq, actor=actor())
     except OperationError as error:
         raise CommandFailed(Exit.PROBLEM, error.problem, fix=error.fix) from error
     except TimeoutError:
+        if confirmed:
+            reason = f"not all confirmed messages were seen in Kafka after {span(limit)}"
+            fix = "wait longer; the messages that were seen stay verified"
+            raise CommandFailed(Exit.PROBLEM, reason, fix=fix) from None
         status = await store.replication_status()
         why = status.problem or f"it is {status.lag_bytes} bytes of write-ahead log behind"
         fix = (
@@ -111,11 +123,15 @@ async def _wait(store: Replicating, limit: timedelta) -> None:
         )
         reason = f"the connector has not confirmed all messages after {span(limit)}: {why}"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix) from None
+    for warning in warnings:
+        eprint(f"warning: {warning.sentence()}")
+    return not warnings
 
 
-async def _require_published(store: Replicating, limit: timedelta) -> None:
-    if problem := (await store.replication_status()).problem:
+async def _require_published(postroom: Postroom, limit: timedelta) -> None:
+    if problem := (await replicating(postroom).replication_status()).problem:
         reason = f"messages of external routes may not be in Kafka: {problem}"
         fix = "start the connector; or send them again with `postroom replay`, and pass --force"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix)
-    await _wait(store, limit)
+    if not await _wait(postroom, limit):
+        raise CommandFailed(Exit.PROBLEM, _CONFIRMED, fix="resolve the warnings, or pass --force")

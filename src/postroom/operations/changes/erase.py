@@ -189,8 +189,8 @@ class _Run:
         self.rows[database] = rows
         if any(row.unconfirmed for row in rows):
             text = (
-                "messages of external routes count as unsent until the connector is known to have "
-                "confirmed them; it may publish them from the log even after a discard"
+                "messages of external routes count as unsent until a prune has seen them in "
+                "Kafka; the connector may publish them from the log even after a discard"
             )
             self._warn("not_confirmed", text)
 

@@ -9,6 +9,7 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
 from postroom._internal.external import Replicating
 from postroom.app import Postroom
+from postroom.checks.published import Verifier
 from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
 from postroom.errors import InvalidOperation
@@ -62,7 +63,10 @@ class Prune:
         self._allow_duplicates = allow_duplicates
 
     async def preview(self) -> PruneResult:
-        """Count exactly what `apply` would delete now; changes nothing and takes no write lock."""
+        """Count exactly what `apply` would delete now; changes nothing and takes no write lock.
+
+        It does not read Kafka, so it leaves out rows of external routes that are not yet verified.
+        """
         return await self._run("", dry_run=True)
 
     async def apply(self, *, actor: str) -> PruneResult:
@@ -88,6 +92,8 @@ class Prune:
         began, kept = datetime.now(UTC), self._postroom.settings.retention
         by_retention = self._sent is None and self._inbox is None
         age, archived = kept.sent if by_retention else self._sent, 0
+        if age is not None and not dry_run and database is sources.main:
+            warnings += await self._verify(actor)
         if self._archive is not None and age is not None and not dry_run:
             before, age = began - age, None
             archived = await archive_sent(
@@ -105,8 +111,7 @@ class Prune:
                 inbox_before=inbox_before,
                 dry_run=dry_run,
             )
-        if not dry_run:
-            warnings += await self._unconfirmed(store, began)
+        warnings += await self._unconfirmed(store, began, dry_run=dry_run)
         return sent + archived, inbox
 
     async def _inbox_cutoffs(
@@ -132,18 +137,25 @@ class Prune:
             for name, period in longer.items()
         ]
 
-    async def _unconfirmed(self, store: Store, began: datetime) -> list[Notice]:
+    async def _verify(self, actor: str) -> list[Notice]:
+        app = self._postroom
+        findings = await Verifier(app.store, app.routes, app.brokers, app.name).before_prune(actor)
+        return [Notice(code="not_verified", message=finding.sentence()) for finding in findings]
+
+    async def _unconfirmed(self, store: Store, began: datetime, *, dry_run: bool) -> list[Notice]:
         """Say so if old messages of external routes were kept."""
         age = self._sent
         if age is None and self._inbox is None:
             age = self._postroom.settings.retention.sent
         if age is None or not isinstance(store, Replicating):
             return []
-        if not await store.has_external(before=began - age):
+        if (dry_run and not store.verify_external) or not await store.has_external(
+            before=began - age
+        ):
             return []
         message = (
-            "old messages of external routes were kept, until a later prune finds that the "
-            "connector has confirmed them; `postroom doctor` checks the connector"
+            f"old messages of external routes {'are not counted' if dry_run else 'were kept'}, "
+            "until a prune finds that they are published; `postroom doctor` checks the connector"
         )
         return [Notice(code="not_confirmed", message=message, level="note")]
 

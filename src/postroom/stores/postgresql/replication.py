@@ -1,18 +1,21 @@
-"""Inspect the replication slot of external routes, and prune the rows that it has confirmed."""
+"""Inspect the replication slot of external routes, and find the rows not yet seen in Kafka."""
 
 import os
-import re
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
-from postroom._internal.clock import span, span_micros
+from postroom._internal.clock import from_micros, span, span_micros
 from postroom._internal.external import (
     LOG_RECORD_HEADER,
     RESTORED,
     STALL,
     ReplicationSource,
     ReplicationStatus,
+    Unverified,
 )
-from postroom.stores.postgresql.names import Names, queries
+from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.postgresql.url import parse_url
 from postroom.stores.sql.admin import record
@@ -20,10 +23,12 @@ from postroom.stores.sql.admin import record
 _ROW_FILTERS = 150000
 """The first server version whose publications can filter rows."""
 _PORT = 5432
+_SCAN = 200_000
+"""The seqs that one statement reads, so that a large table causes no timeout."""
 _OBSERVED = "observe"
 """The audit action that records where the slot stood when a prune first saw its reader."""
 _SKIPPED = "skip"
-"""The audit action that records a position beyond the log, which shows only until the log grows."""
+"""The audit action that records a position beyond the log, or a confirmed row not in Kafka."""
 _SQL = "run the output of `postroom debezium --sql`"
 _RESEND = "it then publishes all retained messages of external routes"
 _NEW_SLOT = (
@@ -41,8 +46,6 @@ async def source(tx: Transaction, dsn: str) -> ReplicationSource:
     ((name, user, database, schema, table),) = await tx.rows("replication-source")
     url = parse_url(dsn, os.environ)
     host, port = url.hosts[0] if url.hosts else ("", None)
-    # The connector may have another search path.
-    qualified = queries(Names(schema, table.removesuffix("outbox")))
     return ReplicationSource(
         name=name,
         # JDBC cannot use a Unix socket.
@@ -54,13 +57,7 @@ async def source(tx: Transaction, dsn: str) -> ReplicationSource:
         schema=schema,
         table=table,
         row_filter=tx.sql["is-external"],
-        offset_limit=_single_line(qualified["offset-limit"]),
-        saved_offset_limit=_single_line(qualified["saved-offset-limit"]),
     )
-
-
-def _single_line(sql: str) -> str:
-    return " ".join(re.sub(r"-- .*", "", sql).split())
 
 
 async def status(tx: Transaction) -> ReplicationStatus:
@@ -82,33 +79,33 @@ async def status(tx: Transaction) -> ReplicationStatus:
     )
 
 
-async def record_skip(tx: Transaction, actor: str = "postroom") -> None:
-    """Record, once for each publication, that the connector is beyond the log."""
+async def record_if_beyond_log(tx: Transaction, actor: str = "postroom") -> None:
+    """Record a position beyond the log, which shows only until the log grows."""
     (row,) = await tx.rows("replication-status")
-    if await _beyond_log(tx, row) and not await _skip_recorded(tx, row):
+    if _beyond_log(row):
+        await record_skip(tx, actor)
+
+
+async def record_skip(tx: Transaction, actor: str) -> None:
+    """Record, once for each publication, that the connector skips messages."""
+    (row,) = await tx.rows("replication-status")
+    if not await _skip_recorded(tx, row):
         await record(tx, _SKIPPED, actor, _skip_detail(row), 0)
 
 
 async def _skipped(tx: Transaction, row: Any) -> tuple[str, str] | None:
-    if row["flagged"] or await _beyond_log(tx, row) or await _skip_recorded(tx, row):
+    if row["flagged"] or _beyond_log(row) or await _skip_recorded(tx, row):
         return RESTORED, _RESET.format(row["name"])
     return None
 
 
-async def _beyond_log(tx: Transaction, row: Any) -> bool:
+def _beyond_log(row: Any) -> bool:
     # A slot that a standby copies from its primary may be ahead of the replay.
     if row["confirmed"] is None or (row["standby"] and row["reader"] is None):
         return False
     # Debezium asks to start at its offset, but may confirm it only once the log has passed it.
-    requested = row["requested"] or 0
-    if 0 < row["position"] < max(row["confirmed"], requested) - LOG_RECORD_HEADER:
-        return True
-    if not requested or row["version"] < _ROW_FILTERS:
-        return False
-    limit = await tx.value(
-        "replication-offset-limit", slot=row["name"], unconfirmed=requested > row["confirmed"]
-    )
-    return bool(limit and limit < requested - LOG_RECORD_HEADER)
+    offset = max(row["confirmed"], row["requested"] or 0)
+    return bool(0 < row["position"] < offset - LOG_RECORD_HEADER)
 
 
 async def _skip_recorded(tx: Transaction, row: Any) -> bool:
@@ -118,7 +115,7 @@ async def _skip_recorded(tx: Transaction, row: Any) -> bool:
 
 def _skip_detail(row: Any) -> str:
     # A new slot looks like the old one, so the id of a new publication shows the repair.
-    return f"slot {row['name']} was beyond the log, with publication {row['publication']}"
+    return f"slot {row['name']} skipped messages, with publication {row['publication']}"
 
 
 def _server_problem(row: Any) -> tuple[str, str] | None:
@@ -162,7 +159,7 @@ def _slot_problem(row: Any) -> tuple[str, str] | None:
 
 
 async def confirmed_horizon(tx: Transaction, *, actor: str, dry_run: bool) -> int | None:
-    """Return a transaction id before which all messages are in Kafka; None if that is unknown.
+    """Return a transaction id before which all messages are confirmed; None if that is unknown.
 
     A new slot starts at the end of the log, although its snapshot may never have been published.
     So its position counts only once it has advanced under the same reader since an earlier call.
@@ -172,7 +169,7 @@ async def confirmed_horizon(tx: Transaction, *, actor: str, dry_run: bool) -> in
     (row,) = await tx.rows("replication-status")
     if await _skipped(tx, row):
         if not dry_run:
-            await record_skip(tx, actor)
+            await record_if_beyond_log(tx, actor)
         return None
     if _server_problem(row) or _slot_problem(row):
         return None
@@ -183,3 +180,34 @@ async def confirmed_horizon(tx: Transaction, *, actor: str, dry_run: bool) -> in
     if not dry_run:
         await record(tx, _OBSERVED, actor, f"{reader}{row['confirmed']}", 0)
     return None
+
+
+async def unverified(
+    database: Database, first_seq: int, last_seq: int | None, **filters: object
+) -> list[Unverified]:
+    """Summarize by topic the rows of the query `unverified`."""
+    end = await database.read(lambda tx: tx.value("last-seq-before", before_seq=2**63 - 1)) or 0
+    end = end if last_seq is None else min(end, last_seq)
+
+    async def read(tx: Transaction, start: int) -> tuple[Sequence[Any], int | None]:
+        stop = min(start + _SCAN, end)
+        rows = await tx.rows("unverified", first_seq=start, last_seq=stop, **filters)
+        return rows, await tx.value("seq-after", last_seq=stop)
+
+    by_topic = defaultdict(list)
+    position: int | None = first_seq
+    while position is not None and position <= end:
+        rows, position = await database.read(partial(read, start=position), slow=True)
+        for row in rows:
+            by_topic[row["topic"]].append(row)
+    return [
+        Unverified(
+            topic=topic,
+            count=sum(part["count"] for part in parts),
+            first_seq=parts[0]["first_seq"],
+            last_seq=parts[-1]["last_seq"],
+            oldest_at=from_micros(min(part["oldest_at"] for part in parts)),
+            newest_at=from_micros(max(part["newest_at"] for part in parts)),
+        )
+        for topic, parts in sorted(by_topic.items())
+    ]

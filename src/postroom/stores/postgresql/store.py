@@ -12,7 +12,13 @@ from urllib.parse import quote, urlencode
 from asyncpg import QueryCanceledError
 
 from postroom._internal.clock import Clock, SystemClock, from_micros, to_micros
-from postroom._internal.external import RESTORED, ReplicationSource, ReplicationStatus
+from postroom._internal.external import (
+    RESTORED,
+    Published,
+    ReplicationSource,
+    ReplicationStatus,
+    Unverified,
+)
 from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
@@ -35,7 +41,7 @@ from postroom.stores.postgresql.search_budget import Progress
 from postroom.stores.postgresql.shared_pool import POOL_SIZE, SHARE_SIZE, PoolShare, SharedPool
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.postgresql.watcher import Watch
-from postroom.stores.rows import used_lanes
+from postroom.stores.rows import micros, used_lanes
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
 from postroom.stores.sql.queries import check_prefix
@@ -66,6 +72,7 @@ class PostgresqlStore(SqlStore):
         connections: int = 4,
         patience: Patience | None = None,
         password: Password | None = None,
+        verify_external: bool = True,
     ) -> None:
         """Set the database URL, schema and table prefix; opens nothing.
 
@@ -75,10 +82,14 @@ class PostgresqlStore(SqlStore):
 
         `password` overrides the URL's. It may be a function, sync or async, which is called for
         each new connection: use that for tokens that expire.
+
+        With `verify_external=False`, rows of external routes are pruned once the connector has
+        confirmed them, although it may have skipped them after a restore.
         """
         if connections < 1:
             raise ValueError(f"connections={connections}: must be at least 1")
         self.dsn = dsn
+        self.verify_external = verify_external
         self._names = Names(schema, check_prefix(prefix))
         self._clock = clock
         self._sql = queries(self._names)
@@ -213,7 +224,7 @@ class PostgresqlStore(SqlStore):
         status = await self._database.read(replication.status, slow=True)
         if status.problem == RESTORED:
             with suppress(StoreError):  # the role may only be allowed to read
-                await self._database.write(replication.record_skip)
+                await self._database.write(replication.record_if_beyond_log)
         return status
 
     async def has_publication(self) -> bool:
@@ -226,15 +237,54 @@ class PostgresqlStore(SqlStore):
         return seq
 
     async def has_external(self, *, before: datetime) -> bool:
-        """Return whether the oldest sent rows include one of an external route before this time."""
+        """Return whether the oldest sent rows include an unverified external one before then."""
         found = await self._database.read(
             lambda tx: tx.value("old-external", before=to_micros(before)), slow=True
         )
         return bool(found)
 
-    async def _confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
+    async def confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
+        """Return a transaction id before which the connector has confirmed all rows, if known."""
         find = partial(replication.confirmed_horizon, actor=actor, dry_run=dry_run)
         return await (self._database.read(find) if dry_run else self._database.write(find))
+
+    async def unverified(
+        self,
+        *,
+        topic: str | None = None,
+        first_seq: int = 0,
+        last_seq: int | None = None,
+        horizon: int | None = None,
+        before: datetime | None = None,
+    ) -> Sequence[Unverified]:
+        """Summarize the external rows within these limits that have not been seen in Kafka."""
+        return await replication.unverified(
+            self._database, first_seq, last_seq, topic=topic, horizon=horizon, before=micros(before)
+        )
+
+    async def mark_verified(self, topic: str, records: Sequence[Published]) -> None:
+        """Let the rows of these records be pruned."""
+        seqs, ids = [record.seq for record in records], [record.id for record in records]
+        await self._database.write(
+            lambda tx: tx.change("mark-verified", topic=topic, seqs=seqs, ids=ids), slow=True
+        )
+
+    async def record_skip(self, *, actor: str) -> None:
+        """Report a connector that has skipped rows, until its publication is recreated."""
+        await self._database.write(partial(replication.record_skip, actor=actor))
+
+    async def _confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
+        if self.verify_external:
+            return None
+        return await self.confirmed_horizon(actor=actor, dry_run=dry_run)
+
+    async def _after_pruning_sent(self, before: datetime) -> None:
+        # A caller that has only the store would not learn of it otherwise.
+        if self.verify_external and await self.has_external(before=before):
+            _log.warning(
+                "old messages of external routes are kept until `postroom prune` or an "
+                "application's desk has seen them in Kafka"
+            )
 
     # Methods for the relay
 

@@ -256,7 +256,12 @@ class SqlStore(SqlWriter):
         step = partial(retention.step, dialect=dialect, cutoffs=cutoffs, limit=limit)
         while not progress.done:
             progress = await dialect.write(partial(step, previous=progress), admin=True)
+        if sent_before is not None:
+            await self._after_pruning_sent(sent_before)
         return progress.sent, progress.inbox
+
+    async def _after_pruning_sent(self, before: datetime) -> None:
+        """Report old rows that were kept; a store with external routes overrides this."""
 
     async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
         """Delete these rows if they were sent before then, and the failures of that age."""

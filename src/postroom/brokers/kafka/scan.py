@@ -1,0 +1,108 @@
+"""Read the seqs and ids of a topic's records, without joining a group."""
+
+import asyncio
+import time
+from collections.abc import AsyncGenerator, Generator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any
+
+from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
+from confluent_kafka import Message as KafkaRecord
+
+from postroom._internal.external import Published
+from postroom.brokers.kafka.errors import describe, error_of
+from postroom.brokers.kafka.lag import offsets_of
+from postroom.brokers.kafka.mapping import ID, headers_of
+from postroom.brokers.kafka.topics import Topic
+from postroom.chain import OUTBOX
+from postroom.errors import BrokerUnavailable
+
+_BATCH = 2000
+_POLL_TIMEOUT = 0.05
+_STALL_TIMEOUT = 30.0
+"""Seconds without a record after which an unfinished scan fails."""
+_SCANNING = {"enable.partition.eof": True, "fetch.wait.max.ms": 10, "fetch.queue.backoff.ms": 10}
+_SEQ_DIGITS = 18
+"""Any number of this length fits the column."""
+
+
+async def scan(
+    config: Mapping[str, Any], topic: Topic, since_ms: int, timeout: float
+) -> AsyncGenerator[list[Published]]:
+    """Yield the records from that time to the topic's current end. Raises BrokerUnavailable."""
+    loop, batches = asyncio.get_running_loop(), _batches(config, topic, since_ms, timeout)
+    # One thread, so that after a cancellation the client is closed only once its poll has ended.
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            while (batch := await loop.run_in_executor(thread, next, batches, None)) is not None:
+                yield batch
+        except KafkaException as error:
+            raise BrokerUnavailable(describe(error_of(error))) from error
+        finally:
+            await loop.run_in_executor(thread, batches.close)
+
+
+def _batches(
+    config: Mapping[str, Any], topic: Topic, since_ms: int, timeout: float
+) -> Generator[list[Published]]:
+    unread = _offset_ranges(config, topic, since_ms, timeout)
+    with closing(Consumer({**config, **_SCANNING})) as consumer:
+        consumer.assign([TopicPartition(*key, offsets.start) for key, offsets in unread.items()])
+        deadline = time.monotonic() + _STALL_TIMEOUT
+        while unread:
+            if time.monotonic() > deadline:
+                raise BrokerUnavailable("the end of the topic was not reached in time")
+            batch, advanced = _read_batch(consumer, unread)
+            yield batch
+            if advanced:
+                deadline = time.monotonic() + _STALL_TIMEOUT
+
+
+def _offset_ranges(
+    config: Mapping[str, Any], topic: Topic, since_ms: int, timeout: float
+) -> dict[tuple[str, int], range]:
+    # With read_committed, another producer's open transaction would hide the records after it.
+    with closing(Consumer({**config, "isolation.level": "read_uncommitted"})) as consumer:
+
+        def offsets_at(timestamp: int) -> dict[tuple[str, int], int]:
+            asked = [TopicPartition(topic.name, n, timestamp) for n in range(topic.partitions)]
+            return offsets_of(consumer.offsets_for_times(asked, timeout))
+
+        starts, ends = offsets_at(since_ms), offsets_at(OFFSET_END)
+    return {key: range(start, ends[key]) for key, start in starts.items() if 0 <= start < ends[key]}
+
+
+def _read_batch(
+    consumer: Consumer, unread: dict[tuple[str, int], range]
+) -> tuple[list[Published], bool]:
+    """Return the next records, and whether any partition advanced; remove finished partitions."""
+    batch, advanced = [], False
+    for _ in range(_BATCH):
+        if not unread or (record := consumer.poll(_POLL_TIMEOUT)) is None:
+            break
+        error = record.error()
+        # The client looks up its group, although it does not need one.
+        if error and error.name() not in {"_PARTITION_EOF", "GROUP_AUTHORIZATION_FAILED"}:
+            raise KafkaException(error)
+        if (key := (record.topic() or "", record.partition() or 0)) not in unread:
+            continue
+        advanced = True
+        if not error and (published := _published(record)):
+            batch.append(published)
+        next_offset = (record.offset() or 0) + (0 if error else 1)
+        if next_offset >= unread[key].stop:
+            del unread[key]
+            consumer.pause([TopicPartition(*key)])
+    return batch, advanced
+
+
+def _published(record: KafkaRecord) -> Published | None:
+    """Return None for a record of another producer, which may have any headers."""
+    headers = dict(headers_of(record.headers))
+    seq, message_id, outbox = (
+        (headers.get(name) or b"").decode(errors="replace") for name in ("postroom-seq", ID, OUTBOX)
+    )
+    if not seq.isdecimal() or len(seq) > _SEQ_DIGITS or "\0" in message_id:
+        return None
+    return Published(int(seq), message_id, outbox or None)
