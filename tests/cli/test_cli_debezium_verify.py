@@ -200,6 +200,14 @@ def test_waiting_fails_until_the_skipped_row_is_published(site):
     assert "are in Kafka" in site.cli(*WAIT).out
 
 
+def test_a_row_that_is_published_during_a_second_wait_is_not_a_skip(site):
+    site.skip_one()
+
+    with patch("postroom.cli.debezium_setup.wait_until_published") as second_wait:
+        second_wait.side_effect = lambda _: site.publish("skipped")
+        assert "are in Kafka" in site.cli(*WAIT).out
+
+
 def test_a_verified_row_is_pruned_without_its_record(site):
     site.create_topic()
     site.put(*"abcde")
