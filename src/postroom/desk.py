@@ -69,9 +69,8 @@ class Desk:
         that can still be redelivered. It may map consumer names to separate cutoffs. `limit` bounds
         each transaction, not the total.
         """
-        if sent_before is not None and not dry_run:
-            await self._before_pruning_sent()
-        sent, inbox = await self._store.prune(
+        store = self._store if sent_before is None or dry_run else await self._store_to_prune()
+        sent, inbox = await store.prune(
             sent_before=sent_before,
             inbox_before=inbox_before,
             limit=limit,
@@ -81,8 +80,9 @@ class Desk:
         self._done("prune", sent + inbox, dry_run=dry_run)
         return sent, inbox
 
-    async def _before_pruning_sent(self) -> None:
-        """Do nothing; an application's desk verifies the rows of external routes here."""
+    async def _store_to_prune(self) -> Store:
+        """Return the store; an application's desk first verifies the rows of external routes."""
+        return self._store
 
     async def prune_old(
         self, *, sent: timedelta | None, inbox: timedelta, limit: int = 1000, dry_run: bool = False

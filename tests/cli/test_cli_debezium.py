@@ -163,10 +163,12 @@ def test_a_replay_goes_through_a_relay(shop, postgresql):
     assert shop.cli("prune", "--sent-older-than", "0s", "--json").json["sent"] == 1
 
 
-def test_the_mark_of_a_verified_row_is_not_a_delivery_time(shop, postgresql):
+@pytest.mark.parametrize("position", [4096, -4096, 0])
+def test_the_log_position_of_a_row_is_not_a_delivery_time(shop, postgresql, position):
     put(postgresql, message := order())
     with psycopg.connect(postgresql, autocommit=True) as connection:
-        connection.execute("update postroom_outbox set deliver_at = created_at")
+        # A put records it only with wal_level = logical.
+        connection.execute("update postroom_outbox set deliver_at = %s", [position])
 
         assert '"deliver_at": null' in shop.cli("show", message.id, "--json").out
         assert shop.cli("replay", message.id, "--yes").code == 0

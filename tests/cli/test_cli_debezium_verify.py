@@ -1,4 +1,4 @@
-"""Rows of external routes are kept until they are seen in Kafka, whatever the slot confirms."""
+"""Rows of external routes are looked for in Kafka before they are deleted."""
 
 import asyncio
 import socket
@@ -11,11 +11,12 @@ from unittest.mock import patch
 import psycopg
 import psycopg2
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import OFFSET_END, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from psycopg2.extras import LogicalReplicationConnection
 
 from postroom import Message, Postroom, Settings
+from postroom.checks.published import Verifier
 from postroom.desk import Desk
 from postroom.events import Warned
 from postroom.lab.servers import postgresql
@@ -34,6 +35,12 @@ outbox_name = "shop"
 routes = [{{name = "orders", types = ["order.*"], topic = "{topic}", external = true}}]
 """
 PRUNE = ("prune", "--sent-older-than", "0s")
+ERASE = ("erase", "--unsent", "keep", "--yes", "--key")
+DELETIONS = pytest.mark.parametrize(
+    "command",
+    [PRUNE, (*PRUNE, "--archive", "archive"), (*ERASE, "skipped")],
+    ids=["prune", "archive", "erase"],
+)
 WAIT = ("debezium", "--wait", "30s")
 
 
@@ -45,8 +52,21 @@ class Site:
         self.topic = f"{sandbox.prefix}orders"
         self.client_config = {"bootstrap.servers": sandbox.servers}
         settings = SETTINGS.format(store=url, broker=sandbox.url, topic=self.topic)
-        (shop.path / "postroom.toml").write_text(settings)
+        self.config = shop.path / "postroom.toml"
+        self.config.write_text(settings)
         self.settings = Settings.load(environ={})
+
+    def set_verify_external(self, value):
+        text = self.config.read_text()
+        self.config.write_text(text.replace(self.url, f"{self.url}?verify_external={value}"))
+        self.settings = Settings.load(environ={})
+
+    def prune_with_bare_desk(self):
+        async def prune():
+            async with Postroom(self.settings) as app:
+                return await Desk(app.store).prune(sent_before=datetime.now(UTC))
+
+        return asyncio.run(prune())[0]
 
     def create_topic(self, config=None):
         admin = AdminClient(self.client_config)
@@ -80,6 +100,9 @@ class Site:
     def confirm(self, **environ):
         """Let a prune see the slot, and wait until the slot has passed all rows."""
         assert self.cli("prune", **environ).code == 0
+        self.wait_for_slot()
+
+    def wait_for_slot(self):
         run = self.connection.execute
         (newest,) = run("select cast(xid(pg_current_xact_id()) as text)").fetchone()
         passed = "select from pg_replication_slots where age(catalog_xmin) < age(cast(%s as xid))"
@@ -146,7 +169,8 @@ def errors(ended):
 
 
 @pytest.mark.parametrize("options", [(), ("--archive", "archive")], ids=["delete", "archive"])
-def test_a_prune_keeps_and_reports_a_skipped_row(site, options):
+def test_a_strict_prune_keeps_only_the_skipped_row(site, options):
+    site.set_verify_external("true")
     site.skip_one()
     site.confirm()
     assert not site.reports_skip()
@@ -166,15 +190,16 @@ def test_a_relay_keeps_and_reports_a_skipped_row(site):
     async def relay():
         app = Postroom(replace(site.settings, retention=retention), observers=[events.append])
         async with app, app.running_relay():
-            await until(lambda: "before" not in site.rows())
+            await until(lambda: any("skipped" in str(event) for event in events))
 
     asyncio.run(relay())
 
-    assert list(site.rows()) == ["skipped"]
+    assert "skipped" in site.rows()
     assert any(isinstance(event, Warned) and "skipped" in event.problem for event in events)
 
 
 def test_waiting_fails_until_the_skipped_row_is_published(site):
+    site.set_verify_external("true")
     site.skip_one()
     headers = site.rows()["skipped"]
     site.produce(
@@ -209,6 +234,7 @@ def test_a_row_that_is_published_during_a_second_wait_is_not_a_skip(site):
 
 
 def test_a_verified_row_is_pruned_without_its_record(site):
+    site.set_verify_external("true")
     site.create_topic()
     site.put(*"abcde")
     site.publish(*"abcde")
@@ -228,45 +254,157 @@ def test_a_verified_row_is_pruned_without_its_record(site):
         ({"retention.ms": "1000"}, "retention of 1"),
         ({"cleanup.policy": "compact"}, "compaction"),
         (None, "there is no topic"),
+        (None, "is not Kafka"),
     ],
 )
-def test_a_row_that_kafka_may_have_deleted_is_kept_with_a_warning(site, config, reason):
+@pytest.mark.parametrize("strict", [False, True])
+def test_an_unverifiable_row_gets_a_warning(site, monkeypatch, config, reason, strict):
+    if strict:
+        site.set_verify_external("true")
     if config:
         site.create_topic(config)
+    if reason == "is not Kafka":
+        monkeypatch.setenv("POSTROOM_BROKER", "memory:")
     site.put("unknown")
     site.confirm()
 
-    assert reason in errors(site.cli(*PRUNE))
-    assert list(site.rows()) == ["unknown"]
+    assert site.cli(*PRUNE, "--dry-run", "--json").json["sent"] == (0 if strict else 1)
+    waited, removal = site.cli(*WAIT), site.cli("debezium", "--remove-sql")
+    pruned = site.cli(*PRUNE)
+
+    assert (pruned.code, waited.code, removal.code) == (0, 0, 1 if strict else 0)
+    assert "may not be in Kafka" in waited.out
+    for text in map(errors, (pruned, waited, removal)):
+        assert reason in text
+        assert ("they are kept" if strict else "loses it") in text
+    assert list(site.rows()) == (["unknown"] if strict else [])
     assert not site.reports_skip()
 
 
-def test_without_kafka_rows_are_kept_unless_the_connector_is_trusted(site, monkeypatch):
-    monkeypatch.setenv("POSTROOM_BROKER", "memory:")
+@pytest.mark.parametrize("truncated", [False, True])
+def test_a_size_limit_explains_a_missing_row_only_once_it_has_deleted_records(site, truncated):
+    site.create_topic({"retention.bytes": "1000000", "retention.ms": str(2**63 - 1)})
     site.put("unknown")
+    if truncated:
+        admin = AdminClient(site.client_config)
+        (deletion,) = admin.delete_records([TopicPartition(site.topic, 0, OFFSET_END)]).values()
+        deletion.result(30)
+        site.produce([])
+
+    assert site.cli(*WAIT).code == (0 if truncated else 1)
+
+
+@DELETIONS
+def test_a_skipped_row_stays_kept_when_it_can_no_longer_be_verified(site, command):
+    site.skip_one()
     site.confirm()
 
-    pruned, waited = site.cli(*PRUNE), site.cli(*WAIT)
-    removal = site.cli("debezium", "--remove-sql")
+    assert "skipped messages" in errors(site.cli(*command))
+    site.connection.execute("update postroom_outbox set created_at = 1")
+    site.confirm()
 
-    assert list(site.rows()) == ["unknown"]
-    assert (pruned.code, waited.code, removal.code, removal.out) == (0, 0, 1, "")
-    assert all("is not Kafka" in errors(ended) for ended in (pruned, waited, removal))
-    assert "may not be in Kafka" in waited.out
-    site.cli(*PRUNE, POSTROOM_STORE=f"{site.url}?verify_external=false")
+    assert "retention of" in errors(site.cli(*command))
+    site.cli(*command, POSTROOM_BROKER="memory:")
+    site.prune_with_bare_desk()
+    assert "skipped" in site.rows()
+    assert site.reports_skip()
+
+
+@DELETIONS
+@pytest.mark.parametrize("published", [False, True])
+def test_a_deletion_warns_only_if_it_trusts_the_slot(site, command, published):
+    site.put("skipped")
+    site.confirm()
+    if published:
+        site.create_topic()
+        site.publish("skipped")
+
+    assert ("loses it" in errors(site.cli(*command))) != published
     assert site.rows() == {}
 
 
-def test_a_prune_keeps_the_rows_while_kafka_is_down(site):
+@DELETIONS
+def test_a_row_that_is_confirmed_after_the_verification_is_kept(site, command):
+    site.create_topic()
+    site.confirm()
+    compare = Verifier.compare
+
+    with psycopg.connect(site.url) as older_transaction:
+        older_transaction.execute("select pg_current_xact_id()")  # holds the horizon back
+        site.put("skipped")
+
+        async def compare_then_confirm(verifier, **limits):
+            comparison = await compare(verifier, **limits)
+            older_transaction.commit()
+            await asyncio.to_thread(site.wait_for_slot)
+            return comparison
+
+        with patch.object(Verifier, "compare", compare_then_confirm):
+            site.cli(*command)
+
+    assert list(site.rows()) == ["skipped"]
+
+
+def test_a_bare_desk_trusts_the_slot_with_a_warning(site, caplog):
     site.put("unknown")
+    site.confirm()
+
+    assert site.prune_with_bare_desk() == 1
+    assert "loses it" in caplog.text
+
+
+def test_without_verification_nothing_reads_kafka_or_warns(site, caplog):
+    site.set_verify_external("false")
+    site.put("erased", "pruned")
+    site.confirm()
+
+    with patch("postroom.brokers.kafka.broker.KafkaBroker.scan") as scan:
+        for command in (WAIT, ("debezium", "--remove-sql"), (*ERASE, "erased"), PRUNE):
+            ended = site.cli(*command)
+            assert (ended.code, "external" in ended.err) == (0, False)
+    site.prune_with_bare_desk()
+
+    assert (site.rows(), scan.called, "external" in caplog.text) == ({}, False, False)
+
+
+def test_two_verifiers_at_once_mark_and_delete_each_row_once(site):
+    keys = [str(number) for number in range(500)]
+    site.create_topic()
+    site.put(*keys)
+    site.confirm()
+    site.publish(*keys)
+    blocked, events = "select from pg_stat_activity where wait_event_type = 'Lock'", []
+
+    async def prune():
+        async with Postroom(site.settings, observers=[events.append]) as app:
+            return (await app.desk.prune(sent_before=datetime.now(UTC)))[0]
+
+    async def prune_twice():
+        with psycopg.connect(site.url) as lock_holder:
+            lock_holder.execute("select from postroom_outbox for update")
+            prunes = asyncio.gather(prune(), prune())
+            await until(lambda: site.connection.execute(blocked).rowcount == 2)
+        # A prune leaves the rows that the other one has locked.
+        return sum(await prunes) + await prune()
+
+    assert asyncio.run(prune_twice()) == len(keys)
+    assert not any(isinstance(event, Warned) for event in events)
+    assert not site.reports_skip()
+
+
+@DELETIONS
+def test_rows_are_kept_while_kafka_is_down(site, command):
+    site.put("skipped")
     site.confirm()
 
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         url = f"kafka://127.0.0.1:{unused.getsockname()[1]}?connect_timeout=0.2s"
-        pruned = site.cli(*PRUNE, POSTROOM_BROKER=url)
+        pruned = site.cli(*command, POSTROOM_BROKER=url)
+        removal = site.cli("debezium", "--remove-sql", POSTROOM_BROKER=url)
 
-    assert (pruned.code, list(site.rows())) == (0, ["unknown"])
+    assert (removal.code, list(site.rows())) == (1, ["skipped"])
+    assert pruned.code == 0 or "erase" in command
     assert "not verified" in errors(pruned)
     assert not site.reports_skip()
 
@@ -278,7 +416,8 @@ def test_the_first_prune_warns_of_an_overdue_row(site):
     assert "Kafka does not have them" in errors(site.cli("prune"))
 
 
-def test_only_an_applications_desk_can_verify(site, caplog):
+def test_a_strict_store_needs_an_applications_desk(site, caplog):
+    site.set_verify_external("true")
     site.skip_one()
 
     async def prune():

@@ -13,7 +13,7 @@ from typing import NamedTuple, Protocol, runtime_checkable
 from postroom.errors import InvalidMessage
 from postroom.message import Entry, Message, State
 from postroom.statement import Statement
-from postroom.store import Addressed, driver_of
+from postroom.store import Addressed, Store, driver_of
 
 MARK = "[postroom-external]"
 """The `error` column of such a row; equals the query `external-mark`.
@@ -27,6 +27,10 @@ RESTORED = (
     "may have skipped messages"
 )
 """The `ReplicationStatus.problem` that waiting does not resolve."""
+RISK = "if the connector skipped one unnoticed, as after a restore, deleting its row loses it"
+CHOICES = "or set the store option verify_external: true keeps such rows, false accepts the risk"
+VERIFIED_ONLY = 0
+"""The horizon at which only rows that were seen in Kafka may be deleted."""
 LOG_RECORD_HEADER = 24
 """No log record has fewer bytes, and some clients name a position one byte after the last."""
 _TOPIC = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
@@ -47,6 +51,10 @@ class ReplicationSource:
     table: str
     row_filter: str
     """The SQL condition that selects the rows of external routes."""
+    offset_limit: str = "cast(null as numeric)"
+    """SQL for the highest offset at which the slot's connector may resume; null if unknown."""
+    saved_offset_limit: str = "cast(null as numeric)"
+    """SQL for that limit as it was when the connector resumed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -94,7 +102,14 @@ class Scannable(Protocol):
     """Optional: a broker that can list what a connector has published."""
 
     def scan(self, topic: str, *, since: datetime) -> AsyncGenerator[Sequence[Published]]:
-        """Yield the topic's records from that time to its current end. Raises BrokerError."""
+        """Yield the topic's records from that time to its current end.
+
+        Raises RefusedForNow if the topic is missing or forbidden, or another BrokerError.
+        """
+        ...
+
+    async def cause_of_deletion(self, topic: str, *, written_at: datetime) -> str | None:
+        """Name the setting that may have deleted a record of that time. Raises BrokerError."""
         ...
 
 
@@ -102,8 +117,12 @@ class Scannable(Protocol):
 class Replicating(Protocol):
     """Optional: a store whose rows a connector can read from the database's log."""
 
-    verify_external: bool
-    """Whether a row is pruned only once it was seen in Kafka; if not, once it is confirmed."""
+    verify_external: bool | None
+    """Whether a row must be seen in Kafka before it is pruned; None for wherever possible."""
+
+    def limited_to(self, horizon: int | None) -> Store:
+        """Return a view of this open store that trusts the slot only up to this horizon."""
+        ...
 
     def insert_external(self, messages: Sequence[Addressed], routes: Collection[str]) -> Statement:
         """Return the statement of `insert`, but with the rows of these routes sent and marked."""
@@ -126,7 +145,7 @@ class Replicating(Protocol):
         ...
 
     async def has_external(self, *, before: datetime) -> bool:
-        """Return whether the oldest sent rows include an unverified external one before then."""
+        """Return whether the oldest sent rows include one of an external route before this time."""
         ...
 
     async def confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:

@@ -1,4 +1,4 @@
-"""Verify that the rows of external routes are in Kafka, which alone lets them be pruned.
+"""Verify that the rows of external routes are in Kafka before they are deleted.
 
 The slot's position does not prove it: after a restore, a connector confirms rows that it skipped.
 """
@@ -8,13 +8,21 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from postroom._internal.clock import span
-from postroom._internal.external import RESTORED, STALL, Replicating, Scannable, Unverified
+from postroom._internal.external import (
+    CHOICES,
+    RESTORED,
+    RISK,
+    STALL,
+    VERIFIED_ONLY,
+    Replicating,
+    Scannable,
+    Unverified,
+)
 from postroom._internal.redact import redacted
-from postroom.broker import Broker, Compacting, Rewindable
+from postroom.broker import APPLY, Broker
 from postroom.checks.finding import Finding
 from postroom.desk import Desk
-from postroom.errors import BrokerError, BrokerUnavailable
+from postroom.errors import BrokerError, RefusedForNow
 from postroom.events import Observer, Warned
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import Store
@@ -22,6 +30,8 @@ from postroom.store import Store
 _CLOCK_SKEW = timedelta(minutes=5)
 """How far the clock that stamps the records may be behind the database's."""
 _ABOUT = "external routes"
+_KEPT = "are not verified, so they are kept"
+_REPLAY = "send them again with `postroom replay`"
 _OPT_OUT = "or trust the connector, with the store option verify_external=false"
 
 
@@ -33,6 +43,18 @@ class Comparison:
     """Those that Kafka would still have, if they had been published."""
     warnings: list[Finding] = field(default_factory=list)
     """Why nothing is known about the others."""
+    trusts_slot: bool = True
+    """Whether those others count as published once the connector has confirmed them."""
+
+    def add_unknown(self, rows: Unverified, reason: str, fix: str, *, keep: bool) -> None:
+        """Warn of rows that may or may not have been published."""
+        if keep:
+            self.trusts_slot = False
+            self.warnings.append(_warning(rows, _KEPT, reason, f"{fix}; {_OPT_OUT}"))
+        else:
+            self.warnings.append(
+                _warning(rows, "cannot be verified", f"{reason}; {RISK}", f"{fix}, {CHOICES}")
+            )
 
 
 class Verifier:
@@ -47,15 +69,18 @@ class Verifier:
         self._broker = brokers.get(name)
         self._outbox = outbox
 
-    async def before_prune(self, actor: str) -> list[Finding]:
-        """Verify rows of any age, because Kafka may delete a record before its row is old."""
+    async def before_prune(self, actor: str) -> tuple[Store, list[Finding]]:
+        """Return the store to delete from, which ignores what the slot confirms from now on.
+
+        Verifies rows of any age, because Kafka may delete a record before its row is old.
+        """
         store = self._store
-        if not (
-            isinstance(store, Replicating)
-            and store.verify_external
-            and await store.has_publication()
+        if (
+            not isinstance(store, Replicating)
+            or store.verify_external is False
+            or not await store.has_publication()
         ):
-            return []
+            return store, []
         # Read first, so that Kafka already has every row before it.
         horizon = await store.confirmed_horizon(actor=actor, dry_run=False)
         before = await self._store.now() - STALL if horizon is None else None
@@ -66,8 +91,10 @@ class Verifier:
         if status.problem == RESTORED:
             comparison.warnings.append(Finding(about=_ABOUT, problem=RESTORED, fix=status.fix))
         fix = "" if status.problem == RESTORED else "run `postroom debezium --wait 5m`"
-        return comparison.warnings + [
-            _kept(rows, "Kafka does not have them", fix) for rows in comparison.missing
+        if horizon is not None and (comparison.missing or not comparison.trusts_slot):
+            horizon = VERIFIED_ONLY
+        return store.limited_to(horizon), comparison.warnings + [
+            _warning(rows, _KEPT, "Kafka does not have them", fix) for rows in comparison.missing
         ]
 
     async def compare(
@@ -79,11 +106,13 @@ class Verifier:
     ) -> Comparison:
         """Mark the rows that Kafka has, and return the others within these limits."""
         store, comparison = self._store, Comparison()
-        if not isinstance(store, Replicating) or not store.verify_external:
+        if not isinstance(store, Replicating) or store.verify_external is False:
             return comparison
+        strict = bool(store.verify_external)
         for rows in await store.unverified(last_seq=last_seq):
             try:
-                await self._mark_published(store, rows)
+                broker = self._kafka()
+                await self._mark_published(store, broker, rows)
                 for absent in await store.unverified(
                     topic=rows.topic,
                     first_seq=rows.first_seq,
@@ -91,22 +120,31 @@ class Verifier:
                     horizon=horizon,
                     before=before,
                 ):
-                    if cause := await self._cause_of_deletion(absent):
+                    written_at = absent.newest_at - _CLOCK_SKEW
+                    if cause := await broker.cause_of_deletion(rows.topic, written_at=written_at):
                         reason = f"they were skipped, or deleted by {cause}"
-                        fix = f"send them again with `postroom replay`; {_OPT_OUT}"
-                        comparison.warnings.append(_kept(absent, reason, fix))
+                        fix = _REPLAY if strict else "prune more often than Kafka deletes records"
+                        comparison.add_unknown(absent, reason, fix, keep=strict)
                     else:
                         comparison.missing.append(absent)
             except BrokerError as error:
-                fix = f"let this process read the topic in Kafka; {_OPT_OUT}"
-                comparison.warnings.append(_kept(rows, redacted(error.reason), fix))
+                # Creating a topic that the connector does not write to would look like a skip.
+                reason = redacted(error.reason).removesuffix(f"; {APPLY}")
+                fix = "let this process read the topic in Kafka"
+                is_outage = not isinstance(error, RefusedForNow)
+                comparison.add_unknown(rows, reason, fix, keep=strict or is_outage)
         return comparison
 
-    async def _mark_published(self, store: Replicating, rows: Unverified) -> None:
+    def _kafka(self) -> Scannable:
         if not isinstance(self._broker, Scannable):
-            raise BrokerUnavailable("the configured broker is not Kafka")
+            raise RefusedForNow("the broker configured for this database is not Kafka")
+        return self._broker
+
+    async def _mark_published(
+        self, store: Replicating, broker: Scannable, rows: Unverified
+    ) -> None:
         since = rows.oldest_at - _CLOCK_SKEW
-        async with aclosing(self._broker.scan(rows.topic, since=since)) as batches:
+        async with aclosing(broker.scan(rows.topic, since=since)) as batches:
             async for batch in batches:
                 if records := [
                     record
@@ -116,20 +154,10 @@ class Verifier:
                 ]:
                     await store.mark_verified(rows.topic, records)
 
-    async def _cause_of_deletion(self, rows: Unverified) -> str | None:
-        broker, topics = self._broker, [rows.topic]
-        if isinstance(broker, Compacting) and await broker.compacted(topics):
-            return "the topic's compaction"
-        retention = await broker.kept_for(topics) if isinstance(broker, Rewindable) else None
-        age = await self._store.now() - rows.newest_at
-        if retention is not None and age + _CLOCK_SKEW > retention:
-            return f"the topic's retention of {span(retention)}"
-        return None
 
-
-def _kept(rows: Unverified, reason: str, fix: str) -> Finding:
+def _warning(rows: Unverified, outcome: str, reason: str, fix: str) -> Finding:
     problem = (
-        f"messages for the topic {rows.topic} are not verified, so they are kept ({rows.count:,} "
+        f"messages for the topic {rows.topic} {outcome} ({rows.count:,} "
         f"since {rows.oldest_at:%Y-%m-%d %H:%M:%SZ}): {reason}"
     )
     return Finding(about=_ABOUT, problem=problem, fix=fix, severity="warning")
@@ -145,7 +173,9 @@ class VerifyingDesk(Desk):
         super().__init__(store, actor=actor, observers=observers)
         self._verifier = verifier
 
-    async def _before_pruning_sent(self) -> None:
-        for finding in await self._verifier.before_prune(self._actor):
+    async def _store_to_prune(self) -> Store:
+        store, findings = await self._verifier.before_prune(self._actor)
+        for finding in findings:
             warning = Warned(about=finding.about, problem=finding.problem, cure=finding.fix)
             self._observers.emit(warning)
+        return store

@@ -45,7 +45,7 @@ async def unpruned(store: Store, retention: Retention) -> Finding | None:
         if age > 2 * retention.sent:
             cause = "pruning is not running"
             if is_external(entry):
-                cause += ", or the message has not been seen in Kafka"
+                cause += ", or the message is not known to be in Kafka"
             return Finding(
                 about="retention.sent",
                 problem=f"the oldest sent message is {span(age)} old, but the retention is "

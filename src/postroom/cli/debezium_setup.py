@@ -5,11 +5,18 @@ import re
 from contextlib import suppress
 from typing import Any
 
-from postroom._internal.external import LOG_RECORD_HEADER, RESTORED, Replicating, ReplicationSource
+from postroom._internal.external import (
+    CHOICES,
+    LOG_RECORD_HEADER,
+    RESTORED,
+    RISK,
+    Replicating,
+    ReplicationSource,
+)
 from postroom.app import Postroom
 from postroom.checks.finding import Finding
-from postroom.checks.published import Verifier
-from postroom.errors import OperationError, SettingsError, StoreError
+from postroom.checks.published import Comparison, Verifier
+from postroom.errors import OperationError, SettingsError, StoreError, StoreUnavailable
 
 PASSWORD = "${env:DEBEZIUM_PASSWORD}"  # noqa: S105 - a reference that Kafka Connect resolves
 _POLL_INTERVAL = 0.25
@@ -68,6 +75,7 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
         # Without traffic the slot would not advance, and the server would keep its whole log.
         "heartbeat.interval.ms": "10000",
         "heartbeat.action.query": _heartbeat(source),
+        "database.initial.statements": _save_offset_limit(source),
         "message.prefix.exclude.list": ".*",
         "extended.headers.enabled": "false",
         "errors.tolerance": "none",
@@ -83,8 +91,20 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
     return {"name": source.name, "config": config}
 
 
+def _save_offset_limit(source: ReplicationSource) -> str:
+    """Return a query that saves the limit in the session's name, which needs no privilege.
+
+    The connector may confirm its offset before its first heartbeat, and the slot then shows no gap.
+    """
+    return (
+        f"select set_config('application_name', concat('{source.name} ', "  # noqa: S608
+        f"(select {source.offset_limit} from pg_replication_slots "
+        f"where slot_name = '{source.name}')), false)"
+    )
+
+
 def _heartbeat(source: ReplicationSource) -> str:
-    """Return a query that writes to the log, and flags a connector that resumed beyond its end.
+    """Return a query that writes to the log, and flags a connector that resumed beyond the limit.
 
     The flag is a slot that retains no log: any connector may create it, and any role can see it.
     """
@@ -95,7 +115,8 @@ def _heartbeat(source: ReplicationSource) -> str:
         "from pg_replication_slots join pg_stat_activity on pid = active_pid "
         "cross join cast(substring(query from '^START_REPLICATION .* LOGICAL ([0-9A-F/]+)') "
         f"as pg_lsn) as requested where slot_name = '{slot}' "
-        f"and requested - pg_current_wal_insert_lsn() > {LOG_RECORD_HEADER} "
+        f"and requested - '0/0' - least(({source.saved_offset_limit}), "
+        f"pg_current_wal_insert_lsn() - '0/0') > {LOG_RECORD_HEADER} "
         f"and not exists (select from pg_replication_slots where slot_name = '{slot}_skip'))"
     )
 
@@ -185,7 +206,7 @@ async def wait_until_published(store: Replicating) -> None:
         await asyncio.sleep(_POLL_INTERVAL)
 
 
-async def verify_published(postroom: Postroom, last_seq: int, *, actor: str) -> list[Finding]:
+async def verify_published(postroom: Postroom, last_seq: int, *, actor: str) -> Comparison:
     """After `wait_until_published`, look for the rows in Kafka; return why some are not verified.
 
     Raises OperationError if the connector has skipped one.
@@ -197,10 +218,13 @@ async def verify_published(postroom: Postroom, last_seq: int, *, actor: str) -> 
         try:
             comparison = await verifier.compare(last_seq=last_seq)
         except StoreError as error:  # the role may only be allowed to read
-            problem = f"messages are not verified, so they are kept: {error.reason}"
-            return [Finding(about="external routes", problem=problem, severity="warning")]
+            problem = f"messages are not verified: {error.reason}; {RISK}"
+            fix = f"repeat this with a role that may update the outbox, {CHOICES}"
+            warning = Finding(about="external routes", problem=problem, fix=fix, severity="warning")
+            keep = store.verify_external or isinstance(error, StoreUnavailable)
+            return Comparison(warnings=[warning], trusts_slot=not keep)
         if not comparison.missing:
-            return comparison.warnings
+            return comparison
         if skipped := [rows for rows in comparison.missing if rows.last_seq in suspects]:
             with suppress(StoreError):
                 await store.record_skip(actor=actor)

@@ -10,6 +10,7 @@ from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Introduced, Keeper, QueueStatus
 from postroom.checks import store as store_checks
+from postroom.checks.published import Verifier
 from postroom.consumer import Consumer
 from postroom.desk import Desk
 from postroom.errors import (
@@ -137,6 +138,18 @@ class Sources:
     def desk(self, database: Database, actor: str) -> Desk:
         """Return a desk that records its changes of this database under `actor`."""
         return Desk(database.store, actor=actor, observers=self.postroom.observers)
+
+    async def verified(self, database: Database, actor: str) -> Store:
+        """Look for the rows of external routes in Kafka, and return the store to delete from."""
+        app = self.postroom
+        # The connector of another database may write to another cluster.
+        brokers = app.brokers if database is self.main else {}
+        verifier = Verifier(database.store, app.routes, brokers, app.name)
+        store, findings = await verifier.before_prune(actor)
+        self.warnings += [
+            Notice(code="not_verified", message=finding.sentence()) for finding in findings
+        ]
+        return store
 
     async def each(self, read: Callable[[Database], Awaitable[T]]) -> dict[Database, T]:
         """Read every database that is up."""

@@ -141,7 +141,7 @@ def _entry(row: Sequence[Any], moment: Callable[[Any], datetime | None]) -> Entr
     message.version = row[_VERSION]
     message.headers = NO_HEADERS if row[_HEADERS] == "{}" else _headers(row[_HEADERS])
     message.topic = row[15]
-    # In a row of an external route, the column says that it was seen in Kafka.
+    # In a row of an external route, the column holds a log position.
     message.deliver_at = None if row[9] is None or row[17] == MARK else moment(row[9])
     message.expires_at = None if row[10] is None else moment(row[10])
     message.__class__ = Message

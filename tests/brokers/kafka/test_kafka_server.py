@@ -376,8 +376,9 @@ async def test_a_scan_needs_the_right_to_read_the_topic_but_no_group(
     try:
         await outcome(broker, message("a", topic=topic).with_headers({"postroom-seq": "7"}))
         seqs = [record.seq async for batch in broker.scan(topic, since=since) for record in batch]
-        with pytest.raises(BrokerError, match="no permission"):
+        with pytest.raises(RefusedForNow, match="no permission"):
             await anext(broker.scan(closed, since=since))
+        assert "DescribeConfigs" in str(await broker.cause_of_deletion(closed, written_at=since))
     finally:
         await broker.close()
 

@@ -12,6 +12,7 @@ import pytest
 from psycopg2.extras import LogicalReplicationConnection
 
 from postroom import Message, Route, Routes, SyncOutbox
+from postroom._internal.external import RESTORED, Published
 from postroom.cli.debezium_setup import connector, setup_sql, wait_until_published
 from postroom.errors import OperationError
 from postroom.lab.servers import postgresql
@@ -26,6 +27,13 @@ VERSIONS = [
     for number, folder in enumerate(postgresql.installed())
     if (folder / "pg_recvlogical").exists()
 ]
+
+
+async def hide_start_position(url):
+    """Replace the shutdown checkpoint, which shows where the log ended at the server's start."""
+    is_newer = "select checkpoint_time > pg_postmaster_start_time() from pg_control_checkpoint()"
+    with psycopg.connect(url, autocommit=True) as connection:
+        await until(lambda: connection.execute("checkpoint").execute(is_newer).fetchone()[0])
 
 
 class Slot:
@@ -68,8 +76,32 @@ class Slot:
             cursor.start_replication(self.name, start_lsn=offset, options=options)
             yield cursor
 
+    async def verify(self):
+        rows = self.connection.execute("select topic, seq, id from postroom_outbox").fetchall()
+        for topic, seq, message_id in rows:
+            await self.store.mark_verified(topic, [Published(seq, message_id, None)])
+        assert await self.store.unverified() == []
+
+    async def position(self):
+        return (await self.store.replication_status()).position
+
+    async def restart_server(self):
+        await self.store.close()
+        self.connection.close()
+        self.server.stop(how=signal.SIGINT)
+        self.server.start()
+        self.connection = psycopg.connect(self.server.url, autocommit=True)
+        await self.store.open()
+
     async def _has_reader(self):
         return (await self.store.replication_status()).reader
+
+    async def start_connector_session(self):
+        config = connector(await self.store.replication_source(), None)["config"]
+        self.connection.close()
+        self.connection = psycopg.connect(self.server.url, autocommit=True)
+        self.connection.execute("set search_path = pg_catalog")
+        self.connection.execute(config["database.initial.statements"])
 
     async def heartbeat(self):
         config = connector(await self.store.replication_source(), None)["config"]
@@ -92,7 +124,7 @@ class Slot:
 async def slot(request):
     binaries = postgresql.installed()[int(request.param.name)]
     server = postgresql.PostgresqlServer(binaries, settings={"wal_level": "logical"})
-    store, made = PostgresqlStore(server.url, verify_external=False), None
+    store, made = PostgresqlStore(server.url), None
     try:
         server.start()
         await store.open()
@@ -104,6 +136,8 @@ async def slot(request):
         if made is not None and made.reader is not None:
             made.reader.kill()
             made.reader.wait()
+        if made is not None:
+            made.connection.close()
         await store.close()
         server.remove()
 
@@ -225,3 +259,76 @@ async def test_a_position_beyond_the_log_is_reported_until_it_is_repaired(slot, 
     await slot.read(confirm=True)
     await slot.heartbeat()
     assert await slot.problem() is None
+
+
+@pytest.mark.parametrize("verified", [True, False])
+@pytest.mark.parametrize("restored", [True, False])
+@pytest.mark.parametrize("hidden_by", ["checkpoint", "aurora", "restart"])
+async def test_a_restore_differs_from_a_restart_without_a_start_position(
+    slot, hidden_by, restored, verified
+):
+    slot.connection.execute(setup_sql(await slot.store.replication_source()))
+    slot.create()
+    with slot.resumed_at(0):
+        slot.put(age=0)  # published, but not confirmed
+    offset = await slot.position() + (1_000_000 if restored else 0)
+    await slot.restart_server()
+    slot.put(age=0)
+    slot.connection.execute("select pg_logical_emit_message(true, 'test', repeat('x', 2000000))")
+    if hidden_by == "checkpoint":
+        await hide_start_position(slot.server.url)
+    elif hidden_by == "aurora":
+        slot.connection.execute("create function pg_catalog.aurora_version() returns int return 1")
+    else:
+        await slot.restart_server()
+    slot.put(age=0)
+    if verified:
+        await slot.verify()
+    is_confirmed = "select from pg_replication_slots where confirmed_flush_lsn - '0/0' = %s"
+
+    with slot.resumed_at(offset) as cursor:
+        await slot.start_connector_session()
+        run = slot.connection.execute
+        cursor.send_feedback(flush_lsn=offset, force=True)
+        await until(lambda: run(is_confirmed, [offset]).rowcount)
+        problem = await slot.problem()
+        await slot.heartbeat()
+
+    assert problem == (RESTORED if restored else None)
+    assert run("select from pg_replication_slots where slot_type = 'physical'").rowcount == restored
+
+
+async def test_a_connector_restart_with_unconfirmed_messages_is_not_a_restore(slot):
+    slot.connection.execute(setup_sql(await slot.store.replication_source()))
+    await hide_start_position(slot.server.url)
+    slot.put(age=0)
+    slot.create()
+    slot.put(age=0)
+
+    with slot.resumed_at(await slot.position()):
+        await slot.start_connector_session()
+        await slot.heartbeat()
+        assert await slot.problem() is None
+
+
+async def test_a_status_check_finds_a_restore_without_the_connectors_help(slot):
+    slot.connection.execute(setup_sql(await slot.store.replication_source()))
+    await hide_start_position(slot.server.url)
+    slot.create()
+    slot.put(age=0)
+
+    with slot.resumed_at(await slot.position()):
+        assert await slot.problem() == RESTORED
+
+
+async def test_verifying_an_old_row_is_not_taken_for_a_stall(slot):
+    slot.connection.execute(setup_sql(await slot.store.replication_source()))
+    slot.create()
+    slot.put()
+    slot.connection.execute("update postroom_outbox set deliver_at = null")  # as in release 0.2.0
+    slot.put()
+
+    with slot.resumed_at(0):
+        await slot.verify()
+        slot.connection.execute("select pg_current_xact_id()")
+        assert await slot.problem() is None

@@ -199,7 +199,7 @@ async def test_messages_reach_a_consumer_intact_and_in_order_through_restarts(sh
     await shop.put_orders(50)
     await connection.execute("select pg_drop_replication_slot(slot_name) from pg_replication_slots")
     await shop.put_orders(50)
-    assert (await shop.prune()).sent == len(shop.expected) - 100
+    assert (await shop.prune()).sent == 0
     await shop.start_connector()
     await shop.put_orders(50)
     await shop.wait_until_handled()

@@ -11,8 +11,9 @@ import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom.cli.debezium_setup import connector, setup_sql, wait_until_published
+from postroom.errors import OperationError
 from postroom.lab.servers import postgresql
-from postroom.store import Query
+from tests.stores.postgresql.test_postgresql_replication import hide_start_position
 from tests.support import debezium, kafka
 from tests.support.servers import missing
 from tests.support.waiting import until
@@ -20,6 +21,8 @@ from tests.system.crash.test_debezium import SERVERS, SETTINGS, Shop
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
 
+FOUND_BY_POSITION = ["short log", "clean shutdown", "crash", "unknown start"]
+FOUND_IN_KAFKA = ["release 0.2.0", "no restart", "second restart"]
 PLAIN_HEARTBEAT = "select pg_logical_emit_message(true, 'postroom', '')"
 CAUGHT_UP = (
     "select from pg_replication_slots"
@@ -27,15 +30,15 @@ CAUGHT_UP = (
 )
 
 
-def copy_while_stopped(server, source, target):
-    server.stop(how=signal.SIGINT)
+def copy_while_stopped(server, source, target, how):
+    server.stop(how=how)
     for command in (["rm", "-rf", target], ["cp", "-a", source, target]):
         subprocess.run(command, cwd=server._home, check=True)
     server.start()
 
 
 @pytest.mark.parametrize("broker", SERVERS)
-@pytest.mark.parametrize("case", ["short log", "release 0.2.0", "no restart", "second restart"])
+@pytest.mark.parametrize("case", [*FOUND_BY_POSITION, *FOUND_IN_KAFKA])
 async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # noqa: C901, PLR0915
     broker, tmp_path, case
 ):
@@ -49,6 +52,7 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
     postroom = Postroom(Settings.load(config, {}))
     shop = Shop(postroom, None, connect, config, sandbox)
     ids = set()
+    how = signal.SIGQUIT if case == "crash" else signal.SIGINT
 
     def run(sql):
         with psycopg.connect(server.url) as connection:
@@ -65,6 +69,7 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
         body = connector(source, None)
         if not heartbeat_checks:
             body["config"]["heartbeat.action.query"] = PLAIN_HEARTBEAT
+            del body["config"]["database.initial.statements"]
         await asyncio.to_thread(connect.start, json.dumps(body))
 
     async def stop_connector():
@@ -88,12 +93,14 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
             source = await postroom.store.replication_source()
             run(setup_sql(source))
             await publish()
-            copy_while_stopped(server, "data", "snapshot")
+            copy_while_stopped(server, "data", "snapshot", how)
             early_offsets = (tmp_path / "offsets").read_bytes()
             run("create table filler as select generate_series(1, 100000)")
             put()
+            if case == "unknown start":
+                await hide_start_position(server.url)
             await publish()  # a restart is not taken for a restore
-            copy_while_stopped(server, "snapshot", "data")
+            copy_while_stopped(server, "snapshot", "data", how)
             if case == "no restart":
                 # As in a snapshot of memory, the slot has advanced since the server's start.
                 late_offsets = (tmp_path / "offsets").read_bytes()
@@ -105,6 +112,8 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
             if case != "short log":
                 run("create table traffic as select generate_series(1, 200000)")
                 put()  # gives the connector something to confirm at once
+            if case == "unknown start":
+                await hide_start_position(server.url)
             if case == "second restart":
                 # The slot has confirmed the offset before any check runs.
                 await start_connector(heartbeat_checks=False)
@@ -112,17 +121,18 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
                 await stop_connector()
 
             await start_connector(heartbeat_checks=case != "release 0.2.0")
-            if case == "short log":
+            if case in FOUND_BY_POSITION:
                 await until(lambda: run("select from pg_replication_slots") == 2, within=90)
-                run("create table traffic as select generate_series(1, 200000)")
+                run("create table filler as select generate_series(1, 200000)")
+                with pytest.raises(OperationError, match="beyond"):
+                    await wait_until_published(postroom.store)
             else:
                 await until(lambda: run(CAUGHT_UP), within=90)
+                assert not await shop.has_problem("skipped messages")
             await shop.command("debezium", "--wait", "2m", code=1)
             assert await shop.has_problem("skipped messages")
             assert skipped not in await asyncio.to_thread(shop.ids_in_kafka)
-            await shop.prune()
-            kept = await postroom.store.find(Query(route="orders"), limit=10)
-            assert [row.message.id for row in kept] == [skipped]
+            assert [(await shop.prune()).sent for _ in range(2)] == [0, 0]
             await stop_connector()
 
             (tmp_path / "offsets").unlink()
@@ -130,4 +140,5 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
             run(f"drop publication {source.name}; {setup_sql(source)}")
             await publish()
             assert await asyncio.to_thread(shop.ids_in_kafka) == ids
-            assert (await shop.prune()).sent == 1
+            await shop.prune()
+            assert await postroom.store.unverified() == []

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import parse_qsl
 
-from postroom._internal.clock import check_span, to_micros
+from postroom._internal.clock import check_span, span, to_micros
 from postroom._internal.external import Published
 from postroom.broker import APPLY, BrokerFeatures, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
@@ -27,7 +27,7 @@ from postroom.brokers.kafka.lag import read_backlog, read_lag
 from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.publisher import Deadline, Publisher
-from postroom.brokers.kafka.scan import scan
+from postroom.brokers.kafka.scan import is_truncated, scan
 from postroom.brokers.kafka.subscription import Subscription
 from postroom.brokers.kafka.topics import Topic, TopicAdmin
 from postroom.brokers.kafka.url import parse
@@ -263,14 +263,33 @@ class KafkaBroker:
 
     async def scan(self, topic: str, *, since: datetime) -> AsyncGenerator[Sequence[Published]]:
         """Yield the topic's records from that time to its current end. Raises BrokerError."""
+        async with aclosing(scan(*await self._scan_arguments(topic, since))) as batches:
+            async for batch in batches:
+                yield batch
+
+    async def cause_of_deletion(self, topic: str, *, written_at: datetime) -> str | None:
+        """Name the setting that may have deleted a record of that time. Raises BrokerError."""
+        if (settings := await self._admin().configuration(topic, self._timeout)) is None:
+            return "a retention that cannot be read without DescribeConfigs"
+        if "compact" in settings.get("cleanup.policy", ""):
+            return "the topic's compaction"
+        retention_ms = int(settings.get("retention.ms", -1))
+        if 0 <= retention_ms < (time.time() - written_at.timestamp()) * 1000:
+            return f"the topic's retention of {span(timedelta(milliseconds=retention_ms))}"
+        if int(settings.get("retention.bytes", -1)) >= 0 and await asyncio.to_thread(
+            is_truncated, *await self._scan_arguments(topic, written_at)
+        ):
+            return "the topic's retention.bytes"
+        return None
+
+    async def _scan_arguments(
+        self, topic: str, since: datetime
+    ) -> tuple[Mapping[str, Any], Topic, int, float]:
         topics = await self._admin().describe_topics([topic], self._timeout, to_read=True)
         if isinstance(metadata := topics[topic], BrokerError):
             raise metadata
         config = self._consumer_config("postroom-verify", prefetch=10_000)
-        since_ms = max(to_micros(since) // 1000, 0)
-        async with aclosing(scan(config, metadata, since_ms, self._timeout)) as batches:
-            async for batch in batches:
-                yield batch
+        return config, metadata, max(to_micros(since) // 1000, 0), self._timeout
 
     async def _lag(self, group: str, topics: Sequence[str]) -> int | None:
         if not (partitions := await self._readable(topics)):

@@ -159,6 +159,19 @@ class TopicAdmin:
         )
         return sorted(name for name, value in found.items() if "compact" in value)
 
+    async def configuration(self, name: str, timeout: float) -> dict[str, str] | None:
+        """Return the topic's settings, or None without permission. Raises BrokerUnavailable."""
+        client, resource = await self._get_client(timeout), ConfigResource(ResourceType.TOPIC, name)
+        futures: dict[ConfigResource, Future[Any]] = await self._submit(
+            lambda: client.admin.describe_configs([resource], request_timeout=timeout)
+        )
+        if (error := await self._await_result(client, futures[resource], timeout)) is None:
+            entries = futures[resource].result()
+            return {setting: entry.value for setting, entry in entries.items() if entry.value}
+        if error.code() in _FORBIDDEN:
+            return None
+        raise BrokerUnavailable(describe(error))
+
     async def max_message_bytes(self, names: Sequence[str], timeout: float) -> int:
         """Return the highest `max.message.bytes` of these topics; 0 if unknown."""
         if not names:

@@ -9,6 +9,7 @@ import typer
 from postroom._internal.clock import span
 from postroom.app import Postroom
 from postroom.checks.broker import external_broker
+from postroom.checks.published import Comparison
 from postroom.cli.confirmation import actor
 from postroom.cli.debezium_setup import (
     connector,
@@ -85,7 +86,7 @@ def debezium(
                 typer.echo(removal_sql(source, last or 0))
                 return
             if limit is not None:
-                echo(_VERIFIED if await _wait(postroom, limit) else _CONFIRMED)
+                echo(_CONFIRMED if (await _wait(postroom, limit)).warnings else _VERIFIED)
                 return
         if sql:
             typer.echo(setup_sql(source))
@@ -99,15 +100,15 @@ def debezium(
     run(work())
 
 
-async def _wait(postroom: Postroom, limit: timedelta) -> bool:
-    """Return False, after a warning, if the messages are confirmed but cannot be verified."""
+async def _wait(postroom: Postroom, limit: timedelta) -> Comparison:
+    """Wait for the connector, and warn of confirmed messages that cannot be verified."""
     store, confirmed = replicating(postroom), False
     last_seq = await store.last_external() or 0
     try:
         async with asyncio.timeout(limit.total_seconds()):
             await wait_until_published(store)
             confirmed = True
-            warnings = await verify_published(postroom, last_seq, actor=actor())
+            comparison = await verify_published(postroom, last_seq, actor=actor())
     except OperationError as error:
         raise CommandFailed(Exit.PROBLEM, error.problem, fix=error.fix) from error
     except TimeoutError:
@@ -123,9 +124,9 @@ async def _wait(postroom: Postroom, limit: timedelta) -> bool:
         )
         reason = f"the connector has not confirmed all messages after {span(limit)}: {why}"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix) from None
-    for warning in warnings:
+    for warning in comparison.warnings:
         eprint(f"warning: {warning.sentence()}")
-    return not warnings
+    return comparison
 
 
 async def _require_published(postroom: Postroom, limit: timedelta) -> None:
@@ -133,5 +134,5 @@ async def _require_published(postroom: Postroom, limit: timedelta) -> None:
         reason = f"messages of external routes may not be in Kafka: {problem}"
         fix = "start the connector; or send them again with `postroom replay`, and pass --force"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix)
-    if not await _wait(postroom, limit):
+    if not (await _wait(postroom, limit)).trusts_slot:
         raise CommandFailed(Exit.PROBLEM, _CONFIRMED, fix="resolve the warnings, or pass --force")

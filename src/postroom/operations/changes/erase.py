@@ -8,10 +8,11 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Literal
+from typing import Literal, cast
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.erasing import ERASED, Erasable, KeyRow, Subject
+from postroom._internal.external import VERIFIED_ONLY, Replicating
 from postroom._internal.observers import Observers
 from postroom.app import Postroom
 from postroom.consumer import Consumer
@@ -185,14 +186,24 @@ class _Run:
                     await step(database, database.store)
 
     async def read_rows(self, database: Database, store: Erasable) -> None:
-        rows = await store.key_rows(self.subject.key, actor=self._actor, dry_run=self._dry_run)
+        if self._dry_run or not isinstance(store, Replicating):
+            rows = await self._key_rows(database.store)
+        else:
+            # Kafka is read only for a key that has unverified rows.
+            rows = await self._key_rows(store.limited_to(VERIFIED_ONLY))
+            if any(row.unconfirmed for row in rows):
+                rows = await self._key_rows(await self._sources.verified(database, self._actor))
         self.rows[database] = rows
         if any(row.unconfirmed for row in rows):
             text = (
-                "messages of external routes count as unsent until a prune has seen them in "
-                "Kafka; the connector may publish them from the log even after a discard"
+                "messages of external routes count as unsent until the connector is known to have "
+                "published them; it may publish them from the log even after a discard"
             )
             self._warn("not_confirmed", text)
+
+    async def _key_rows(self, store: Store) -> Sequence[KeyRow]:
+        erasable = cast("Erasable", store)
+        return await erasable.key_rows(self.subject.key, actor=self._actor, dry_run=self._dry_run)
 
     async def read_ids(self, database: Database, store: Erasable) -> None:
         ids, number = {*self.subject.ids, *(row.id for row in self.rows[database])}, 0

@@ -1,7 +1,7 @@
 """Prune old sent messages and inbox ids."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -9,7 +9,6 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
 from postroom._internal.external import Replicating
 from postroom.app import Postroom
-from postroom.checks.published import Verifier
 from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
 from postroom.errors import InvalidOperation
@@ -65,7 +64,7 @@ class Prune:
     async def preview(self) -> PruneResult:
         """Count exactly what `apply` would delete now; changes nothing and takes no write lock.
 
-        It does not read Kafka, so it leaves out rows of external routes that are not yet verified.
+        It does not read Kafka, so the count can differ for rows of external routes.
         """
         return await self._run("", dry_run=True)
 
@@ -88,12 +87,12 @@ class Prune:
     async def _prune(
         self, sources: Sources, database: Database, actor: str, *, dry_run: bool
     ) -> tuple[int, int]:
-        desk, store, warnings = sources.desk(database, actor), database.store, sources.warnings
         began, kept = datetime.now(UTC), self._postroom.settings.retention
         by_retention = self._sent is None and self._inbox is None
         age, archived = kept.sent if by_retention else self._sent, 0
-        if age is not None and not dry_run and database is sources.main:
-            warnings += await self._verify(actor)
+        if age is not None and not dry_run:
+            database = replace(database, store=await sources.verified(database, actor))
+        desk, store, warnings = sources.desk(database, actor), database.store, sources.warnings
         if self._archive is not None and age is not None and not dry_run:
             before, age = began - age, None
             archived = await archive_sent(
@@ -136,11 +135,6 @@ class Prune:
             )
             for name, period in longer.items()
         ]
-
-    async def _verify(self, actor: str) -> list[Notice]:
-        app = self._postroom
-        findings = await Verifier(app.store, app.routes, app.brokers, app.name).before_prune(actor)
-        return [Notice(code="not_verified", message=finding.sentence()) for finding in findings]
 
     async def _unconfirmed(self, store: Store, began: datetime, *, dry_run: bool) -> list[Notice]:
         """Say so if old messages of external routes were kept."""

@@ -1126,11 +1126,25 @@ select indisvalid from pg_index where indexrelid = to_regclass(:name);
 error = {external-mark} and attempts = 0;
 
 -- name: is-unverified
--- An external row cannot be scheduled, so `deliver_at` is free to say that it was seen in Kafka.
-{is-external} and deliver_at is distinct from created_at;
+-- Once a row was seen in Kafka, its `deliver_at` is the negated log position, or 0 if it had none.
+{is-external} and coalesce(deliver_at, 1) > 0;
+
+-- name: row-position
+nullif(abs(deliver_at), 0);
+
+-- name: put-position
+-- The end of the log, which is always even, plus 1 if the connector is disconnected.
+case when current_setting('wal_level') = 'logical' then
+    cast(pg_current_wal_insert_lsn() - '0/0' as bigint) + (
+        select count(*) from pg_get_replication_slots()
+        where not active and slot_name = (select name from ({replication-source}) as source)
+    )
+end;
 
 -- name: insert-external
--- The rows of external routes are sent from the start, and wake no relay.
+-- The rows of external routes are sent from the start, and wake no relay. They cannot be scheduled,
+-- so `deliver_at` holds their log position. That is read before the clock, so that it precedes the
+-- commit of every row with a later time.
 insert into postroom_outbox
     (id, route, lane, state, version, due_at, deliver_at, expires_at, created_at, settled_at,
      key, type, topic, content_type, error, headers, payload)
@@ -1140,14 +1154,16 @@ select
         else 'ready' end,
     new.version,
     case when new.deliver_at > clock.now then new.deliver_at end,
-    new.deliver_at, new.expires_at, clock.now,
+    case when new.external then clock.log_position else new.deliver_at end,
+    new.expires_at, clock.now,
     case when new.external then clock.now end,
     new.key, new.type, new.topic, new.content_type,
     case when new.external then {external-mark} end,
     new.headers, new.payload
 from (
-    select {now} + case when false = any (cast(:externals as boolean[])) then {wake} else 0 end
-) as clock (now),
+    select {put-position},
+        {now} + case when false = any (cast(:externals as boolean[])) then {wake} else 0 end
+) as clock (log_position, now),
     unnest(
         cast(:ids as text[]), cast(:routes as text[]), cast(:lanes as smallint[]),
         cast(:versions as bigint[]), cast(:deliver_ats as bigint[]),
@@ -1171,6 +1187,63 @@ where pg_class.oid = cast('postroom_outbox' as regclass);
 
 -- name: has-publication
 select true from pg_publication join ({replication-source}) as source on pubname = source.name;
+
+-- name: server-start-time
+cast(date_part('epoch', pg_postmaster_start_time()) * 1000000 as bigint);
+
+-- name: server-start-position
+-- After a clean shutdown the log ended with a checkpoint record (under 200 bytes), which is known
+-- until the next checkpoint. Aurora refuses these functions.
+case when to_regproc('aurora_version') is null then coalesce(
+    pg_last_wal_replay_lsn(),
+    (
+        select checkpoint_lsn + 200 from pg_control_checkpoint()
+        where checkpoint_time <= pg_postmaster_start_time()
+    )
+) - '0/0' end;
+
+-- name: first-put-position
+select {row-position} from postroom_outbox
+where state = 'sent' and {is-external} and {row-position} is not null
+    and settled_at >= {server-start-time}
+order by settled_at limit 1;
+
+-- name: disconnected-put-position
+-- A restored server may have restarted again before the connector resumed. The search goes back to
+-- the last confirmed row.
+select min({row-position}) from postroom_outbox
+where state = 'sent' and {is-external} and mod({row-position}, 2) = 1
+    and settled_at < {server-start-time} and settled_at > coalesce((
+        select settled_at from postroom_outbox
+        where state = 'sent' and {is-external} and {row-position} < confirmed_flush_lsn - '0/0'
+            and settled_at < {server-start-time}
+        order by settled_at desc limit 1
+    ), 0);
+
+-- name: offset-limit
+-- For a row of `pg_replication_slots`: the first position at which the connector was disconnected
+-- and that it has not confirmed since. A higher offset may be from before a restore.
+case when not pg_is_in_recovery() then (
+    select min(log_position) from unnest(array[
+        coalesce(
+            {server-start-position}, ({first-put-position}), pg_current_wal_insert_lsn() - '0/0'
+        ),
+        ({disconnected-put-position})
+    ]) as log_position
+    where log_position >= confirmed_flush_lsn - '0/0'
+) end;
+
+-- name: saved-offset-limit
+-- Debezium opens a new session as it resumes. Older ones may be those of a dead worker.
+select min(cast(substring(application_name from ' ([0-9]+)') as numeric)) from pg_stat_activity
+where starts_with(application_name, slot_name || ' ')
+    and backend_start >= (select backend_start from pg_stat_activity where pid = active_pid);
+
+-- name: replication-offset-limit
+select cast(least(
+    ({saved-offset-limit}), case when cast(:unconfirmed as boolean) then {offset-limit} end
+) as bigint)
+from pg_replication_slots where slot_name = cast(:slot as text);
 
 -- name: replication-status
 -- Every transaction before `horizon` has ended before the slot's confirmed position.
@@ -1212,9 +1285,9 @@ age(entry.xmin) between -100000000 and age(cast(cast(cast(:horizon as bigint) as
 
 -- name: replication-stalled
 -- Samples the newest of the old rows. An open transaction holds the horizon back, so rows that are
--- newer than the oldest one prove nothing.
+-- newer than the oldest one prove nothing. Nor do verified rows, whose `xmin` is that of the mark.
 select true from (
-    select xmin, error, attempts, deliver_at, created_at from postroom_outbox
+    select xmin, error, attempts, deliver_at from postroom_outbox
     where state = 'sent' and settled_at < (select {now}) - cast(:stall as bigint)
     order by settled_at desc limit 1000
 ) as entry
@@ -1226,11 +1299,11 @@ limit 1;
 -- Ordered by time, because just after a prune the planner expects many old rows, and would search
 -- the whole table for the first one.
 select true from (
-    select error, attempts, deliver_at, created_at from postroom_outbox
+    select error, attempts from postroom_outbox
     where state = 'sent' and settled_at < :before
     order by settled_at limit 1000
 ) as entry
-where {is-unverified}
+where {is-external}
 limit 1;
 
 -- name: last-external
@@ -1252,7 +1325,7 @@ group by topic;
 -- name: mark-verified
 -- A restored database uses seqs again, so the id must match too. Rows are locked in order, because
 -- several relays may prune at once.
-update postroom_outbox set deliver_at = created_at
+update postroom_outbox set deliver_at = -coalesce({row-position}, 0)
 where seq = any (array(
     select matched.seq from (
         select * from unnest(cast(:seqs as bigint[]), cast(:ids as text[])) order by 1
@@ -1272,8 +1345,9 @@ select seq from postroom_outbox as entry where {where-seqs} and {prunable};
 select detail from postroom_audit where action = :action order by number desc limit 1;
 
 -- name: prunable
--- Without a horizon, a row of an external route must have been seen in Kafka.
-(({is-unverified}) is not true or cast(:horizon as bigint) is not null and not ({unconfirmed}));
+-- Without a horizon, no row of an external route is deleted; with 0, only those seen in Kafka.
+(({is-external}) is not true or cast(:horizon as bigint) is not null
+    and (not ({is-unverified}) or cast(:horizon as bigint) > 0 and not ({unconfirmed})));
 
 -- name: count-sent-before
 select count(*) from postroom_outbox as entry

@@ -1,6 +1,7 @@
 """Inspect the replication slot of external routes, and find the rows not yet seen in Kafka."""
 
 import os
+import re
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import partial
@@ -16,6 +17,7 @@ from postroom._internal.external import (
     Unverified,
 )
 from postroom.stores.postgresql.database import Database
+from postroom.stores.postgresql.names import Names, queries
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.postgresql.url import parse_url
 from postroom.stores.sql.admin import record
@@ -46,6 +48,8 @@ async def source(tx: Transaction, dsn: str) -> ReplicationSource:
     ((name, user, database, schema, table),) = await tx.rows("replication-source")
     url = parse_url(dsn, os.environ)
     host, port = url.hosts[0] if url.hosts else ("", None)
+    # The connector may have another search path.
+    qualified = queries(Names(schema, table.removesuffix("outbox")))
     return ReplicationSource(
         name=name,
         # JDBC cannot use a Unix socket.
@@ -57,7 +61,13 @@ async def source(tx: Transaction, dsn: str) -> ReplicationSource:
         schema=schema,
         table=table,
         row_filter=tx.sql["is-external"],
+        offset_limit=_single_line(qualified["offset-limit"]),
+        saved_offset_limit=_single_line(qualified["saved-offset-limit"]),
     )
+
+
+def _single_line(sql: str) -> str:
+    return " ".join(re.sub(r"-- .*", "", sql).split())
 
 
 async def status(tx: Transaction) -> ReplicationStatus:
@@ -82,7 +92,7 @@ async def status(tx: Transaction) -> ReplicationStatus:
 async def record_if_beyond_log(tx: Transaction, actor: str = "postroom") -> None:
     """Record a position beyond the log, which shows only until the log grows."""
     (row,) = await tx.rows("replication-status")
-    if _beyond_log(row):
+    if await _beyond_log(tx, row):
         await record_skip(tx, actor)
 
 
@@ -94,18 +104,25 @@ async def record_skip(tx: Transaction, actor: str) -> None:
 
 
 async def _skipped(tx: Transaction, row: Any) -> tuple[str, str] | None:
-    if row["flagged"] or _beyond_log(row) or await _skip_recorded(tx, row):
+    if row["flagged"] or await _beyond_log(tx, row) or await _skip_recorded(tx, row):
         return RESTORED, _RESET.format(row["name"])
     return None
 
 
-def _beyond_log(row: Any) -> bool:
+async def _beyond_log(tx: Transaction, row: Any) -> bool:
     # A slot that a standby copies from its primary may be ahead of the replay.
     if row["confirmed"] is None or (row["standby"] and row["reader"] is None):
         return False
     # Debezium asks to start at its offset, but may confirm it only once the log has passed it.
-    offset = max(row["confirmed"], row["requested"] or 0)
-    return bool(0 < row["position"] < offset - LOG_RECORD_HEADER)
+    requested = row["requested"] or 0
+    if 0 < row["position"] < max(row["confirmed"], requested) - LOG_RECORD_HEADER:
+        return True
+    if not requested or row["version"] < _ROW_FILTERS:
+        return False
+    limit = await tx.value(
+        "replication-offset-limit", slot=row["name"], unconfirmed=requested > row["confirmed"]
+    )
+    return bool(limit and limit < requested - LOG_RECORD_HEADER)
 
 
 async def _skip_recorded(tx: Transaction, row: Any) -> bool:

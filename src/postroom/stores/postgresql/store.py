@@ -3,6 +3,7 @@
 import logging
 from collections.abc import Collection, Mapping, MutableMapping, Sequence
 from contextlib import suppress
+from copy import copy
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -13,7 +14,10 @@ from asyncpg import QueryCanceledError
 
 from postroom._internal.clock import Clock, SystemClock, from_micros, to_micros
 from postroom._internal.external import (
+    CHOICES,
     RESTORED,
+    RISK,
+    VERIFIED_ONLY,
     Published,
     ReplicationSource,
     ReplicationStatus,
@@ -72,7 +76,7 @@ class PostgresqlStore(SqlStore):
         connections: int = 4,
         patience: Patience | None = None,
         password: Password | None = None,
-        verify_external: bool = True,
+        verify_external: bool | None = None,
     ) -> None:
         """Set the database URL, schema and table prefix; opens nothing.
 
@@ -83,13 +87,15 @@ class PostgresqlStore(SqlStore):
         `password` overrides the URL's. It may be a function, sync or async, which is called for
         each new connection: use that for tokens that expire.
 
-        With `verify_external=False`, rows of external routes are pruned once the connector has
-        confirmed them, although it may have skipped them after a restore.
+        `verify_external` says whether a row of an external route must be seen in Kafka before it
+        is pruned: always, never, or by default wherever that is possible.
         """
         if connections < 1:
             raise ValueError(f"connections={connections}: must be at least 1")
         self.dsn = dsn
         self.verify_external = verify_external
+        self._is_limited = False
+        self._horizon_limit: int | None = None
         self._names = Names(schema, check_prefix(prefix))
         self._clock = clock
         self._sql = queries(self._names)
@@ -237,7 +243,7 @@ class PostgresqlStore(SqlStore):
         return seq
 
     async def has_external(self, *, before: datetime) -> bool:
-        """Return whether the oldest sent rows include an unverified external one before then."""
+        """Return whether the oldest sent rows include one of an external route before this time."""
         found = await self._database.read(
             lambda tx: tx.value("old-external", before=to_micros(before)), slow=True
         )
@@ -273,10 +279,29 @@ class PostgresqlStore(SqlStore):
         """Report a connector that has skipped rows, until its publication is recreated."""
         await self._database.write(partial(replication.record_skip, actor=actor))
 
+    def limited_to(self, horizon: int | None) -> "PostgresqlStore":
+        """Return a view of this open store that trusts the slot only up to this horizon."""
+        view = copy(self)
+        view._is_limited, view._horizon_limit = True, horizon  # noqa: SLF001 - its own class
+        return view
+
     async def _confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
         if self.verify_external:
+            return VERIFIED_ONLY
+        # A view asks too, because another process may have recorded a skip since it was made.
+        horizon = await self.confirmed_horizon(actor=actor, dry_run=dry_run or self._is_limited)
+        if horizon is None:
             return None
-        return await self.confirmed_horizon(actor=actor, dry_run=dry_run)
+        if self._is_limited:
+            return self._horizon_limit
+        if self.verify_external is None and not dry_run:
+            _log.warning(
+                "a store alone cannot look for messages of external routes in Kafka: %s; "
+                "use `postroom prune` or `Postroom.desk`, %s",
+                RISK,
+                CHOICES,
+            )
+        return horizon
 
     async def _after_pruning_sent(self, before: datetime) -> None:
         # A caller that has only the store would not learn of it otherwise.

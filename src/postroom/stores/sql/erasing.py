@@ -30,7 +30,7 @@ async def key_rows(tx: Transaction, key: str, horizon: int | None) -> list[KeyRo
     query, before = Query(key=key), None
     while page := await search.search(tx, query, before_seq=before, header_text="", limit=BATCH):
         unconfirmed = {row.seq for row in page if is_external(row)}
-        if unconfirmed:
+        if unconfirmed and horizon is not None:
             confirmed = await tx.rows("prunable-among", seqs=list(unconfirmed), horizon=horizon)
             unconfirmed -= {seq for (seq,) in confirmed}
         rows += [
