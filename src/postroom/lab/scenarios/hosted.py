@@ -228,7 +228,7 @@ SCENARIOS: Sequence[Scenario] = (
         timed=True,
     ),
     Scenario(
-        name="competing-consumers",
+        name="competing-sessions",
         summary="two processes of each consumer share the keys; one freezes, one is killed",
         run=competing_consumers,
         needs_broker=STAND_IN,
