@@ -114,6 +114,9 @@ _PATTERNS = (
     r"test_browser\.py::test_find_an_order_read_why_it_died_and_replay_it",
     # This runs the lab a second time. The other commands keep their comparison with each release.
     r"test_json_keys\[process_commands",
+    # Moto is slow, so only fan-out runs in `make test`.
+    r"test_sqs_conformance\.py::TestSnsTopics::(?!test_every_group|test_what_one|test_no_more)",
+    r"test_sqs_conformance\.py::.*(uvloop|many_dead|looking_at|frozen.*-re|late_answer.*-re)",
     # The SDK takes half a second to open each link, so only these run in `make test`.
     (
         r"test_servicebus_conformance\.py::TestWithSessions::(?!"

@@ -1,9 +1,7 @@
-"""Helpers for asyncio task groups, cancellation and threads."""
+"""Helpers for asyncio task groups and cancellation."""
 
 import asyncio
-import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from typing import TypeVar
 
@@ -43,21 +41,6 @@ async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> lis
     async with task_group() as group:
         tasks = [group.create_task(run(item)) for item in items]
     return [task.result() for task in tasks]
-
-
-def in_daemon_thread(work: Callable[[], T], name: str) -> Future[T]:
-    """Start the work in a new thread; if it hangs, it blocks neither a pool nor the exit."""
-    future = Future[T]()
-    future.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            future.set_result(work())
-        except Exception as error:  # noqa: BLE001 - the caller gets it
-            future.set_exception(error)
-
-    threading.Thread(target=run, name=name, daemon=True).start()
-    return future
 
 
 async def to_its_end(work: Awaitable[T]) -> T:

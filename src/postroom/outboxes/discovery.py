@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 
+from postroom._internal.daemon_threads import DaemonThreads
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import in_daemon_thread
 from postroom.errors import PostroomError, SettingsError, printable
 
 Discover = Callable[[], Mapping[str, str] | Awaitable[Mapping[str, str]]]
@@ -51,7 +51,7 @@ class Discoverer:
         if self._call is not None and not self._call.done():
             with suppress(Exception):  # its result is outdated
                 await asyncio.wrap_future(self._call)
-        self._call = in_daemon_thread(callback, "postroom discovery")
+        self._call = DaemonThreads("postroom discovery", idle_seconds=0).submit(callback)
         return await asyncio.wrap_future(self._call)
 
     def _resolve(self) -> Discover:

@@ -11,7 +11,7 @@ import boto3
 from botocore import xform_name
 from botocore.config import Config
 
-from postroom._internal.tasks import in_daemon_thread
+from postroom._internal.daemon_threads import DaemonThreads
 from postroom.broker import APPLY
 from postroom.brokers.client import CLOSED
 from postroom.brokers.sqs import errors
@@ -56,6 +56,7 @@ class Client:
         self._creating = threading.Lock()
         """The SDK's clients are thread-safe, but its sessions are not."""
         self._queue_urls: dict[str, str] = {}
+        self._threads = DaemonThreads("postroom-sqs", idle_seconds=1)
         self._closed = False
 
     def close(self) -> None:
@@ -179,7 +180,7 @@ class Client:
             raise BrokerUnavailable(CLOSED)
         try:
             async with asyncio.timeout(self.options.timeout + parameters.get("WaitTimeSeconds", 0)):
-                return await asyncio.wrap_future(in_daemon_thread(work, "postroom-sqs"))
+                return await asyncio.wrap_future(self._threads.submit(work))
         except Exception as error:  # noqa: BLE001 - the SDK does not wrap all of its errors
             failure = errors.of_request(error, self._describe(action, parameters))
         if isinstance(failure, errors.CredentialsRefused):
