@@ -117,6 +117,8 @@ _PATTERNS = (
     # Moto is slow, so only fan-out runs in `make test`.
     r"test_sqs_conformance\.py::TestSnsTopics::(?!test_every_group|test_what_one|test_no_more)",
     r"test_sqs_conformance\.py::.*(uvloop|many_dead|looking_at|frozen.*-re|late_answer.*-re)",
+    r"test_sqs_conformance\.py::.*(every_field(?!.*unicode)|do_not_disturb|concurrent_replays)",
+    r"test_a_run_until_empty_reports_why.*run\]",
     # The SDK takes half a second to open each link, so only these run in `make test`.
     (
         r"test_servicebus_conformance\.py::TestWithSessions::(?!"
