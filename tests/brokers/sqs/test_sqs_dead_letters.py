@@ -98,7 +98,8 @@ async def test_concurrent_listings_are_complete(sqs):
     assert await asyncio.gather(*(dead_ids(broker) for _ in range(3))) == [["a", "b"]] * 3
 
 
-async def test_the_lock_is_kept_while_letters_may_be_invisible(sqs):
+async def test_the_lock_is_kept_while_letters_may_be_invisible(sqs, monkeypatch):
+    monkeypatch.setattr(dead_letters, "_LOCK_TIMEOUT", 1)
     broker = await sqs.broker("billing")
     await reject_each(broker, message("a", "k"))
     sqs.before["ChangeMessageVisibilityBatch"] = cut
@@ -106,9 +107,23 @@ async def test_the_lock_is_kept_while_letters_may_be_invisible(sqs):
     sqs.before.clear()
     await reject_each(broker, message("b", "k"))
 
-    with pytest.raises(BrokerUnavailable, match="was interrupted"):
-        await (await sqs.broker(connect_timeout=3 * SECOND)).replay_dead("billing")
+    with pytest.raises(BrokerUnavailable, match="another command"):
+        await broker.replay_dead("billing")
     assert sqs.take_all() == []
+
+
+@pytest.mark.soak
+async def test_a_replay_waits_for_the_lock_of_an_interrupted_command(sqs):
+    broker = await sqs.broker("billing")
+    await reject_each(broker, message("a", "k"))
+    sqs.before["ChangeMessageVisibilityBatch"] = cut
+    await dead_ids(await sqs.broker(visibility_timeout=2 * SECOND))
+    sqs.before.clear()
+    await reject_each(broker, message("b", "k"))
+
+    await broker.replay_dead("billing")
+
+    assert sqs.take_all() == ["a", "b"]
 
 
 async def test_letters_that_another_program_hides_are_reported(sqs, monkeypatch, caplog):

@@ -29,6 +29,8 @@ _MAX_REASON = 1000
 _POSITIONS = 1 << 52
 """JavaScript reads larger numbers in JSON inexactly."""
 _MAX_VISIBILITY = 30
+_LOCK_TIMEOUT = 70
+"""Seconds; longer than the lock of an interrupted command lasts."""
 _EXTRA_POLLS = 2
 _log = logging.getLogger(__name__)
 
@@ -226,12 +228,12 @@ async def _acquire(client: Client, source: Source, lock: Receiver) -> Receipt:
     url, fifo = await client.queue_url(source.lock_queue), mapping.fifo_fields("lock", uuid4().hex)
     await client.call("sqs:SendMessage", QueueUrl=url, MessageBody="lock", **fifo)
     now = asyncio.get_running_loop().time
-    deadline = now() + client.options.timeout
+    deadline = now() + _LOCK_TIMEOUT
     while now() < deadline:
         for token, _ in await lock.receive(1, 1):
             return token
     raise BrokerUnavailable(
-        f"another command is reading {source.dead_queue}, or was interrupted: try again in a minute"
+        f"another command is reading {source.dead_queue}: try again when it has finished"
     )
 
 
