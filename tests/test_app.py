@@ -240,7 +240,7 @@ async def test_routes_and_consumers_name_their_brokers() -> None:
     store = postroom.store
     assert isinstance(store, MemoryStore)
     arrived: dict[str, list[str]] = {"default": [], "audit": []}
-    stop = asyncio.Event()
+    stop, loop = asyncio.Event(), asyncio.get_running_loop()
 
     async with postroom, postroom.running_relay(), asyncio.TaskGroup() as group:
         for broker, kinds in arrived.items():
@@ -252,7 +252,7 @@ async def test_routes_and_consumers_name_their_brokers() -> None:
             ) -> None:
                 kinds.append(message.type)
                 if all(arrived.values()):
-                    stop.set()
+                    loop.call_soon_threadsafe(stop.set)
 
             group.create_task(postroom.run_consumer(consumer, stop))
         with store.begin() as transaction:
