@@ -1,6 +1,7 @@
 """What the drivers share: reconnecting, deadlines, argument checks and dead-letter selection."""
 
 import asyncio
+import hashlib
 import os
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -145,6 +146,11 @@ def check_version(
             f"{place} uses {product} {found[:40]}, but {needed_by} needs "
             f"{minimum[0]}.{minimum[1]} or newer: upgrade {product}"
         )
+
+
+def hashed_position(identity: str) -> int:
+    """Return a dead letter's position, small enough for JavaScript to read exactly from JSON."""
+    return int.from_bytes(hashlib.sha256(identity.encode()).digest()) % (1 << 52) + 1
 
 
 def selection(values: Iterable[T] | None) -> Callable[[T], bool]:

@@ -123,10 +123,8 @@ async def empty_outbox(
         idle = await all_sent() and await all_handled() and await all_sent()
         return idle and _progress(counter) == before
 
-    subscribed, runner = (
-        AllSubscribed(postroom, prepared),
-        partial(run_together, postroom, prepared),
-    )
+    subscribed = AllSubscribed(postroom, prepared)
+    runner = partial(run_together, postroom, prepared)
     with postroom.observing(subscribed):
         await until.run(runner, _after_subscribing(subscribed, empty), counter)
     waiting, unserved = await remaining(postroom)

@@ -4,7 +4,6 @@ import pytest
 from typer.testing import CliRunner
 
 from postroom.cli.main import app
-from postroom.lab import runner
 from postroom.lab.brokers.base import (
     CLUSTER,
     DURABLE_SERVER,
@@ -21,43 +20,21 @@ from postroom.lab.runner import Plan
 from postroom.lab.scenarios import requests
 from postroom.lab.servers import postgresql, servicebus
 from tests.support.servers import Server, needed
-from tests.system.crash.running import LONGEST, run_lab, scenarios_on
+from tests.system.crash.hosted import STORES, assert_every_scenario_passes, lab_run
+from tests.system.crash.running import run_lab
 
 STAND_IN = needed(
     [Server("servicebus", "servicebus")] if servicebus.installed() else [], "python-qpid-proton"
 )
-STORES = needed(
-    [Server("postgresql", "postgresql")] if postgresql.installed() else [], "PostgreSQL"
-)
 
 
-def lab_run(test):
-    for mark in (pytest.mark.soak, pytest.mark.lab, pytest.mark.crash):
-        test = mark(test)
-    return pytest.mark.timeout(LONGEST)(pytest.mark.parametrize("broker", STAND_IN)(test))
-
-
-@lab_run
+@lab_run(STAND_IN)
 @pytest.mark.parametrize("store", STORES)
 def test_every_scenario_passes(broker, store, tmp_path):
-    names = scenarios_on(broker.name)
-
-    run = run_lab(
-        tmp_path,
-        *("--broker", broker.name, "--store", store.name, "--seconds", "8", "--seed", "7"),
-        *(f"--only={name}" for name in names),
-    )
-
-    assert run.failures() == {}
-    assert all(run.scenario(name)["messages"] for name in names)
-    assert run.wrong_sums() == []
-    storm = " ".join(check["what"] for check in run.scenario(runner.STORM)["checks"])
-    assert all(what in storm for what in ("locks expired", "throttled", "connections were cut"))
-    assert all("not Azure" in text for text in (run.output, run.page, run.report["note"]))
-    assert run.code == 0
+    assert_every_scenario_passes(broker, store, tmp_path, disclaimer="not Azure")
 
 
-@lab_run
+@lab_run(STAND_IN)
 def test_a_planted_missing_confirm_is_caught(broker, tmp_path):
     run = run_lab(tmp_path, "--broker", broker.name, "--plant", "no-confirm")
 

@@ -12,44 +12,22 @@ from postroom.lab.brokers.base import (
     SKIP_REASONS,
 )
 from postroom.lab.report import FIGURES
-from postroom.lab.runner import STORM, Plan
+from postroom.lab.runner import Plan
 from postroom.lab.servers import elasticmq, postgresql
 from tests.support.servers import Server, needed
-from tests.system.crash.running import LONGEST, run_lab, scenarios_on
+from tests.system.crash.hosted import STORES, assert_every_scenario_passes, lab_run
+from tests.system.crash.running import run_lab
 
 BROKERS = needed([Server("sqs", "sqs")] if elasticmq.installed() else [], "ElasticMQ")
-STORES = needed(
-    [Server("postgresql", "postgresql")] if postgresql.installed() else [], "PostgreSQL"
-)
 
 
-def lab_run(test):
-    for mark in (pytest.mark.soak, pytest.mark.lab, pytest.mark.crash):
-        test = mark(test)
-    return pytest.mark.timeout(LONGEST)(pytest.mark.parametrize("broker", BROKERS)(test))
-
-
-@lab_run
+@lab_run(BROKERS)
 @pytest.mark.parametrize("store", STORES)
 def test_every_scenario_passes(broker, store, tmp_path):
-    names = scenarios_on(broker.name)
-
-    run = run_lab(
-        tmp_path,
-        *("--broker", broker.name, "--store", store.name, "--seconds", "8", "--seed", "7"),
-        *(f"--only={name}" for name in names),
-    )
-
-    assert run.failures() == {}
-    assert all(run.scenario(name)["messages"] for name in names)
-    assert run.wrong_sums() == []
-    storm = " ".join(check["what"] for check in run.scenario(STORM)["checks"])
-    assert all(what in storm for what in ("locks expired", "throttled", "connections were cut"))
-    assert all("not AWS" in text for text in (run.output, run.page, run.report["note"]))
-    assert run.code == 0
+    assert_every_scenario_passes(broker, store, tmp_path, disclaimer="not AWS")
 
 
-@lab_run
+@lab_run(BROKERS)
 @pytest.mark.parametrize(
     ("plant", "scenario", "expected"),
     [("no-confirm", "broker-bare", "lost"), ("no-hold", "refused-for-now", "out_of_order")],

@@ -1,7 +1,6 @@
 """List, replay and discard the messages in dead-letter queues."""
 
 import asyncio
-import hashlib
 import heapq
 import logging
 import random
@@ -18,7 +17,7 @@ from azure.servicebus.exceptions import MessageLockLostError
 
 from postroom._internal.tasks import for_each
 from postroom.broker import DeadLetter
-from postroom.brokers.client import selection
+from postroom.brokers.client import hashed_position, selection
 from postroom.brokers.servicebus import errors, mapping
 from postroom.brokers.servicebus.client import Link, Namespace
 from postroom.brokers.servicebus.names import Source
@@ -40,8 +39,6 @@ T = TypeVar("T")
 _PAGE = 100
 _BATCH = 50
 _RECEIVE_WAIT = 1.0
-_POSITIONS = 1 << 52
-"""JavaScript reads larger numbers in JSON inexactly."""
 _PARTITION_SHIFT = 48
 """The higher bits of a sequence number name its partition. A peek reads only one partition."""
 _log = logging.getLogger(__name__)
@@ -51,7 +48,7 @@ def position_of(source: Source, raw: ServiceBusReceivedMessage) -> int:
     """Return a hash: each topic has its own sequence numbers, and those can use all 64 bits."""
     name = f"{source.topic} {source.group}".lower() if not source.is_queue else source.topic.lower()
     text = f"{name} {raw.sequence_number} {raw.enqueued_time_utc}"
-    return int.from_bytes(hashlib.sha256(text.encode()).digest()) % _POSITIONS + 1
+    return hashed_position(text)
 
 
 async def read(namespace: Namespace, sources: Sequence[Source], limit: int) -> list[DeadLetter]:

@@ -22,7 +22,12 @@ from postroom.brokers.mapping import too_large
 from postroom.brokers.sqs import dead_letters, mapping
 from postroom.brokers.sqs.catalog import Catalog, Known
 from postroom.brokers.sqs.client import Client, Options
-from postroom.brokers.sqs.diagnostics import ALLOW, CREATE, Diagnostics, missing_queue
+from postroom.brokers.sqs.diagnostics import (
+    PERMISSION_FIX,
+    TOPOLOGY_FIX,
+    Diagnostics,
+    missing_queue,
+)
 from postroom.brokers.sqs.names import Names, Source
 from postroom.brokers.sqs.publisher import Publisher
 from postroom.brokers.sqs.subscription import Subscription
@@ -280,14 +285,14 @@ class SqsBroker:
     async def _repair(self, source: Source, *, created: bool) -> list[Problem]:
         """Create what is missing, and return what still loses or reorders messages."""
         problems = before = await self._diagnostics().check_source(source)
-        if (created or self._declare) and any(CREATE in item.fix for item in problems):
+        if (created or self._declare) and any(TOPOLOGY_FIX in item.fix for item in problems):
             with suppress(ListingUnavailable, SettingsError):
                 await self._builder().apply([source], change_policy=self._declare)
             problems = await self._diagnostics().check_source(source)
         for item in before:
-            if item.fix == ALLOW:
+            if item.fix == PERMISSION_FIX:
                 _log.warning("%s", item.problem)
-            elif created and CREATE in item.fix and item not in problems:
+            elif created and TOPOLOGY_FIX in item.fix and item not in problems:
                 _log.warning(
                     "repaired: %s; `postroom reconcile` finds what was missed", item.problem
                 )

@@ -5,7 +5,6 @@ releases them. Each letter is its own message group, or it would hide the later 
 """
 
 import asyncio
-import hashlib
 import logging
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -16,6 +15,7 @@ from uuid import uuid4
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.tasks import for_each, to_its_end
 from postroom.broker import DeadLetter
+from postroom.brokers.client import hashed_position
 from postroom.brokers.mapping import parse_int64
 from postroom.brokers.sqs import errors, mapping
 from postroom.brokers.sqs.catalog import message_count
@@ -26,8 +26,6 @@ from postroom.errors import BrokerUnavailable, DeliveryLost, InvalidOperation, p
 from postroom.message import Message
 
 _MAX_REASON = 1000
-_POSITIONS = 1 << 52
-"""JavaScript reads larger numbers in JSON inexactly."""
 _MAX_VISIBILITY = 30
 _LOCK_TIMEOUT = 70
 """Seconds; longer than the lock of an interrupted command lasts."""
@@ -253,7 +251,7 @@ async def _send_copy(
 
 
 def _position(raw: Fields) -> int:
-    return int.from_bytes(hashlib.sha256(raw["MessageId"].encode()).digest()) % _POSITIONS + 1
+    return hashed_position(raw["MessageId"])
 
 
 def _oldest(letters: Sequence[_Letter], limit: int) -> list[_Letter]:

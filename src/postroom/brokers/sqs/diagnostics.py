@@ -15,8 +15,8 @@ from postroom.brokers.sqs.names import Source
 from postroom.brokers.sqs.topology import MAX_RETENTION, Layout
 from postroom.diagnostics import Problem
 
-CREATE = "run `postroom topology MODULE:CONSUMER --apply`"
-ALLOW = "allow that action"
+TOPOLOGY_FIX = "run `postroom topology MODULE:CONSUMER --apply`"
+PERMISSION_FIX = "allow that action"
 _RAISE_RETENTION = f"set its MessageRetentionPeriod to {MAX_RETENTION} (14 days)"
 _DEFAULT_RETENTION = 4 * 24 * 3600
 _FEW_RECEIVES = 100
@@ -49,7 +49,7 @@ class Diagnostics:
             problems += await self._check_dead_letters(source, queue)
         except AccessDenied as error:
             problem = f"queue {source.queue} was not fully checked: {error.reason}"
-            problems.append(Problem(problem=problem, fix=ALLOW, advisory=True))
+            problems.append(Problem(problem=problem, fix=PERMISSION_FIX, advisory=True))
         return problems
 
     async def diagnose(self) -> list[Problem]:
@@ -103,7 +103,7 @@ class Diagnostics:
         if not (subscriptions := await self._client.subscriptions(name)):
             state = "does not exist" if subscriptions is None else "has no subscription"
             problem = f"topic {name} {state}, so its messages reach no consumer"
-            return [Problem(problem=problem, fix=f"{CREATE}, or set allow_no_subscribers")]
+            return [Problem(problem=problem, fix=f"{TOPOLOGY_FIX}, or set allow_no_subscribers")]
         topic_arn, problems = await self._client.topic_arn(name), list[Problem]()
         own_queues = await self._client.queue_arn("")
         for endpoint in (item["Endpoint"] for item in subscriptions):
@@ -123,11 +123,11 @@ class Diagnostics:
         name = source.dead_queue
         if (dead := await self._client.queue_attributes(name)) is None:
             problem = f'queue {name} does not exist, and mode="broker" needs it for dead letters'
-            return [Problem(problem=problem, fix=CREATE, advisory=True)]
+            return [Problem(problem=problem, fix=TOPOLOGY_FIX, advisory=True)]
         problems = list(_retention(name, dead))
         if await self._client.queue_attributes(source.lock_queue) is None:
             problem = f"queue {source.lock_queue} does not exist, so dead letters cannot be read"
-            problems.append(Problem(problem=problem, fix=CREATE, advisory=True))
+            problems.append(Problem(problem=problem, fix=TOPOLOGY_FIX, advisory=True))
         if _size_of(dead) < _size_of(queue):
             problem = f"queue {name} cannot take the largest messages of {source.queue}"
             problems.append(Problem(problem=problem, fix="raise its MaximumMessageSize"))
@@ -148,7 +148,7 @@ class Diagnostics:
                     )
                     return [*problems, *self._subscription(source, topic, reply["Attributes"])]
             problem = f"queue {source.queue} is not subscribed to {arn}, and misses its messages"
-            return [Problem(problem=problem, fix=CREATE)]
+            return [Problem(problem=problem, fix=TOPOLOGY_FIX)]
 
         results = await for_each(source.sns_topics, check)
         return [problem for problems in results for problem in problems]
@@ -181,7 +181,7 @@ class Diagnostics:
 
 def missing_queue(name: str) -> Problem:
     """Return the problem of a queue that does not exist."""
-    return Problem(problem=f"queue {name} does not exist", fix=CREATE)
+    return Problem(problem=f"queue {name} does not exist", fix=TOPOLOGY_FIX)
 
 
 def _unknown_group(group: str) -> Problem:
@@ -243,7 +243,9 @@ def _admission(queue: Attributes, topic_arn: str) -> Iterator[Problem]:
         )
     elif not admitted:
         problem = f"the policy of queue {name} refuses {topic}, so SNS drops its messages"
-        yield Problem(problem=problem, fix=f"remove any statement that denies it, and {CREATE}")
+        yield Problem(
+            problem=problem, fix=f"remove any statement that denies it, and {TOPOLOGY_FIX}"
+        )
     if key := queue.get("KmsMasterKeyId"):
         yield Problem(
             problem=f"queue {name} is encrypted with {key}; if SNS cannot use that key, it drops "
