@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -12,17 +12,19 @@ import asyncpg
 
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import to_its_end
-from postroom.errors import SchemaMismatch, StoreError
+from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.connector import Connector
 from postroom.stores.postgresql.errors import (
     CLIENT_ERRORS,
     is_connection_lost,
+    is_lock_timeout,
     is_read_only,
     is_retryable,
     is_schema_mismatch,
     translate,
 )
+from postroom.stores.postgresql.stalled_sessions import StalledSessions, marker, other_roles_hint
 from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
@@ -86,6 +88,7 @@ class Database:
         self.check: Procedure[None] = _unchecked
         """Raises SchemaMismatch unless the tables have the required version."""
         self._checked = False
+        self.stalled_sessions = StalledSessions(self.location, timeouts.statement)
 
     async def open(self) -> None:
         """Connect; idempotent."""
@@ -169,6 +172,22 @@ class Database:
             await self._ensure()
         return await to_its_end(self._run("begin-write", procedure, slow=slow))
 
+    async def end_stalled_sessions(self) -> None:
+        """Release the locks of frozen processes, unless that was done a moment ago."""
+        if self.stalled_sessions.due:
+            await self.stalled_sessions.end(self._query_once)
+
+    async def _query_once(self, query: str, values: Mapping[str, object]) -> Sequence[Any]:
+        """Run a query that uses none of the store's tables, without a retry."""
+        try:
+            return await self._transaction(
+                "begin-read", lambda tx: tx.rows(query, **values), self.timeouts.statement
+            )
+        except _NotBegun as error:
+            raise translate(error.cause, self.location) from error.cause
+        except CLIENT_ERRORS as error:
+            raise translate(error, self.location) from error
+
     async def _ensure(self) -> None:
         if self._pool is not None and not self._checked:
             await self._run("begin-read", self.check, slow=False)
@@ -186,6 +205,11 @@ class Database:
                 if is_retryable(error) and left:
                     await asyncio.sleep(random.uniform(0.001, 0.02))  # noqa: S311
                     continue
+                if is_lock_timeout(error):
+                    if await self.stalled_sessions.end(self._query_once) and left:
+                        continue
+                    hint = await other_roles_hint(self._query_once)
+                    raise StoreUnavailable(translate(error, self.location).reason + hint) from error
                 if procedure is self.check:  # `store_error` would rerun the check endlessly
                     raise translate(error, self.location) from error
                 raise await self.store_error(error) from error
@@ -193,7 +217,8 @@ class Database:
 
     async def _transaction(self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
         seconds = timeout.total_seconds() + 1
-        async with self._in_transaction(self._begin(begin, timeout), seconds) as connection:
+        start = f"{self._begin(begin, timeout)}; {marker(self._sql['mark-transaction'], seconds)}"
+        async with self._in_transaction(start, seconds) as connection:
             result = await procedure(Transaction(connection, self._sql, self._now(), seconds))
             await connection.execute("commit", timeout=seconds)
             return result

@@ -19,6 +19,7 @@ CLIENT_ERRORS = (
 
 _RETRYABLE = {"40001", "40P01"}
 _READ_ONLY = "25006"
+_LOCK_NOT_AVAILABLE = "55P03"
 _STORE_OUTAGES = {
     "53200": "the server is out of memory",
     "53400": "a configured limit of the server was reached",
@@ -46,6 +47,11 @@ def is_connection_lost(error: BaseException) -> bool:
 def is_read_only(error: BaseException) -> bool:
     """Whether the server refused a write because it is read-only."""
     return sqlstate(error) == _READ_ONLY
+
+
+def is_lock_timeout(error: BaseException) -> bool:
+    """Whether another transaction held a lock for too long."""
+    return sqlstate(error) == _LOCK_NOT_AVAILABLE
 
 
 def is_schema_mismatch(error: BaseException) -> bool:

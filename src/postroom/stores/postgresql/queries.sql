@@ -30,6 +30,51 @@ set local jit = off;
 set local enable_seqscan = off;
 set local enable_bitmapscan = off;
 
+-- name: marker
+1349481325;
+
+-- name: mark-transaction
+select pg_advisory_xact_lock_shared({marker}, {milliseconds});
+
+-- name: mark-session
+select pg_advisory_lock_shared({marker}, {milliseconds});
+
+-- name: is-marker
+-- A shared advisory lock identifies the store's own sessions. Its second key is the client's timeout
+-- for a statement, in milliseconds. Other releases read both keys.
+held.locktype = 'advisory' and held.classid = {marker} and held.objsubid = 2
+    and held.mode = 'ShareLock';
+
+-- name: stalled-sessions
+-- Reading pg_locks briefly blocks the lock manager, so it is read only for a candidate.
+with waiting as materialized (
+    select pid, usename, client_addr, statement_timestamp() - query_start as age
+    from pg_stat_activity
+    where datname = current_database() and backend_type = 'client backend' and state = 'active'
+        and wait_event_type = 'Client' and query_start < statement_timestamp() - interval '1 s'
+)
+select pid, cast(usename as text), coalesce(host(client_addr), 'local')
+from waiting
+where age > interval '1 ms' * (
+    select max(cast(held.objid as bigint)) from pg_locks as held
+    where held.pid = waiting.pid and {is-marker}
+);
+
+-- name: end-stalled-session
+-- Checks again, because a pooler may have passed the session to another client.
+with stalled as materialized ({stalled-sessions})
+select pg_terminate_backend(pid) from stalled where pid = :pid;
+
+-- name: hidden-sessions
+-- Marked sessions that hold write locks and wait for none, and whose state this role may not see.
+select pid, cast(usename as text)
+from pg_stat_activity join pg_locks as held using (pid)
+where datname = current_database() and state is null
+group by pid, usename
+having bool_or({is-marker}) and bool_and(held.granted)
+    and bool_or(held.mode = 'ExclusiveLock' and held.locktype in ('advisory', 'transactionid'))
+order by pid limit 5;
+
 -- name: wake
 -- Evaluates to 0, and wakes idle relays. The default of `created_at` does the same.
 case

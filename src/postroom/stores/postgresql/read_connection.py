@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from postroom.connections.sqlstates import sqlstate
 from postroom.stores.postgresql.database import Database, Procedure
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
+from postroom.stores.postgresql.stalled_sessions import marker
 from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
@@ -52,6 +53,10 @@ class ReadConnection:
         """Whether the dedicated connection is open."""
         return self._connection is not None
 
+    @property
+    def _timeout(self) -> float:
+        return self._database.timeouts.statement.total_seconds() + 1
+
     async def read(self, procedure: Procedure[T]) -> T:
         """Run `procedure` and return its result; it must use only the prepared queries."""
         connection = self._connection
@@ -59,8 +64,7 @@ class ReadConnection:
             return await self._database.read(procedure)
         async with self._lock:
             try:
-                seconds = self._database.timeouts.statement.total_seconds() + 1
-                return await procedure(self._wrap(connection, seconds, self._statements))
+                return await procedure(self._wrap(connection, self._timeout, self._statements))
             except CLIENT_ERRORS as error:
                 self.drop()
                 if isinstance(error, TimeoutError) or sqlstate(error) == _CANCELLED:
@@ -94,6 +98,7 @@ class ReadConnection:
             await tx.rows(
                 "own-session", timeout=str(self._database.timeouts.statement // _MILLISECOND)
             )
+            await tx.script(marker(tx.sql["mark-session"], self._timeout))
             self._statements = {query: await tx.prepare(query) for query in QUERIES}
             self._database.watch(connection)
             self._connection, connection = connection, None

@@ -4,10 +4,9 @@ import asyncio
 import time
 from typing import TypeVar
 
-from postroom.connections.sqlstates import sqlstate
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.postgresql.database import Database
-from postroom.stores.postgresql.errors import CLIENT_ERRORS, translate
+from postroom.stores.postgresql.errors import CLIENT_ERRORS, is_lock_timeout, translate
 from postroom.stores.postgresql.names import MIGRATION_LOCK, Names, identifier
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sql.dialect import Procedure
@@ -21,7 +20,6 @@ _LOCK_TIMEOUT = "100ms"
 """Writers queue behind an ALTER TABLE that waits for its lock, so it must give up quickly."""
 _RETRY_DELAY = 0.4
 _BUILD_TIMEOUT = 24 * 3600.0
-_LOCK_NOT_AVAILABLE = "55P03"
 
 
 async def require_utf8(tx: Transaction, location: str) -> None:
@@ -51,7 +49,7 @@ async def alter(database: Database, names: Names, procedure: Procedure[T]) -> T:
         try:
             return await database.write(attempt, slow=True, checked=False)
         except StoreUnavailable as error:
-            if error.__cause__ is None or sqlstate(error.__cause__) != _LOCK_NOT_AVAILABLE:
+            if error.__cause__ is None or not is_lock_timeout(error.__cause__):
                 raise
             if time.monotonic() >= deadline:
                 raise StoreUnavailable(

@@ -92,6 +92,7 @@ class PoolShare(Database):
     ) -> None:
         super().__init__(dsn, sql, size=size, timeouts=shared.timeouts, now=now)
         self._shared = shared
+        self.stalled_sessions = shared.stalled_sessions  # one check covers the whole database
         self._slots, self._slow = asyncio.Semaphore(size), asyncio.Lock()
 
     async def open(self) -> None:

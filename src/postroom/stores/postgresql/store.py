@@ -319,6 +319,8 @@ class PostgresqlStore(SqlStore):
         self._marks.keep_only(lanes)
         if lanes and self._reader is not None:
             self._reader.open()
+        # Renewals and sweeps skip locked rows, so no lock timeout would reveal such a session.
+        await self._database.end_stalled_sessions()
         return lanes
 
     async def give(self, lanes: Sequence[Lane]) -> None:

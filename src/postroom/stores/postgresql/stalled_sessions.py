@@ -1,0 +1,98 @@
+"""End the database sessions of stores whose process froze or was cut off in a statement.
+
+The server's statement and idle timeouts do not apply while it waits for the rest of a statement, or
+for the client to read a result. See docs/decisions/stalled-sessions.md.
+"""
+
+import logging
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import timedelta
+from typing import Any
+
+from postroom.connections.redaction import error_text
+from postroom.connections.sqlstates import sqlstate
+from postroom.errors import StoreError, StoreUnavailable
+
+Query = Callable[[str, Mapping[str, object]], Awaitable[Sequence[Any]]]
+"""Runs a named query in a transaction of its own; raises StoreError."""
+
+_MAX_INTEGER = 2**31 - 1
+_log = logging.getLogger(__name__)
+
+
+def marker(sql: str, seconds: float) -> str:
+    """Return the statement that tells other stores after how long this client gives up."""
+    return sql.format(milliseconds=min(round(seconds * 1000), _MAX_INTEGER))
+
+
+class StalledSessions:
+    """Ends marked sessions that still wait for a client whose own timeout has passed."""
+
+    def __init__(self, location: str, interval: timedelta) -> None:
+        self._location = location
+        self._interval = interval.total_seconds()
+        self._check_at = 0.0
+        self._warned: set[int | None] = set()
+        """The sessions that could not be ended; None stands for a failed search."""
+
+    @property
+    def due(self) -> bool:
+        """Whether the interval has passed since the last check."""
+        return time.monotonic() >= self._check_at
+
+    async def end(self, query: Query) -> bool:
+        """End the stalled sessions; return whether there was one. Raises no StoreError."""
+        self._check_at = time.monotonic() + self._interval
+        try:
+            sessions = await query("stalled-sessions", {})
+        except StoreError as error:
+            self._warn_once(None, "cannot look for the sessions of frozen processes", error)
+            return False
+        self._warned &= {pid for pid, _, _ in sessions}
+        ended = [await self._end(query, *session) for session in sessions]
+        return any(ended)
+
+    async def _end(self, query: Query, pid: int, role: str, client: str) -> bool:
+        session = f"session {pid} (role {role!r}, client {client})"
+        try:
+            rows = await query("end-stalled-session", {"pid": pid})
+        except StoreError as error:
+            problem = (
+                f"cannot end {session} of a frozen or disconnected Postroom process; "
+                f"run `select pg_terminate_backend({pid})` as that role"
+            )
+            self._warn_once(pid, problem, error)
+            return False
+        if rows:
+            _log.warning(
+                "%s: ended %s, because its Postroom process froze or lost its network in a "
+                "statement; its transaction is rolled back",
+                self._location,
+                session,
+            )
+        return bool(rows)
+
+    def _warn_once(self, pid: int | None, problem: str, error: StoreError) -> None:
+        # The caller's own work reports an outage.
+        if pid not in self._warned and not isinstance(error, StoreUnavailable):
+            self._warned.add(pid)
+            cause = error.__cause__ or error
+            _log.warning(
+                "%s: %s (%s: %s)", self._location, problem, sqlstate(cause), error_text(cause)
+            )
+
+
+async def other_roles_hint(query: Query) -> str:
+    """Return text for a lock timeout that names the open transactions this role cannot inspect."""
+    try:
+        rows = await query("hidden-sessions", {})
+    except StoreError:
+        return ""
+    if not rows:
+        return ""
+    sessions = ", ".join(f"session {pid} of {role!r}" for pid, role in rows)
+    return (
+        f"; Postroom has transactions open under other roles ({sessions}): if one stays open, "
+        "resume or end its process, or run `pg_terminate_backend` as that role"
+    )
