@@ -1,7 +1,6 @@
 """Wherever in its traffic a relay freezes, another one takes all of its lanes."""
 
 from contextlib import asynccontextmanager, suppress
-from datetime import timedelta
 from itertools import count
 
 import pytest

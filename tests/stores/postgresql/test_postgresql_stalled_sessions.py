@@ -1,6 +1,5 @@
 """A process that freezes inside a statement, where no server timeout applies, loses its locks."""
 
-import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
