@@ -187,14 +187,18 @@ async def test_idempotency_keys_differ_by_tenant(tenants):
 async def test_an_unmigrated_tenant_stops_no_other_and_starts_once_migrated(tenants):
     outboxes = tenants.outboxes("acme", "new", routes=PER_TENANT)
 
+    def ready_despite_the_failure():
+        report = outboxes.health.report()
+        failed = any(text.startswith("outbox new: relay has failed") for text in report.warnings)
+        return report.ready and failed and report
+
     async with outboxes, AsyncExitStack() as stack:
         await (await outboxes.open("acme")).store.migrate()
         await stack.enter_async_context(outboxes.running_consumer(tenants.consumer()))
         await stack.enter_async_context(outboxes.running_relay())
         tenants.put(outboxes, "acme", "1")
         await tenants.wait_for(events.Committed, "acme")
-        await until(lambda: outboxes.health.report().ready)
-        broken = outboxes.health.report()
+        broken = await until(ready_despite_the_failure)
 
         await outboxes.migrate()
         tenants.put(outboxes, "new", "2")
