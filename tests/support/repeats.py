@@ -6,7 +6,6 @@ from zlib import crc32
 
 _PATTERNS = (
     r"test_matrix\.py::.*((mysql|mariadb)-|servicebus|sqs|sns)",
-    r"test_a_killed_relay_loses_nothing\[.*(kafka|nats|redis)",
     r"test_field_14_a_short_outage_burns_no_delivery_budget\[postgresql-(kafka|redis|embedded)",
     r"test_field_11_a_message_that_kills_the_process\[postgresql-(kafka|redis)",
     r"test_field_19_outage_spends_no_attempts\[postgresql",
@@ -75,7 +74,6 @@ _PATTERNS = (
     r"test_a_relay_that_cannot_log_stops_as_well\[.*2>&",
     r"test_a_service_keeps_the_default_action_of_sighup\[.*consume",
     r"test_a_service_picks_up_a_new_tenant\[.*monitor",
-    r"test_a_database_where_nobody_answers_ends_with_three\[mysql",
     # Walkthroughs start a process per command, and each command has tests of its own. The README
     # and the tutorial remain; `make docs` runs all of them.
     r"test_tutorial\[docs/guides/",
@@ -87,7 +85,7 @@ _PATTERNS = (
     r"test_cli_running\.py::test_the_whole_story",
     # `TestStreams` gives each late answer.
     r"Test(SingleActiveConsumer|StreamsMadeByPublishing)::test_what_a_frozen.*-re\w+\]",
-    # The inbox recognizes copies, whatever the broker; each broker keeps the concurrent copies.
+    # The inbox recognizes copies, whatever the broker.
     r"test_matrix\.py::test_copies\[.*kafka",
     # The same decisions remain on another store or broker.
     r"test_other_keys_pass_a_full_prefetch_window\[.*kafka",
@@ -114,6 +112,28 @@ _PATTERNS = (
     r"test_browser\.py::test_find_an_order_read_why_it_died_and_replay_it",
     # This runs the lab a second time. The other commands keep their comparison with each release.
     r"test_json_keys\[process_commands",
+    # A batch and a broker's count remain. Kafka has no such count, and stays in the matrix.
+    r"test_field_11_a_message_that_kills_the_process\[(store-first-1|sqlite-nats|sqlite-embedded)",
+    # Each broker keeps the kill after the commit, which also needs a redelivery.
+    r"test_matrix\.py::test_killed\[before the commit-.*(kafka|redis|nats)",
+    r"test_a_killed_relay_loses_nothing\[",  # the lab kills relays at exact points
+    # The database decides between concurrent copies; both databases remain.
+    r"test_copies_in_two_processes_at_the_same_time\[.*(kafka|redis|nats)",
+    # The conformance suite takes a silent consumer's messages away, without a second process.
+    r"test_what_a_killed_consumer_had_comes_to_another_uncounted",
+    r"test_embedded_processes\.py::test_a_(frozen_consumer_cannot|consumer_that_is_killed)",
+    # These start the lab or pytest to check its command line; its scenarios and suites remain.
+    r"crash/test_command\.py::test_(a_database_where_nobody|a_variant_that_nothing|it_lists)",
+    r"test_own_server\.py::test_(an_unusable_url|the_suite_passes)",
+    # The README, the tutorial and one example remain.
+    r"test_a_first_application_on_servers|test_example\[async_worker",
+    # The stop while the broker is away remains.
+    r"test_a_relay_stops_in_time_and_with_0",
+    # Pruning, archiving and erasing share their verification.
+    r"test_cli_debezium_verify\.py::.*-archive\]",
+    r"test_an_unverifiable_row_gets_a_warning\[kafka-True-(config1|None)",
+    # One point of freezing remains for a renewal, and one for a settle.
+    r"test_postgresql_stalled_sessions\.py::.*(before Sync|in Bind|-True\]|transaction_timeout)",
     # Moto is slow, so only fan-out runs in `make test`.
     r"test_sqs_conformance\.py::TestSnsTopics::(?!test_every_group|test_what_one|test_no_more)",
     r"test_sqs_conformance\.py::.*(uvloop|many_dead|looking_at|frozen.*-re|late_answer.*-re)",

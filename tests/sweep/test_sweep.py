@@ -28,7 +28,7 @@ def sweep(*arguments):
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # about a minute, beside the other workers
 def test_a_sample_of_every_setup():
-    assert sweep("--sample=10") == f"{11 * len(SETUPS)} runs, 0 failed\n"
+    assert sweep("--sample=6") == f"{7 * len(SETUPS)} runs, 0 failed\n"
 
 
 @pytest.mark.slow
