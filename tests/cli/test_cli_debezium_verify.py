@@ -7,6 +7,7 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from unittest.mock import patch
+from urllib.parse import quote
 
 import psycopg
 import psycopg2
@@ -223,6 +224,21 @@ def test_waiting_fails_until_the_skipped_row_is_published(site):
     site.connection.execute(f"drop publication {name}; {setup}")
     site.publish("skipped")
     assert "are in Kafka" in site.cli(*WAIT).out
+
+
+@pytest.mark.parametrize("setting", ["role=pg_read_all_data", "default_transaction_read_only=on"])
+def test_a_read_only_wait_finds_the_skipped_row(site, setting):
+    read_only = f"{site.url}?options={quote(f'-c{setting}')}"
+    site.skip_one()
+    site.produce(site.rows()["skipped"] | {"postroom-id": "from before the restore"})
+
+    waited = site.cli(*WAIT, POSTROOM_STORE=read_only)
+
+    assert waited.code == 1
+    assert f"{site.topic} lacks 1" in errors(waited)
+    assert not site.reports_skip()  # it could record nothing
+    site.publish("skipped")
+    assert "are in Kafka" in site.cli(*WAIT, POSTROOM_STORE=read_only).out
 
 
 def test_a_row_that_is_published_during_a_second_wait_is_not_a_skip(site):

@@ -6,6 +6,7 @@ from zlib import crc32
 
 _PATTERNS = (
     r"test_matrix\.py::.*((mysql|mariadb)-|servicebus|sqs|sns)",
+    r"test_a_killed_relay_loses_nothing\[.*(kafka|nats|redis)",
     r"test_field_14_a_short_outage_burns_no_delivery_budget\[postgresql-(kafka|redis|embedded)",
     r"test_field_11_a_message_that_kills_the_process\[postgresql-(kafka|redis)",
     r"test_field_19_outage_spends_no_attempts\[postgresql",
@@ -116,7 +117,6 @@ _PATTERNS = (
     r"test_field_11_a_message_that_kills_the_process\[(store-first-1|sqlite-nats|sqlite-embedded)",
     # Each broker keeps the kill after the commit, which also needs a redelivery.
     r"test_matrix\.py::test_killed\[before the commit-.*(kafka|redis|nats)",
-    r"test_a_killed_relay_loses_nothing\[",  # the lab kills relays at exact points
     # The database decides between concurrent copies; both databases remain.
     r"test_copies_in_two_processes_at_the_same_time\[.*(kafka|redis|nats)",
     # The conformance suite takes a silent consumer's messages away, without a second process.

@@ -160,8 +160,13 @@ class Replicating(Protocol):
         last_seq: int | None = None,
         horizon: int | None = None,
         before: datetime | None = None,
+        skip: Collection[int] = (),
     ) -> Sequence[Unverified]:
         """Summarize the external rows within these limits that have not been seen in Kafka."""
+        ...
+
+    async def published_seqs(self, topic: str, records: Sequence[Published]) -> Sequence[int]:
+        """Return the seqs of the rows of these records; changes nothing."""
         ...
 
     async def mark_verified(self, topic: str, records: Sequence[Published]) -> None:

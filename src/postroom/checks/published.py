@@ -103,8 +103,9 @@ class Verifier:
         last_seq: int | None = None,
         horizon: int | None = None,
         before: datetime | None = None,
+        read_only: bool = False,
     ) -> Comparison:
-        """Mark the rows that Kafka has, and return the others within these limits."""
+        """Return the rows within these limits that Kafka lacks; mark the rest unless read-only."""
         store, comparison = self._store, Comparison()
         if not isinstance(store, Replicating) or store.verify_external is False:
             return comparison
@@ -112,13 +113,14 @@ class Verifier:
         for rows in await store.unverified(last_seq=last_seq):
             try:
                 broker = self._kafka()
-                await self._mark_published(store, broker, rows)
+                unmarked = await self._scan(store, broker, rows, read_only=read_only)
                 for absent in await store.unverified(
                     topic=rows.topic,
                     first_seq=rows.first_seq,
                     last_seq=rows.last_seq,
                     horizon=horizon,
                     before=before,
+                    skip=unmarked,
                 ):
                     written_at = absent.newest_at - _CLOCK_SKEW
                     if cause := await broker.cause_of_deletion(rows.topic, written_at=written_at):
@@ -140,9 +142,11 @@ class Verifier:
             raise RefusedForNow("the broker configured for this database is not Kafka")
         return self._broker
 
-    async def _mark_published(
-        self, store: Replicating, broker: Scannable, rows: Unverified
-    ) -> None:
+    async def _scan(
+        self, store: Replicating, broker: Scannable, rows: Unverified, *, read_only: bool
+    ) -> list[int]:
+        """Mark the rows that Kafka has, or if read-only, return their seqs."""
+        unmarked: list[int] = []
         since = rows.oldest_at - _CLOCK_SKEW
         async with aclosing(broker.scan(rows.topic, since=since)) as batches:
             async for batch in batches:
@@ -152,7 +156,11 @@ class Verifier:
                     if rows.first_seq <= record.seq <= rows.last_seq
                     and (self._outbox is None or record.outbox in {None, self._outbox})
                 ]:
-                    await store.mark_verified(rows.topic, records)
+                    if read_only:
+                        unmarked += await store.published_seqs(rows.topic, records)
+                    else:
+                        await store.mark_verified(rows.topic, records)
+        return unmarked
 
 
 def _warning(rows: Unverified, outcome: str, reason: str, fix: str) -> Finding:

@@ -214,12 +214,16 @@ async def verify_published(postroom: Postroom, last_seq: int, *, actor: str) -> 
     store = replicating(postroom)
     verifier = Verifier(postroom.store, postroom.routes, postroom.brokers, postroom.name)
     suspects: set[int] = set()
+    read_only = False
     while True:
         try:
-            comparison = await verifier.compare(last_seq=last_seq)
-        except StoreError as error:  # the role may only be allowed to read
+            comparison = await verifier.compare(last_seq=last_seq, read_only=read_only)
+        except StoreError as error:
+            if not read_only:  # the role may only be allowed to read
+                read_only = True
+                continue
             problem = f"messages are not verified: {error.reason}; {RISK}"
-            fix = f"repeat this with a role that may update the outbox, {CHOICES}"
+            fix = f"repeat this once the outbox can be read, {CHOICES}"
             warning = Finding(about="external routes", problem=problem, fix=fix, severity="warning")
             keep = store.verify_external or isinstance(error, StoreUnavailable)
             return Comparison(warnings=[warning], trusts_slot=not keep)

@@ -197,6 +197,8 @@ async def test_another_role_names_the_session_until_it_may_end_it(sandbox, role,
     async with new_role(sandbox) as other, frozen_renewal(sandbox, url_as(sandbox, other)) as pid:
         with pytest.raises(StoreUnavailable, match=rf"\(session {pid} of '{other}'\)"):
             await lease(store)
+        (blocked,) = await store.diagnose()
+        assert f"session {pid} of '{other}'" in blocked.problem
 
         await sandbox.sql(f"grant pg_read_all_stats to {role}")
         await until(warned)
@@ -205,6 +207,7 @@ async def test_another_role_names_the_session_until_it_may_end_it(sandbox, role,
 
         await sandbox.sql(f"grant pg_signal_backend to {role}")
         assert len(await lease(store)) == LANES
+        assert await store.diagnose() == []
 
 
 async def test_a_role_that_may_not_list_sessions_keeps_working(sandbox, role, caplog):

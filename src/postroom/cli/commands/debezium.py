@@ -120,7 +120,8 @@ async def _wait(postroom: Postroom, limit: timedelta) -> Comparison:
         why = status.problem or f"it is {status.lag_bytes} bytes of write-ahead log behind"
         fix = (
             status.fix
-            or "check that it is not paused; it confirms once per offset.flush.interval.ms"
+            or "check that it is not paused and that Kafka is up; "
+            "it confirms once per offset.flush.interval.ms"
         )
         reason = f"the connector has not confirmed all messages after {span(limit)}: {why}"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix) from None

@@ -175,10 +175,10 @@ class Database:
     async def end_stalled_sessions(self) -> None:
         """Release the locks of frozen processes, unless that was done a moment ago."""
         if self.stalled_sessions.due:
-            await self.stalled_sessions.end(self._query_once)
+            await self.stalled_sessions.end(self.query_once)
 
-    async def _query_once(self, query: str, values: Mapping[str, object]) -> Sequence[Any]:
-        """Run a query that uses none of the store's tables, without a retry."""
+    async def query_once(self, query: str, values: Mapping[str, object]) -> Sequence[Any]:
+        """Run a query on the server's views, without a schema check or a retry."""
         try:
             return await self._transaction(
                 "begin-read", lambda tx: tx.rows(query, **values), self.timeouts.statement
@@ -206,9 +206,9 @@ class Database:
                     await asyncio.sleep(random.uniform(0.001, 0.02))  # noqa: S311
                     continue
                 if is_lock_timeout(error):
-                    if await self.stalled_sessions.end(self._query_once) and left:
+                    if await self.stalled_sessions.end(self.query_once) and left:
                         continue
-                    hint = await other_roles_hint(self._query_once)
+                    hint = await other_roles_hint(self.query_once)
                     raise StoreUnavailable(translate(error, self.location).reason + hint) from error
                 if procedure is self.check:  # `store_error` would rerun the check endlessly
                     raise translate(error, self.location) from error

@@ -303,10 +303,18 @@ select pg_try_advisory_xact_lock(:number) and not exists (
     where index_relid = to_regclass(:name) and datname = current_database()
 );
 
+-- name: lease-lock
+5795975185870843757 + cast(cast(cast('postroom_relay' as regclass) as oid) as bigint);
+
 -- name: lock-leases
-select pg_advisory_xact_lock(
-    5795975185870843757 + cast(cast(cast('postroom_relay' as regclass) as oid) as bigint)
-);
+select pg_advisory_xact_lock({lease-lock});
+
+-- name: lease-lock-holder
+-- Every role may see these columns.
+select pid, cast(usename as text), virtualtransaction
+from pg_locks join pg_stat_activity using (pid)
+where datname = current_database() and locktype = 'advisory' and granted and objsubid = 1
+    and (cast(classid as bigint) << 32 | cast(objid as bigint)) = {lease-lock};
 
 -- name: renew
 insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
@@ -1365,7 +1373,17 @@ where seq between :first_seq and :last_seq and {is-unverified}
     and (cast(:topic as text) is null or topic = cast(:topic as text))
     and (cast(:before as bigint) is null or created_at < cast(:before as bigint))
     and (cast(:horizon as bigint) is null or not ({unconfirmed}))
+    and seq not in (select unnest(cast(:skip as bigint[])))
 group by topic;
+
+-- name: published-seqs
+select matched.seq
+from unnest(cast(:seqs as bigint[]), cast(:ids as text[])) as published (seq, id)
+cross join lateral (
+    select seq from postroom_outbox
+    where seq = published.seq and id = published.id and topic = cast(:topic as text)
+    limit 1
+) as matched;
 
 -- name: mark-verified
 -- A restored database uses seqs again, so the id must match too. Rows are locked in order, because

@@ -4,6 +4,7 @@ The server's statement and idle timeouts do not apply while it waits for the res
 for the client to read a result. See docs/decisions/stalled-sessions.md.
 """
 
+import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -12,12 +13,14 @@ from typing import Any
 
 from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import sqlstate
+from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 
 Query = Callable[[str, Mapping[str, object]], Awaitable[Sequence[Any]]]
 """Runs a named query in a transaction of its own; raises StoreError."""
 
 _MAX_INTEGER = 2**31 - 1
+_POLL_INTERVAL = 0.1
 _log = logging.getLogger(__name__)
 
 
@@ -96,3 +99,24 @@ async def other_roles_hint(query: Query) -> str:
         f"; Postroom has transactions open under other roles ({sessions}): if one stays open, "
         "resume or end its process, or run `pg_terminate_backend` as that role"
     )
+
+
+async def blocked_renewals(query: Query, lock_timeout: timedelta) -> list[Problem]:
+    """Report a transaction that holds the lock of all lease renewals for a whole lock timeout."""
+    deadline = time.monotonic() + lock_timeout.total_seconds()
+    try:
+        holder = await query("lease-lock-holder", {})
+        while holder and time.monotonic() < deadline:
+            await asyncio.sleep(_POLL_INTERVAL)
+            if await query("lease-lock-holder", {}) != holder:
+                return []
+    except StoreError:  # other checks report an outage or a missing table
+        return []
+    return [
+        Problem(
+            problem=f"no relay can renew its lease: session {pid} of {role!r} keeps their lock",
+            fix=f"if its process is frozen, run `select pg_terminate_backend({pid})` as that role; "
+            "relays of other roles need pg_read_all_stats and pg_signal_backend to do that",
+        )
+        for pid, role, _ in holder
+    ]

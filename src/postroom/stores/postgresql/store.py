@@ -43,6 +43,7 @@ from postroom.stores.postgresql.read_connection import ReadConnection
 from postroom.stores.postgresql.schema import create_schema, require_utf8
 from postroom.stores.postgresql.search_budget import Progress
 from postroom.stores.postgresql.shared_pool import POOL_SIZE, SHARE_SIZE, PoolShare, SharedPool
+from postroom.stores.postgresql.stalled_sessions import blocked_renewals
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.postgresql.watcher import Watch
 from postroom.stores.rows import micros, used_lanes
@@ -215,9 +216,12 @@ class PostgresqlStore(SqlStore):
         return sql if name is None else f"{create_schema(name)};\n\n{sql}"
 
     async def diagnose(self) -> Sequence[Problem]:
-        """Return how the tables differ from what the applied migrations create."""
+        """Return how the tables differ from their migrations, and a session that blocks relays."""
         version = len(await self._applied())
-        return await self._database.read(lambda tx: find_drift(tx, self._names, version), slow=True)
+        database = self._database
+        drift = await database.read(lambda tx: find_drift(tx, self._names, version), slow=True)
+        blocked = await blocked_renewals(database.query_once, database.timeouts.statement / 2)
+        return [*drift, *blocked]
 
     # External routes
 
@@ -262,11 +266,26 @@ class PostgresqlStore(SqlStore):
         last_seq: int | None = None,
         horizon: int | None = None,
         before: datetime | None = None,
+        skip: Collection[int] = (),
     ) -> Sequence[Unverified]:
         """Summarize the external rows within these limits that have not been seen in Kafka."""
         return await replication.unverified(
-            self._database, first_seq, last_seq, topic=topic, horizon=horizon, before=micros(before)
+            self._database,
+            first_seq,
+            last_seq,
+            skip,
+            topic=topic,
+            horizon=horizon,
+            before=micros(before),
         )
+
+    async def published_seqs(self, topic: str, records: Sequence[Published]) -> Sequence[int]:
+        """Return the seqs of the rows of these records; changes nothing."""
+        seqs, ids = [record.seq for record in records], [record.id for record in records]
+        rows = await self._database.read(
+            lambda tx: tx.rows("published-seqs", topic=topic, seqs=seqs, ids=ids), slow=True
+        )
+        return [seq for (seq,) in rows]
 
     async def mark_verified(self, topic: str, records: Sequence[Published]) -> None:
         """Let the rows of these records be pruned."""
