@@ -1,13 +1,17 @@
 """Making what has to exist in a real RabbitMQ, also while others work."""
 
 import asyncio
+from contextlib import suppress
+from itertools import takewhile
+from unittest.mock import AsyncMock
 
 import pytest
 from pamqp import commands
 
 from postroom.brokers.rabbitmq import RabbitmqBroker
+from postroom.brokers.rabbitmq.client import apply
 from postroom.brokers.rabbitmq.topology import Names, QueueType, declarations
-from postroom.errors import BrokerError, SettingsError
+from postroom.errors import BrokerError, RefusedForNow, SettingsError, TopologyMissing
 from tests.brokers.rabbitmq.fixtures import (
     TOPIC,
     Client,
@@ -50,6 +54,51 @@ async def test_what_is_sent_while_groups_are_bound_comes_to_all_or_none(
     assert {queue: await count(rabbit.url, queue) for queue in queues} == dict.fromkeys(
         queues, taken
     )
+
+
+def before_the_gate(monkeypatch, step):
+    """Run `step` once, when the queues of a topology exist and none is bound."""
+
+    async def in_two_parts(connection, wanted):
+        monkeypatch.undo()
+        await apply(connection, list(takewhile(lambda each: not each.temporary, wanted)))
+        await step()
+        await apply(connection, wanted)
+
+    monkeypatch.setattr("postroom.brokers.rabbitmq.broker.apply", in_two_parts)
+
+
+async def test_a_waiting_consumer_does_not_bind_ahead_of_the_others(client, monkeypatch):
+    admin, service = client(), client()
+    await admin.open()
+    await service.open()
+    results = []
+
+    async def subscribe_and_publish():
+        with suppress(TopologyMissing):
+            await service.check_subscription("first", [TOPIC], repair=True)
+        results.extend(await outcome(service, message("early")))
+
+    before_the_gate(monkeypatch, subscribe_and_publish)
+    await admin.apply_topology({"first": [TOPIC], "second": [TOPIC]})
+
+    assert [type(result) for result in results] == [RefusedForNow]
+    assert await service.check_subscription("first", [TOPIC, "new"], repair=True) == []
+
+
+async def test_an_interrupted_run_stops_only_unbound_groups_until_the_next(client, monkeypatch):
+    admin = client()
+    await admin.open()
+    await admin.apply_topology({"old": [TOPIC]})
+    before_the_gate(monkeypatch, AsyncMock(side_effect=asyncio.CancelledError))
+    with pytest.raises(asyncio.CancelledError):
+        await admin.apply_topology({"old": [TOPIC], "new": [TOPIC]})
+
+    assert await admin.check_subscription("old", [TOPIC], repair=True) == []
+    with pytest.raises(TopologyMissing, match="interrupted, run `postroom topology"):
+        await admin.check_subscription("new", [TOPIC], repair=True)
+    await admin.apply_topology({"new": [TOPIC]})
+    assert await admin.check_subscription("new", [TOPIC, "later"], repair=True) == []
 
 
 async def test_nothing_is_left_of_what_helped_to_make_it(

@@ -9,8 +9,8 @@ The management API, if configured, is asked instead.
 import asyncio
 import json
 from base64 import b64encode
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import closing
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from urllib.parse import quote, urlsplit
@@ -24,7 +24,7 @@ from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.topology import Names, route
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerUnavailable
+from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 
 _APPLY = "run `postroom topology MODULE:CONSUMER --apply`"
 _MAX_KEY_BYTES = 255
@@ -91,12 +91,39 @@ class Bindings:
         if any(len(topic.encode()) > _MAX_KEY_BYTES for topic in topics):
             problem = f"a topic of {self._title(group)} is too long for a routing key"
             return [Problem(problem=problem, fix=f"use at most {_MAX_KEY_BYTES} bytes")]
+        if repair and await self._exists(names.applying_marker(group)):
+            if await self._verify(group, topics):
+                raise TopologyMissing(
+                    f"{self._title(group)} is still being bound; if that was interrupted, {_APPLY}"
+                )
+            return []
         if repair and await self._succeed(
             *(route(names, group, names.exchange, topic).method for topic in topics)
         ):
             await self.mark(group, topics)
             return []
         return await self._verify(group, topics)
+
+    @asynccontextmanager
+    async def repairs_suspended(self, groups: Collection[str]) -> AsyncIterator[None]:
+        """Keep consumers from binding these groups, if permitted, until the block ends.
+
+        One that bound its new queue early would make a topic routable before the others have it.
+        """
+        markers = [self._names.applying_marker(group) for group in groups]
+        try:
+            for marker in markers if len(markers) > 1 else ():
+                await self._succeed(declare_marker(marker))
+            yield
+        except (SettingsError, BrokerUnavailable):
+            with suppress(BrokerUnavailable, ChannelLost):
+                await self._delete(markers)
+            raise
+        await self._delete(markers)  # also those of an interrupted run
+
+    async def _delete(self, markers: Sequence[str]) -> None:
+        for marker in markers:
+            await self._succeed(commands.Exchange.Delete(exchange=marker))
 
     async def _verify(self, group: str, topics: Sequence[str]) -> list[Problem]:
         if self._management is None:
@@ -127,11 +154,13 @@ class Bindings:
 
     async def unmark(self, group: str, topics: Sequence[str] | None) -> None:
         """Delete, if permitted, the markers of these topics, or the marker of the whole group."""
-        for topic in [None] if topics is None else topics:
-            await self._succeed(commands.Exchange.Delete(exchange=self._names.marker(group, topic)))
+        keys: Sequence[str | None] = [None] if topics is None else topics
+        await self._delete([self._names.marker(group, topic) for topic in keys])
 
     async def _is_marked(self, group: str, topic: str | None) -> bool:
-        marker = self._names.marker(group, topic)
+        return await self._exists(self._names.marker(group, topic))
+
+    async def _exists(self, marker: str) -> bool:
         return await self._succeed(commands.Exchange.Declare(exchange=marker, passive=True))
 
     async def _check_markers(self, group: str, topics: Sequence[str]) -> list[Problem]:

@@ -365,7 +365,8 @@ class RabbitmqBroker:
             await self._layouts.require_finished(group, old)
         for group in moves:
             await self._layouts.begin_move(group)
-        await apply(connection, [each for each in wanted if not each.last])
+        async with self._bindings.repairs_suspended(groups if move else ()):
+            await apply(connection, [each for each in wanted if not each.last])
         for group, old in moves.items():
             await self._layouts.finish_move(group, old, groups[group])
         await apply(connection, [each for each in wanted if each.last])

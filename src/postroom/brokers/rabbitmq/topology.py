@@ -124,6 +124,10 @@ class Names:
         """Return the name of the marker exchange of a binding, or of a group; see `bindings`."""
         return f"postroom.{group[:64]}.bound.{_digest(repr((self.exchange, group, topic)))}"
 
+    def applying_marker(self, group: str) -> str:
+        """Return the name of the marker that exists while a group is bound together with others."""
+        return f"postroom.{group[:64]}.bound.{_digest(repr((self.exchange, group)))}"
+
     def prefetch_marker(self, group: str, partition: int, number: int) -> str:
         """Return the name of a marker that records a queue's prefetch; see `redeliveries`."""
         queue = self.queue(group, partition)
