@@ -12,7 +12,6 @@ from postroom.broker import Broker, Builder, TopologyPart
 from postroom.brokers.partitions import Move, Moving
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.loader import add_working_directory
-from postroom.cli.moves import require_stopped
 from postroom.cli.outboxes import Results, discovery_failures
 from postroom.cli.output import echo, eprint, print_json, print_table
 from postroom.cli.runtime import (
@@ -24,6 +23,7 @@ from postroom.cli.runtime import (
     global_options,
     run,
 )
+from postroom.cli.topology_checks import require_no_retries, require_stopped
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of
 from postroom.errors import SettingsError
@@ -85,7 +85,7 @@ def topology(
         ),
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Move a group although relays or consumers seem to run.")
+        bool, typer.Option("--force", help="Apply although relays or consumers seem to run.")
     ] = False,
     as_json: Json = False,
 ) -> None:
@@ -164,6 +164,9 @@ async def _apply(
     settings: Settings, topologies: Sequence[_BrokerTopology], *, force: bool
 ) -> list[Move]:
     """Apply the topologies; return the moves that this made."""
+    for needed in topologies:
+        if not force and isinstance(needed.broker, Builder):
+            await require_no_retries(settings, needed.name, needed.broker, needed.groups)
     made: list[Move] = []
     for needed in topologies:
         broker = needed.broker

@@ -1,17 +1,20 @@
-"""Refuse to move a group to other partitions while its relays or consumers are running."""
+"""Refuse a change of topology that would make running processes lose or reorder messages."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 
-from postroom.broker import Broker, Keeper
+from postroom.broker import APPLY, Broker, Builder, Keeper
 from postroom.brokers.partitions import Move
 from postroom.checks.store import file_of
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import eprint
 from postroom.drivers import store_of
 from postroom.errors import PostroomError
+from postroom.message import State
 from postroom.route import Routes
 from postroom.settings import Settings
+from postroom.store import Query, Store
 
+_SAMPLE = 20
 _FIX = "stop them and apply again, or pass --force if they do not use this group's topics"
 
 
@@ -34,8 +37,44 @@ async def require_stopped(
             raise CommandFailed(Exit.USAGE, reason, fix=fix)
 
 
-async def _relays(settings: Settings, broker_name: str) -> list[str]:
-    """Return the live relays that publish to this broker; none if the outbox cannot be read."""
+async def require_no_retries(
+    settings: Settings, broker_name: str, broker: Builder, groups: Mapping[str, Sequence[str]]
+) -> None:
+    """Raise CommandFailed if a relay retries messages of a topic that still needs subscriptions.
+
+    Subscriptions are created one by one, and a retry in between would reach only some groups.
+    """
+    topics = {
+        topic
+        for group, names in groups.items()
+        for topic in names
+        if any(part.kind == "subscription" for part in broker.topology({group: [topic]}))
+    }
+    if topics and (relays := await _relays(settings, broker_name, retrying=topics)):
+        reason = (
+            f"relays ({', '.join(relays)}) are retrying messages for a topic without "
+            "subscriptions, and groups could miss them while those are created"
+        )
+        fix = "stop the relays and apply again, or pass --force if the subscriptions exist by now"
+        raise CommandFailed(Exit.USAGE, reason, fix=fix)
+
+
+async def _awaits_topology(store: Store, topics: Collection[str]) -> bool:
+    for topic in topics:
+        for state in (State.WAITING, State.READY):
+            entries = await store.find(Query(states=[state], topic=topic), limit=_SAMPLE)
+            if any(APPLY in (entry.error or "") for entry in entries):
+                return True
+    return False
+
+
+async def _relays(
+    settings: Settings, broker_name: str, *, retrying: Collection[str] = ()
+) -> list[str]:
+    """Return the live relays that publish to this broker; none if the outbox cannot be read.
+
+    With `retrying`, none unless the broker has refused one of these topics as missing.
+    """
     routes = {route.name for route in Routes(settings.routes) if route.broker == broker_name}
     try:
         store = store_of(settings)
@@ -43,6 +82,8 @@ async def _relays(settings: Settings, broker_name: str) -> list[str]:
             return []
         await store.open()
         try:
+            if retrying and not await _awaits_topology(store, retrying):
+                return []
             relays = (await store.stats()).relays
         finally:
             await store.close()
