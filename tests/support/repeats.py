@@ -113,7 +113,7 @@ _PATTERNS = (
     r"test_browser\.py::test_find_an_order_read_why_it_died_and_replay_it",
     # This runs the lab a second time. The other commands keep their comparison with each release.
     r"test_json_keys\[process_commands",
-    # A batch and a broker's count remain. Kafka has no such count, and stays in the matrix.
+    # It still runs with a batch, in `broker` mode, and on RabbitMQ and Kafka.
     r"test_field_11_a_message_that_kills_the_process\[(store-first-1|sqlite-nats|sqlite-embedded)",
     # Each broker keeps the kill after the commit, which also needs a redelivery.
     r"test_matrix\.py::test_killed\[before the commit-.*(kafka|redis|nats)",

@@ -160,7 +160,7 @@ class Replicating(Protocol):
         last_seq: int | None = None,
         horizon: int | None = None,
         before: datetime | None = None,
-        skip: Collection[int] = (),
+        exclude: Collection[int] = (),
     ) -> Sequence[Unverified]:
         """Summarize the external rows within these limits that have not been seen in Kafka."""
         ...

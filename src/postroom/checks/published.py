@@ -120,7 +120,7 @@ class Verifier:
                     last_seq=rows.last_seq,
                     horizon=horizon,
                     before=before,
-                    skip=unmarked,
+                    exclude=unmarked,
                 ):
                     written_at = absent.newest_at - _CLOCK_SKEW
                     if cause := await broker.cause_of_deletion(rows.topic, written_at=written_at):

@@ -14,7 +14,7 @@ from postroom.route import Routes
 from postroom.settings import Settings
 from postroom.store import Query, Store
 
-_SAMPLE = 20
+_ROWS_PER_TOPIC = 20
 _FIX = "stop them and apply again, or pass --force if they do not use this group's topics"
 
 
@@ -62,7 +62,7 @@ async def require_no_retries(
 async def _awaits_topology(store: Store, topics: Collection[str]) -> bool:
     for topic in topics:
         for state in (State.WAITING, State.READY):
-            entries = await store.find(Query(states=[state], topic=topic), limit=_SAMPLE)
+            entries = await store.find(Query(states=[state], topic=topic), limit=_ROWS_PER_TOPIC)
             if any(APPLY in (entry.error or "") for entry in entries):
                 return True
     return False

@@ -24,7 +24,11 @@ from postroom.stores.postgresql.errors import (
     is_schema_mismatch,
     translate,
 )
-from postroom.stores.postgresql.stalled_sessions import StalledSessions, marker, other_roles_hint
+from postroom.stores.postgresql.stalled_sessions import (
+    StalledSessions,
+    marker_sql,
+    other_roles_hint,
+)
 from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
@@ -217,7 +221,9 @@ class Database:
 
     async def _transaction(self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
         seconds = timeout.total_seconds() + 1
-        start = f"{self._begin(begin, timeout)}; {marker(self._sql['mark-transaction'], seconds)}"
+        start = (
+            f"{self._begin(begin, timeout)}; {marker_sql(self._sql['mark-transaction'], seconds)}"
+        )
         async with self._in_transaction(start, seconds) as connection:
             result = await procedure(Transaction(connection, self._sql, self._now(), seconds))
             await connection.execute("commit", timeout=seconds)

@@ -1373,7 +1373,7 @@ where seq between :first_seq and :last_seq and {is-unverified}
     and (cast(:topic as text) is null or topic = cast(:topic as text))
     and (cast(:before as bigint) is null or created_at < cast(:before as bigint))
     and (cast(:horizon as bigint) is null or not ({unconfirmed}))
-    and seq not in (select unnest(cast(:skip as bigint[])))
+    and seq not in (select unnest(cast(:exclude as bigint[])))
 group by topic;
 
 -- name: published-seqs

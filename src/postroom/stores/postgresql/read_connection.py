@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from postroom.connections.sqlstates import sqlstate
 from postroom.stores.postgresql.database import Database, Procedure
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
-from postroom.stores.postgresql.stalled_sessions import marker
+from postroom.stores.postgresql.stalled_sessions import marker_sql
 from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
@@ -98,7 +98,7 @@ class ReadConnection:
             await tx.rows(
                 "own-session", timeout=str(self._database.timeouts.statement // _MILLISECOND)
             )
-            await tx.script(marker(tx.sql["mark-session"], self._timeout))
+            await tx.script(marker_sql(tx.sql["mark-session"], self._timeout))
             self._statements = {query: await tx.prepare(query) for query in QUERIES}
             self._database.watch(connection)
             self._connection, connection = connection, None

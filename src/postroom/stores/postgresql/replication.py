@@ -28,7 +28,7 @@ _ROW_FILTERS = 150000
 _PORT = 5432
 _SCAN = 200_000
 """The seqs that one statement reads, so that a large table causes no timeout."""
-_SCAN_WITH_SKIP = 20_000
+_SCAN_WITH_EXCLUSIONS = 20_000
 """Fewer, because NOT IN is quadratic once its list exceeds `work_mem`."""
 _OBSERVED = "observe"
 """The audit action that records where the slot stood when a prune first saw its reader."""
@@ -206,19 +206,21 @@ async def unverified(
     database: Database,
     first_seq: int,
     last_seq: int | None,
-    skip: Collection[int],
+    exclude: Collection[int],
     **filters: object,
 ) -> list[Unverified]:
     """Summarize by topic the rows of the query `unverified`."""
     end = await database.read(lambda tx: tx.value("last-seq-before", before_seq=2**63 - 1)) or 0
     end = end if last_seq is None else min(end, last_seq)
-    skipped = sorted(skip)
-    span = _SCAN_WITH_SKIP if skipped else _SCAN
+    excluded = sorted(exclude)
+    span = _SCAN_WITH_EXCLUSIONS if excluded else _SCAN
 
     async def read(tx: Transaction, start: int) -> tuple[Sequence[Any], int | None]:
         stop = min(start + span, end)
-        in_range = skipped[bisect_left(skipped, start) : bisect_right(skipped, stop)]
-        rows = await tx.rows("unverified", first_seq=start, last_seq=stop, skip=in_range, **filters)
+        in_range = excluded[bisect_left(excluded, start) : bisect_right(excluded, stop)]
+        rows = await tx.rows(
+            "unverified", first_seq=start, last_seq=stop, exclude=in_range, **filters
+        )
         return rows, await tx.value("seq-after", last_seq=stop)
 
     by_topic = defaultdict(list)

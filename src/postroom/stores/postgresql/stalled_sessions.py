@@ -16,7 +16,7 @@ from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 
-Query = Callable[[str, Mapping[str, object]], Awaitable[Sequence[Any]]]
+RunQuery = Callable[[str, Mapping[str, object]], Awaitable[Sequence[Any]]]
 """Runs a named query in a transaction of its own; raises StoreError."""
 
 _MAX_INTEGER = 2**31 - 1
@@ -24,7 +24,7 @@ _POLL_INTERVAL = 0.1
 _log = logging.getLogger(__name__)
 
 
-def marker(sql: str, seconds: float) -> str:
+def marker_sql(sql: str, seconds: float) -> str:
     """Return the statement that tells other stores after how long this client gives up."""
     return sql.format(milliseconds=min(round(seconds * 1000), _MAX_INTEGER))
 
@@ -44,7 +44,7 @@ class StalledSessions:
         """Whether the interval has passed since the last check."""
         return time.monotonic() >= self._check_at
 
-    async def end(self, query: Query) -> bool:
+    async def end(self, query: RunQuery) -> bool:
         """End the stalled sessions; return whether there was one. Raises no StoreError."""
         self._check_at = time.monotonic() + self._interval
         try:
@@ -56,7 +56,7 @@ class StalledSessions:
         ended = [await self._end(query, *session) for session in sessions]
         return any(ended)
 
-    async def _end(self, query: Query, pid: int, role: str, client: str) -> bool:
+    async def _end(self, query: RunQuery, pid: int, role: str, client: str) -> bool:
         session = f"session {pid} (role {role!r}, client {client})"
         try:
             rows = await query("end-stalled-session", {"pid": pid})
@@ -86,7 +86,7 @@ class StalledSessions:
             )
 
 
-async def other_roles_hint(query: Query) -> str:
+async def other_roles_hint(query: RunQuery) -> str:
     """Return text for a lock timeout that names the open transactions this role cannot inspect."""
     try:
         rows = await query("hidden-sessions", {})
@@ -101,7 +101,7 @@ async def other_roles_hint(query: Query) -> str:
     )
 
 
-async def blocked_renewals(query: Query, lock_timeout: timedelta) -> list[Problem]:
+async def blocked_renewals(query: RunQuery, lock_timeout: timedelta) -> list[Problem]:
     """Report a transaction that holds the lock of all lease renewals for a whole lock timeout."""
     deadline = time.monotonic() + lock_timeout.total_seconds()
     try:
@@ -114,7 +114,7 @@ async def blocked_renewals(query: Query, lock_timeout: timedelta) -> list[Proble
         return []
     return [
         Problem(
-            problem=f"no relay can renew its lease: session {pid} of {role!r} keeps their lock",
+            problem=f"no relay can renew its lease: session {pid} of {role!r} holds the lease lock",
             fix=f"if its process is frozen, run `select pg_terminate_backend({pid})` as that role; "
             "relays of other roles need pg_read_all_stats and pg_signal_backend to do that",
         )

@@ -266,14 +266,14 @@ class PostgresqlStore(SqlStore):
         last_seq: int | None = None,
         horizon: int | None = None,
         before: datetime | None = None,
-        skip: Collection[int] = (),
+        exclude: Collection[int] = (),
     ) -> Sequence[Unverified]:
         """Summarize the external rows within these limits that have not been seen in Kafka."""
         return await replication.unverified(
             self._database,
             first_seq,
             last_seq,
-            skip,
+            exclude,
             topic=topic,
             horizon=horizon,
             before=micros(before),
@@ -338,7 +338,7 @@ class PostgresqlStore(SqlStore):
         self._marks.keep_only(lanes)
         if lanes and self._reader is not None:
             self._reader.open()
-        # Renewals and sweeps skip locked rows, so no lock timeout would reveal such a session.
+        # Renewals and sweeps skip locked rows, so no lock timeout would reveal a frozen process.
         await self._database.end_stalled_sessions()
         return lanes
 
