@@ -8,6 +8,7 @@ import re
 from functools import cache
 from importlib import import_module
 from pkgutil import resolve_name
+from typing import Unpack, get_args, get_origin
 
 # Public: `__all__` of these modules or, without one, what they define.
 MODULES = """
@@ -17,23 +18,32 @@ MODULES = """
     brokers.servicebus brokers.sqs stores.mssql stores.mysql diagnostics outboxes web
     integrations.alembic integrations.asgi integrations.django integrations.django.admin
     integrations.django.operations integrations.django.testing
+    integrations.celery integrations.flask webhooks
     testing.clock testing.delivering testing.fixtures testing.recording testing.scripted
 """
-# Public too: what the docs import, and these, which the docs or the driver contracts refer to.
+# Public too: what the docs import or generate a reference for, and these names, which the docs or
+# the driver contracts refer to.
 NAMES = """
     broker:ALL_TOPICS broker:APPLY chain:caused_by drivers:open_broker drivers:open_store ids:Ids
     lane:LANES lane:Lane lane:lane_of message:Entry message:State outcome:Outcome
     observe.health:Health observe.health:Report observe.logs:LogObserver observe.logs:handler
     events:Observer whereabouts:Local whereabouts:Located
     testing.conformance.partition_suite:PartitionSuite
+    lane:LeasedLanes lane:Pause connections.sqlalchemy:begin_immediately
+    integrations.django.celery:OutboxTask integrations.django.tasks:PostroomBackend
 """
+# Defined in a public module, but not documented.
+INTERNAL = {"postroom.testing.delivering:ImmediateConsumer"}
 # Of the conformance suites, only the methods that a driver overrides are public.
 HOOKS = {
     "StoreSuite": {"make_store", "transaction"},
     "BrokerSuite": {"make_broker", "sever"},
     "PartitionSuite": {"make_partitioned", "sever"},
 }
-SPECIAL = {"__call__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__len__"}
+SPECIAL = {
+    *("__call__", "__enter__", "__exit__", "__aenter__", "__aexit__"),
+    *("__iter__", "__len__", "__getitem__", "__contains__"),
+}
 
 
 def public_names(tree):
@@ -43,11 +53,11 @@ def public_names(tree):
         own = [name for name, value in module.items() if getattr(value, "__module__", "") == path]
         names |= {f"{path}:{name}" for name in module.get("__all__", own) if name[0] != "_"}
     for page in [tree / "README.md", *tree.glob("docs/**/*.md"), *tree.glob("examples/**/*.py")]:
-        imports = re.findall(
-            r"from (postroom[\w.]*) import (\w+(?:, \w+)*)", page.read_text("utf-8")
-        )
+        text = page.read_text("utf-8")
+        imports = re.findall(r"from (postroom[\w.]*) import (\w+(?:, \w+)*)", text)
+        imports += re.findall(r"(?m)^::: (postroom[\w.]*)\.(\w+)$", text)
         names |= {f"{path}:{name}" for path, listed in imports for name in listed.split(", ")}
-    return sorted(names)
+    return sorted(names - INTERNAL)
 
 
 def is_ours(value):
@@ -77,6 +87,32 @@ def signature(function):
     return str(inspect.Signature(parameters)).replace("Ellipsis", "...")
 
 
+def unpacked_options(function):
+    """Return the names that `**options: Unpack[...]` accepts, which the signature does not show."""
+    if inspect.isclass(function):
+        function = function.__init__
+    if not (inspect.isfunction(function) or inspect.ismethod(function)):
+        return set()
+    for parameter in inspect.signature(function).parameters.values():
+        if parameter.kind is parameter.VAR_KEYWORD and get_origin(parameter.annotation) is Unpack:
+            (options,) = get_args(parameter.annotation)
+            return set(options.__annotations__)
+    return set()
+
+
+def options_entry(member, function):
+    options = unpacked_options(function)
+    return {f"{member}(**)": " ".join(sorted(options))} if options else {}
+
+
+def removed_options(name, released, function):
+    """An option may become a named parameter."""
+    if released and callable(function):
+        accepted = unpacked_options(function) | inspect.signature(function).parameters.keys()
+        for option in sorted(set(released.split()) - accepted):
+            yield f"{name}: option {option} is gone"
+
+
 def describe(value):
     if isinstance(value, enum.Enum):
         return f"enum {value.value!r}"
@@ -91,12 +127,15 @@ def describe(value):
 
 
 def record(tree):
-    """Return {name: {"": its description, "<bases>": public bases, member: description}}."""
+    """Return {name: {"": its description, "<bases>": public bases, member: description}}.
+
+    The keys `(**)` and `member(**)` list the names that `**options` accepts.
+    """
     values = {name: resolve_name(name) for name in public_names(tree)}
     classes = {value: name for name, value in values.items() if inspect.isclass(value)}
     api = {}
     for name, value in values.items():
-        api[name] = entry = {"": describe(value)}
+        api[name] = entry = {"": describe(value)} | options_entry("", value)
         # A class with several names is described once; a contract lists its members under each.
         described = inspect.isclass(value) and (classes[value] == name or entry[""] == "protocol")
         if described and is_ours(value):
@@ -108,7 +147,9 @@ def record(tree):
             if bases:
                 entry["<bases>"] = " ".join(bases)
             for member in sorted(HOOKS.get(value.__name__) or members(value)):
-                entry[member] = describe(getattr(value, member, None))
+                attribute = getattr(value, member, None)
+                entry[member] = describe(attribute)
+                entry |= options_entry(member, attribute)
     return api
 
 
@@ -126,6 +167,7 @@ def breaks(name, released, value):
         yield f"{name} is gone"
         return
     yield from changes(name, released[""], describe(value))
+    yield from removed_options(name, released.get("(**)"), value)
     if not inspect.isclass(value):
         return
     for base in released.get("<bases>", "").split():
@@ -134,8 +176,9 @@ def breaks(name, released, value):
     contract = released[""] == "protocol"
     for member in filter(str.isidentifier, released):
         if member in members(value) or member in dir(value):
-            now = describe(getattr(value, member, None))
-            yield from changes(f"{name}.{member}", released[member], now, contract=contract)
+            path, attribute = f"{name}.{member}", getattr(value, member, None)
+            yield from changes(path, released[member], describe(attribute), contract=contract)
+            yield from removed_options(path, released.get(f"{member}(**)"), attribute)
         else:
             yield f"{name}.{member} is gone"
     # A default implementation does not help: drivers need not inherit from the protocol.

@@ -20,7 +20,21 @@ URLS = [
     *(f"store {scheme}://me@localhost/shop" for scheme in ("mysql", "mariadb", "mysql+pymysql")),
     *(f"store {scheme}://me@localhost/shop" for scheme in ("mssql", "sqlserver", "mssql+pyodbc")),
     *("store postgresql+asyncpg://localhost", "store sqlite+aiosqlite:///x.db"),
+    "broker sqs://us-east-1",
 ]
+# An endpoint has only one of `secret` and `secret_env`.
+_WEBHOOKS = """\
+[[webhooks]]
+name = "crm"
+url = "http://localhost/crm"
+secret_env = "CRM_SECRET"
+types = ["shop.*"]
+
+[[webhooks]]
+name = "erp"
+url = "http://localhost/erp"
+secret = "whsec_AAAAAAAAAAAAAAAAAAAAAAAA"\
+"""
 
 
 def commands(command=None, name="postroom"):
@@ -52,7 +66,9 @@ def settings_file(tree):
     lines = ['grace = "25s"', 'outbox_name = "shop"']  # not in a table of the reference
     for section in (tree / "docs/reference/settings.md").read_text("utf-8").split("\n## "):
         title = section.partition("\n")[0]
-        if rows := re.findall(r"^\| `([\w.]+)` \| (?:`(.+?)`)?", section, re.MULTILINE):
+        if title == "webhooks":
+            lines += ["", _WEBHOOKS]
+        elif rows := re.findall(r"^\| `([\w.]+)` \| (?:`(.+?)`)?", section, re.MULTILINE):
             lines += ["", headings.get(title, f"[{title}]")]
             lines += [
                 f"{key} = {value or no_default[key]}" for key, value in rows if key != "consumers"

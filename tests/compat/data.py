@@ -3,8 +3,9 @@
 The tests of old recordings rely on these ids and states: add rows, but keep the existing ones.
 """
 
+import asyncio
 import hashlib
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -16,18 +17,32 @@ import psycopg
 import pymysql
 
 import postroom
-from postroom import Consumer, Context, Desk, Message, ParkGaps, Query, State, SyncOutbox
+from postroom import (
+    Consumer,
+    Context,
+    Desk,
+    Message,
+    ParkGaps,
+    Postroom,
+    Query,
+    Settings,
+    State,
+    SyncOutbox,
+)
 from postroom.codecs import encode
-from postroom.connections import run
+from postroom.connections import run, sqlite3_transactions
 from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.store import Failure, Kept
 from postroom.stores.memory import MemoryStore
+from postroom.stores.sqlite import SqliteStore
+from postroom.testing.clock import ManualClock
 from postroom.testing.delivering import deliver
 from tests.compat.recordings import plain
 from tests.support.mysql import connect_arguments
 
 START = datetime(2025, 1, 1, 12, 0, 0, 123456, tzinfo=UTC)
 HOUR = timedelta(hours=1)
+HANG = 60
 TYPE, TOPIC = "shop.order-placed", "orders"
 SCHEMA = "compat_schema"
 MSSQL_URL = "mssql://me@localhost/shop"  # nothing connects to it
@@ -92,6 +107,57 @@ async def opened(driver):
         yield driver
     finally:
         await driver.close()
+
+
+@asynccontextmanager
+async def application(path, *, now=START):
+    """Yield an open application on a migrated SQLite file, and a `begin` for that file."""
+    store = SqliteStore(path, clock=ManualClock(now))
+    with closing(sqlite3_transactions(path)) as begin:
+        async with Postroom(Settings(broker="memory:"), store=store, observers=[]) as app:
+            await store.migrate()
+            yield app, begin
+
+
+@asynccontextmanager
+async def running(consumer):
+    """Run a consumer of stored messages during the block, and yield its task."""
+    stop = asyncio.Event()
+    task = asyncio.create_task(consumer.run(None, stop))
+    try:
+        yield task
+    finally:
+        stop.set()
+        await task
+
+
+async def consume_until(consumer, *left):
+    """Work off the consumer's stored messages until only these are left."""
+    desk, query = Desk(consumer.store), Query(route=f"inbox:{consumer.name}")
+    async with running(consumer) as task, asyncio.timeout(HANG):
+        while not task.done() and any(
+            entry.state != State.SENT and entry.message.headers.get("name") not in left
+            for entry in await desk.find(query)
+        ):
+            await asyncio.sleep(0.02)
+
+
+async def send(store, begin, message):
+    """Put the message, and mark it as sent."""
+    with begin() as connection:
+        SyncOutbox(store).put(connection, message)
+    lanes = await store.lease("sender", routes={"default": True}, lease=HOUR, renewal=HOUR / 10)
+    (entry,) = await store.read(lanes, limit=100, per_lane=100, max_bytes=10_000)
+    await store.settle(lanes, [Settled(entry, Sent())], keep=True)
+    await store.leave("sender")
+
+
+async def stored_messages(store):
+    """Return each row's message with its route, for payloads that are text."""
+    return [
+        plain(entry.message) | {"route": entry.route, "payload": entry.message.payload.decode()}
+        for entry in await Desk(store).find(Query())
+    ]
 
 
 @contextmanager

@@ -5,13 +5,14 @@ import json
 from contextlib import chdir
 
 import httpx
+from flask import Flask
 from prometheus_client import CollectorRegistry
 
 from postroom import Postroom, Settings
 from postroom.integrations.asgi import Lifespan
 from postroom.operations import Monitor
 from postroom.web import Console, User
-from tests.compat import data
+from tests.compat import data, webhooks
 from tests.compat.outputs import fill, keys
 from tests.web.visitor import Page, visiting
 
@@ -24,6 +25,7 @@ CONSOLE_PAGES = """
     /dead /dead?key=ключ /dead?type=none /dead?route=default /dead?since=1s /dead?page=2
     /message?id=@dead /preview?action=replay /preview?action=discard&route=default&id=@dead
     /preview?action=release /preview?action=retry
+    /counts /reconcile /pause?route=default /resume?route=inbox:billing
     /static/console.css /static/console.js /static/icon.svg
 """
 
@@ -57,6 +59,13 @@ def console(folder):
             audit = await visitor.client.get("/audit")
             responses["POST /apply"] += f" audited={'web:Zoë' in audit.text}"
             responses["GET /progress"] = facts(await visitor.client.get(progress_url(applied)))
+            for action in ("pause", "resume"):
+                form = Page(await visitor.client.get(f"/{action}?route=default"))
+                response = await visitor.client.post(form.action, data=form.fields)
+                paused = bool(await postroom.store.pauses())
+                responses[f"POST /{action}"] = f"{facts(response)} paused={paused}"
+            response = await visitor.client.post("/reconcile", data={"csrf": form.fields["csrf"]})
+            responses["POST /reconcile"] = facts(response)
         return responses
 
     with chdir(folder):
@@ -95,4 +104,33 @@ def probes(_folder):
     return asyncio.run(request())
 
 
-SOURCES = {source.__name__: source for source in (console, probes)}
+def webhook_receiver(folder):
+    """A sender decides by the status whether it sends a webhook again."""
+    signed = webhooks.signed_request("standard", "new")
+    requests = {
+        "POST": ("POST", signed["headers"], signed["body"]),
+        "POST a duplicate": ("POST", signed["headers"], signed["body"]),
+        "POST without a signature": ("POST", {}, signed["body"]),
+        "POST a changed body": ("POST", signed["headers"], "{}"),
+        "POST too much": ("POST", signed["headers"], " " * 1001),
+        "PUT": ("PUT", signed["headers"], signed["body"]),
+    }
+
+    async def request():
+        responses = {}
+        async with data.application(folder / "store.db") as (app, begin):
+            receiver = webhooks.receiver(app, begin, "standard", [], max_body_bytes=1000)
+            flask = Flask("shop")
+            flask.add_url_rule("/", view_func=receiver.flask_view, methods=["POST", "PUT"])
+            async with visiting(receiver) as visitor:
+                for subject, (method, headers, body) in requests.items():
+                    reply = await visitor.client.request(method, "/", headers=headers, content=body)
+                    responses[f"ASGI {subject}"] = facts(reply)
+                    reply = flask.test_client().open("/", method=method, headers=headers, data=body)
+                    responses[f"Flask {subject}"] = facts(reply)
+        return responses
+
+    return asyncio.run(request())
+
+
+SOURCES = {source.__name__: source for source in (console, probes, webhook_receiver)}

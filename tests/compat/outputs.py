@@ -8,17 +8,19 @@ import logging
 import os
 import subprocess
 import sys
-from contextlib import chdir, closing, redirect_stdout
+from contextlib import chdir, closing, contextmanager, redirect_stdout
 from datetime import UTC, datetime
+from functools import cache
 from http.client import HTTPConnection
 from pathlib import Path
+from types import ModuleType
 from typing import get_args, get_origin, get_type_hints
 from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import typer
 
-from postroom import Entry, Postroom, Settings, State, SyncOutbox, events
+from postroom import Consumer, Entry, Postroom, Settings, State, SyncOutbox, events
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.cli.main import app
 from postroom.connections import sqlite3_transactions
@@ -57,6 +59,33 @@ prune --dry-run
 topology --config partitions.toml --group billing=orders
 topology --config kafka.toml --group billing=orders"""
 OUTBOX_COMMANDS = ("init", "status", "doctor", "prune --dry-run")
+# Run in this order, on another database, with consumers of an application object.
+APPLICATION_COMMANDS = """\
+pause billing --reason Wartung
+pause --route default
+status
+doctor
+resume billing
+resume --route default
+rehearse
+reconcile --include-in-flight
+reconcile --include-in-flight --repair --yes
+prune --sent-older-than 1s --archive archive
+replay --archive archive --since 1d --yes
+erase --key Köln --dry-run
+erase --key Köln --unsent discard --yes"""
+MANY_OUTBOXES_COMMANDS = (
+    "pause --route default",
+    "resume --route default",
+    "rehearse",
+    "reconcile --include-in-flight",
+    "audit",
+    "dead list",
+    "dead groups",
+    "held list",
+    "dead replay --dry-run",
+    "retry --dry-run",
+)
 
 
 def paths(value, path=""):
@@ -102,17 +131,21 @@ async def fill():
         pass
 
 
-def operator_commands(folder):
+@cache
+def _command_line():
+    return typer.main.get_command(app)
+
+
+def run(line):
     """Run in this process, because starting Python for each command would take too long."""
-    command = typer.main.get_command(app)
+    words = [data.message(word[1:]).id if word[0] == "@" else word for word in line.split()]
+    with redirect_stdout(io.StringIO()) as output:
+        _command_line().main([*words, "--json"], standalone_mode=False)
+    assert output.getvalue(), f"postroom {line} --json failed"
+    return keys(json.loads(output.getvalue()))
 
-    def run(line):
-        words = [data.message(word[1:]).id if word[0] == "@" else word for word in line.split()]
-        with redirect_stdout(io.StringIO()) as output:
-            command.main([*words, "--json"], standalone_mode=False)
-        assert output.getvalue(), f"postroom {line} --json failed"
-        return keys(json.loads(output.getvalue()))
 
+def operator_commands(folder):
     variables = environment() | {"POSTROOM_BROKERS__AUDIT": "sqlite:///audit.db"}
     with chdir(folder), patch.dict(os.environ, variables, clear=True):
         # Without --apply, `topology` does not connect.
@@ -123,6 +156,51 @@ def operator_commands(folder):
         found |= {line: run(line) for line in COMMANDS.splitlines()}
         os.environ["POSTROOM_OUTBOXES__ACME"] = "sqlite:///acme.db"
         return found | {f"{line} (many outboxes)": run(line) for line in OUTBOX_COMMANDS}
+
+
+@contextmanager
+def importable(**attributes):
+    """Provide the module `compat_shop` during the block."""
+    module = sys.modules["compat_shop"] = ModuleType("compat_shop")
+    vars(module).update(attributes)
+    try:
+        with patch.object(sys, "path", [*sys.path]):  # a command adds its working directory
+            yield
+    finally:
+        del sys.modules["compat_shop"]
+
+
+def mail_consumer(store, begin):
+    """Return a consumer that has missed the sent messages, and cannot decode any."""
+    mail = Consumer("mail", store=store, begin=begin)
+    mail.on(data.TYPE, topic=data.TOPIC, into=data.Order)(lambda _order: None)
+    return mail
+
+
+def application_commands(folder):
+    outputs = {}
+    with (
+        chdir(folder),
+        patch.dict(os.environ, environment(), clear=True),
+        closing(sqlite3_transactions("postroom.db")) as begin,
+    ):
+        asyncio.run(fill())
+        shop = Postroom(Settings.load(), observers=[])
+        shop.add_consumer(data.consumer("billing", shop.store, begin, []))
+        shop.add_consumer(mail_consumer(shop.store, begin))
+        with importable(app=shop):
+            for line in APPLICATION_COMMANDS.splitlines():
+                outputs[line] = run(f"--app compat_shop:app {line}")
+
+        os.environ["POSTROOM_OUTBOXES__ACME"] = "sqlite:///acme.db"
+        os.environ["POSTROOM_OUTBOXES__SHOP"] = "sqlite:///postroom.db"
+        run("init")
+        with importable(mail=mail_consumer(SqliteStore("postroom.db"), begin)):
+            for line in MANY_OUTBOXES_COMMANDS:
+                output = run(f"{line} --consumer compat_shop:mail")
+                assert "outbox" in output, f"postroom {line} covered only one outbox"
+                outputs[f"{line} (many outboxes)"] = output
+    return outputs
 
 
 SHOP = """
@@ -142,6 +220,7 @@ def process_commands(folder):
         "init --json",
         "relay --until-empty --json",
         "consume shop:billing --until-empty --json",
+        "run shop:billing --until-empty --json",
         "lab --only crash-before-publish --seed 1 --json -",
     ):
         words = [sys.executable, "-m", "postroom", *line.split()]
@@ -206,4 +285,7 @@ def health(_folder):
     return asyncio.run(probe())
 
 
-SOURCES = {one.__name__: one for one in (operator_commands, process_commands, logs, health)}
+SOURCES = {
+    source.__name__: source
+    for source in (operator_commands, application_commands, process_commands, logs, health)
+}

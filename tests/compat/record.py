@@ -30,13 +30,19 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.compat import (
     api,
+    archive,
+    celery_tasks,
     configuration,
     data,
     django_app,
+    django_queue,
+    flask_app,
     http_routes,
     metrics,
     outputs,
     partitions,
+    reserved_rows,
+    webhooks,
     wire,
 )
 from tests.compat.recordings import RELEASES
@@ -65,7 +71,8 @@ def dump_sqlite(path):
 def dump_postgresql(url):
     dump = output_of("pg_dump", "--inserts", "--no-owner", "-n", data.SCHEMA, url).decode()
     # Comments, psql commands and session settings depend on the version of pg_dump.
-    return re.sub(r"(?m)^(--.*|\\.*|SET .*|)\n", "", dump)
+    # Strings are kept whole, because they may have empty lines.
+    return re.sub(r"(?m)^(?:--.*|\\.*|SET .*|)\n|('[^']*')", r"\1", dump)
 
 
 def dump_mysql(url):
@@ -100,6 +107,7 @@ def interface(tree):
         "http.json": run_each(http_routes.SOURCES),
         "metrics.json": metrics.definitions(),
         "django.json": django_app.describe(),
+        "flask.json": flask_app.describe(Path(mkdtemp(dir=tree))),
         "encoding.json": data.encoding(),
         "migrations.json": data.migration_checksums(),
     }
@@ -136,6 +144,49 @@ async def mysql(_tree):
     return files
 
 
+async def reserved(tree):
+    """These rows get databases of their own, because a pause would stop the other rows."""
+    files = {}
+    path, clock = tree / "reserved.db", ManualClock(data.START)
+    with closing(sqlite3_transactions(path)) as begin:
+        store = SqliteStore(path, clock=clock)
+        async with data.opened(store), reserved_rows.filled(store, begin, clock):
+            files["sqlite-reserved.json"] = reserved_rows.read_rows(begin)
+            files["sqlite-reserved.sql"] = dump_sqlite(path)
+            files["sqlite-stalls.json"] = reserved_rows.read_stall_files(path)
+    with database(server("postgresql")) as url:
+        begin, clock = partial(data.postgresql_transaction, url), ManualClock(data.START)
+        store = PostgresqlStore(url, schema=data.SCHEMA, clock=clock)
+        async with data.opened(store), reserved_rows.filled(store, begin, clock):
+            files["postgresql-reserved.json"] = reserved_rows.read_rows(begin, data.SCHEMA)
+            files["postgresql-reserved.sql"] = dump_postgresql(url)
+    for running in mysql_servers():
+        flavor, clock = running.name.partition("-")[0], ManualClock(data.START)
+        with mysql_helpers.database(running.url) as url:
+            begin, store = partial(data.mysql_transaction, url), MysqlStore(url, clock=clock)
+            async with data.opened(store), reserved_rows.filled(store, begin, clock):
+                files[f"{flavor}-reserved.json"] = reserved_rows.read_rows(begin)
+                files[f"{flavor}-reserved.sql"] = dump_mysql(url)
+    assert files.keys() >= {"mysql-reserved.sql", "mariadb-reserved.sql"}, "both are needed"
+    return files
+
+
+async def archives(tree):
+    return {"archive.json": await archive.record(Path(mkdtemp(dir=tree)))}
+
+
+async def queued(tree):
+    """Tasks and webhooks are ordinary rows, so one kind of store is enough."""
+    files = {
+        "celery.json": await celery_tasks.fill(tree / "celery.db"),
+        "webhooks.json": await webhooks.fill(tree / "webhooks.db"),
+        "django-tasks.json": django_queue.run_and_enqueue(tree / "django-tasks.db")["stored"],
+    }
+    for name in ("celery", "webhooks", "django-tasks"):
+        files[f"{name}.sql"] = dump_sqlite(tree / f"{name}.db")
+    return files
+
+
 def mssql(_tree):
     return {"mssql.sql": MssqlStore(data.MSSQL_URL).schema()}
 
@@ -149,8 +200,9 @@ async def embedded(tree):
 
 async def brokers(_tree):
     partitioned = [f"{kind}?partitions={partitions.PARTITIONS}" for kind in partitions.SITES]
+    kinds = [*wire.SITES, *partitioned, "sns?fifo=false&prefix=shop-"]
     return {
-        "topology.json": {kind: wire.topology(kind) for kind in [*wire.SITES, *partitioned]},
+        "topology.json": {kind: wire.topology(kind) for kind in kinds},
         "partitions.json": {
             kind: await partitions.record(kind, server(kind)) for kind in partitions.SITES
         },
@@ -159,7 +211,19 @@ async def brokers(_tree):
 
 
 PARTS = {
-    part.__name__: part for part in (interface, sqlite, postgresql, mysql, mssql, embedded, brokers)
+    part.__name__: part
+    for part in (
+        interface,
+        sqlite,
+        postgresql,
+        mysql,
+        reserved,
+        archives,
+        queued,
+        mssql,
+        embedded,
+        brokers,
+    )
 }
 
 

@@ -2,7 +2,10 @@
 
 import dataclasses
 import json
+import re
+import sqlite3
 from collections.abc import Mapping
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 
@@ -11,9 +14,15 @@ import pytest
 RELEASES = Path(__file__).parent / "releases"
 
 
+def _version(folder):
+    """Return the release's numbers; a development version has none, and so comes first."""
+    numbers = re.fullmatch(r"(\d+)\.(\d+)\.(\d+)", folder.name)
+    return [int(number) for number in numbers.groups()] if numbers else []
+
+
 def releases_with(name):
-    """Return the folders of the releases that recorded this file."""
-    folders = sorted(path.parent for path in RELEASES.glob(f"*/{name}"))
+    """Return the folders of the releases that recorded this file, oldest first."""
+    folders = sorted((path.parent for path in RELEASES.glob(f"*/{name}")), key=_version)
     assert folders, f"no release has recorded {name}"
     return folders
 
@@ -26,6 +35,12 @@ def each_release(name):
 def load(path):
     text = path.read_text("utf-8")
     return json.loads(text) if path.suffix == ".json" else text
+
+
+def restore_sqlite(dump, folder):
+    with closing(sqlite3.connect(folder / "restored.db")) as connection:
+        connection.executescript(load(dump))
+    return folder / "restored.db"
 
 
 def plain(value):

@@ -1,7 +1,6 @@
 """Data that a release stored opens whole, and its unfinished work can be finished."""
 
 import asyncio
-import sqlite3
 from contextlib import closing
 from datetime import timedelta
 from functools import partial
@@ -23,13 +22,18 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.delivering import deliver
 from tests.compat import data
-from tests.compat.data import HOUR, START, TOPIC, message, name_of, opened
-from tests.compat.recordings import assert_compatible, differences, each_release, load, plain
+from tests.compat.data import HANG, HOUR, START, TOPIC, consume_until, message, name_of, opened
+from tests.compat.recordings import (
+    assert_compatible,
+    differences,
+    each_release,
+    load,
+    plain,
+    restore_sqlite,
+)
 from tests.stores.mysql.fixtures import script
 from tests.support import mysql
 from tests.support.servers import mysql_servers, needed, postgresql_servers
-
-HANG = 60
 
 
 @each_release("migrations.json")
@@ -45,12 +49,6 @@ def test_payload_encoding_and_idempotency_keys(release):
     assert_compatible(differences(recorded, data.encoding()))
 
 
-def restore_sqlite(dump, folder):
-    with closing(sqlite3.connect(folder / "restored.db")) as connection:
-        connection.executescript(load(dump))
-    return folder / "restored.db"
-
-
 @each_release("sqlite.sql")
 async def test_sqlite_store(release, tmp_path):
     path, clock = restore_sqlite(release / "sqlite.sql", tmp_path), ManualClock(START)
@@ -62,7 +60,7 @@ async def test_sqlite_store(release, tmp_path):
 
 
 @each_release("postgresql.sql")
-@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL", all_versions=True))
+@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
 async def test_postgresql_store(release, server):
     schema, clock = f"compat_{uuid4().hex}", ManualClock(START)
     begin = partial(data.postgresql_transaction, server.url)
@@ -80,7 +78,7 @@ async def test_postgresql_store(release, server):
 
 
 @each_release("mysql.sql")
-@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL", all_versions=True))
+@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
 async def test_mysql_store(release, server):
     flavor, clock = server.name.partition("-")[0], ManualClock(START)
     with mysql.database(server.url) as url:
@@ -194,22 +192,6 @@ async def finish_outbox(recorded, store, broker, begin, clock):
     received = [one.message for one in await receive(broker, len(expected))]
     assert_whole_and_in_order(expected, received)
     assert {"postroom-seq", "postroom-epoch"} <= received[0].headers.keys()
-
-
-async def consume_until(consumer, *left):
-    """Work off the consumer's stored messages until only these are left."""
-    desk, query, stop = Desk(consumer.store), Query(route=f"inbox:{consumer.name}"), asyncio.Event()
-    running = asyncio.create_task(consumer.run(None, stop))
-    try:
-        async with asyncio.timeout(HANG):
-            while not running.done() and any(
-                one.state != State.SENT and name_of(one.message) not in left
-                for one in await desk.find(query)
-            ):
-                await asyncio.sleep(0.02)
-    finally:
-        stop.set()
-        await running
 
 
 async def finish_inbox(recorded, store, begin):

@@ -4,12 +4,13 @@ import subprocess
 import sys
 import tomllib
 from pathlib import Path
-from typing import Protocol
+from pkgutil import iter_modules
+from typing import Protocol, TypedDict, Unpack
 
 import pytest
 
-from postroom import Settings
-from tests.compat import api, configuration, django_app, http_routes, metrics, outputs
+from postroom import Settings, integrations
+from tests.compat import api, configuration, django_app, flask_app, http_routes, metrics, outputs
 from tests.compat.recordings import assert_compatible, each_release, load, missing, releases_with
 
 
@@ -21,6 +22,18 @@ def test_python_api_and_driver_contracts(release):
         if not name.startswith(django_app.APP)
         for problem in api.breaks(name, entry, api.find(name))
     )
+
+
+def test_the_recorder_covers_every_integration():
+    names = {f"integrations.{module.name}" for module in iter_modules(integrations.__path__)}
+    assert names
+    assert names <= set(api.MODULES.split())
+
+
+@each_release("flask.json")
+def test_the_flask_extension(release, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert_compatible(missing(load(release / "flask.json"), flask_app.describe(tmp_path)))
 
 
 def test_the_django_app():
@@ -50,7 +63,7 @@ def variables(table, prefix="POSTROOM_"):
     for key, value in table.items():
         if isinstance(value, dict):
             yield from variables(value, f"{prefix}{key.upper()}__")
-        elif key != "routes":
+        elif key not in {"routes", "webhooks"}:
             yield prefix + key.upper(), value if isinstance(value, str) else str(value).lower()
 
 
@@ -82,12 +95,21 @@ def test_url_schemes_and_options(release):
 
 
 def missing_in_any_release(name, source, current):
-    for release in releases_with(name):
-        for problem in missing(load(release / name).get(source, {}), current):
-            yield f"{release.name}: {problem}"
+    recorded = {release.name: load(release / name).get(source) for release in releases_with(name)}
+    assert any(recorded.values()), f"no release has recorded {source}"
+    for version, subjects in recorded.items():
+        for problem in missing(subjects or {}, current):
+            yield f"{version}: {problem}"
 
 
-@pytest.mark.parametrize("source", outputs.SOURCES)
+@pytest.mark.parametrize(
+    "source",
+    [
+        # That source starts several processes, and runs the lab.
+        pytest.param(source, marks=[pytest.mark.soak] if source == "process_commands" else [])
+        for source in outputs.SOURCES
+    ],
+)
 def test_json_keys(source, tmp_path):
     current = outputs.with_untyped(outputs.SOURCES[source](tmp_path))
     assert_compatible(missing_in_any_release("outputs.json", source, current))
@@ -107,7 +129,9 @@ def test_metrics(release):
 @each_release("outputs.json")
 def test_every_json_command_was_recorded(release):
     recorded = load(release / "outputs.json")
-    lines = [*recorded["operator_commands"], *recorded["process_commands"]]
+    lines = [
+        line for source in recorded if source.endswith("_commands") for line in recorded[source]
+    ]
     for command, flags in load(release / "cli.json").items():
         if "--json" in flags:
             assert any(f"postroom {line} ".startswith(f"{command} ") for line in lines), command
@@ -129,6 +153,17 @@ def test_every_json_command_was_recorded(release):
 def test_signature_check_allows_only_additions(now, problem):
     found = list(api.changes("f", "def(a, b=..., *, c=...)", now))
     assert [problem in one for one in found] == ([True] if problem else [])
+
+
+def test_option_check_sees_through_unpacked_options():
+    class Options(TypedDict):
+        kept: int
+        new: int
+
+    def put(*, named=None, **options: Unpack[Options]): ...
+
+    released = {"": "def(**options)", "(**)": "kept named removed"}
+    assert list(api.breaks("put", released, put)) == ["put: option removed is gone"]
 
 
 def test_contract_check_allows_no_additions():

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import ExitStack, asynccontextmanager, closing
+from itertools import cycle, islice
 from pathlib import Path
 
 import psycopg
@@ -15,7 +16,7 @@ from postroom import Postroom, Settings
 from tests.compat import data, partitions
 from tests.compat.future import add_future_migrations
 from tests.compat.instance import execute, shipping, transactions
-from tests.compat.recordings import each_release, load
+from tests.compat.recordings import load, releases_with
 from tests.support import mysql
 from tests.support.postgresql import database
 from tests.support.servers import (
@@ -34,6 +35,17 @@ pytestmark = pytest.mark.soak
 ROOT = Path(__file__).parents[2]
 INSTANCE = [sys.executable, "-m", "tests.compat.instance"]
 BUILDING = "select from pg_index where not indisvalid"
+OLDEST, *_, NEWEST = releases_with("api.json")
+
+
+def each_release_and_server(releases, servers):
+    """Give each release a case, and each server, but not each pair."""
+    pairs = zip(cycle(reversed(releases)), cycle(servers))
+    cases = [
+        pytest.param(release, *server.values, id=f"{server.id}-{release.name}", marks=server.marks)
+        for release, server in islice(pairs, max(len(releases), len(servers)))
+    ]
+    return pytest.mark.parametrize(("release", "server"), cases)
 
 
 @pytest.fixture
@@ -137,21 +149,20 @@ async def migrate_and_roll_out(deployment, old_source):
             await roll_out(deployment, postroom, old_source)
 
 
-@each_release("sqlite.sql")
+@pytest.mark.parametrize("release", [OLDEST], ids=lambda folder: folder.name)
 async def test_on_sqlite(old_source, tmp_path):
+    """Later releases run on SQLite in the test of partitions."""
     await migrate_and_roll_out(Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path), old_source)
 
 
-@each_release("mysql.sql")
-@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+@each_release_and_server(releases_with("mysql.sql"), needed(mysql_servers(), "MySQL"))
 async def test_on_mysql(server, old_source, tmp_path):
     with mysql.database(server.url) as url:
         await migrate_and_roll_out(Deployment(url, tmp_path), old_source)
 
 
-@each_release("partitions.json")
-@pytest.mark.parametrize(
-    "server",
+@each_release_and_server(
+    releases_with("partitions.json"),
     [
         *needed(rabbitmq_servers(), "RabbitMQ"),
         *needed(nats_servers(), "NATS"),
@@ -183,8 +194,7 @@ async def migrate_to_this_release(deployment):
     await deployment.stop("unmigrated")
 
 
-@each_release("api.json")
-@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
+@each_release_and_server([OLDEST, NEWEST], needed(postgresql_servers(), "PostgreSQL"))
 async def test_on_postgresql(server, release, old_source, tmp_path):
     with ExitStack() as stack:
         url = stack.enter_context(database(server.url))

@@ -20,6 +20,8 @@ from tests.support.servers import (
     rabbitmq_servers,
     redis_servers,
     servicebus_servers,
+    sns_servers,
+    sqs_servers,
 )
 
 SERVERS = {
@@ -28,23 +30,35 @@ SERVERS = {
     "nats": needed(nats_servers(), "NATS"),
     "redis": needed(redis_servers()[:1], "Redis"),
     "servicebus": needed(servicebus_servers(), "the Service Bus stand-in"),
+    "sqs": needed(sqs_servers(), "ElasticMQ"),
+    "sns": needed(sns_servers(), "moto"),
 }
 VOLATILE = {"timestamp", "postroom-died-at", "postroom-position", "postroom-entry"}
+# On SQS, the last three are its time and the ids that derive from the service's id of the message.
+VOLATILE_IN_DEAD_LETTER = VOLATILE | {
+    "Nats-Msg-Id",
+    "DeadLetterErrorDescription",
+    "at",
+    "MessageGroupId",
+    "MessageDeduplicationId",
+}
 
 
 def each_recorded_broker(name):
-    """Run a test for each broker in each release's file; `recorded` is that broker's part."""
-    return pytest.mark.parametrize(
-        ("kind", "server", "recorded"),
-        [
-            pytest.param(
-                kind, *server.values, recorded, id=f"{server.id}-{release.name}", marks=server.marks
-            )
-            for release in releases_with(name)
-            for kind, recorded in load(release / name).items()
-            for server in SERVERS[kind]
-        ],
-    )
+    """Run a test for each broker in each release's file; `recorded` is that broker's part.
+
+    The newest release passed these tests against the older ones, so those run only in the soak.
+    """
+    releases = releases_with(name)
+    cases = []
+    for release in releases:
+        tier = [] if release == releases[-1] else [pytest.mark.soak]
+        for kind, recorded in load(release / name).items():
+            for server in SERVERS[kind]:
+                case_id = f"{server.id}-{release.name}"
+                marks = [*server.marks, *tier]
+                cases.append(pytest.param(kind, *server.values, recorded, id=case_id, marks=marks))
+    return pytest.mark.parametrize(("kind", "server", "recorded"), cases)
 
 
 def stable(raw, volatile):
@@ -66,7 +80,7 @@ def comparable(recording, known):
     description = dead.get("properties", {}).get("DeadLetterErrorDescription", "")
     return {
         "published": [stable(raw, VOLATILE) for raw in published if raw["payload"] in wanted],
-        "dead letter": stable(dead, VOLATILE | {"Nats-Msg-Id", "DeadLetterErrorDescription"}),
+        "dead letter": stable(dead, VOLATILE_IN_DEAD_LETTER),
         "dead letter's description": re.sub(r"\d", "0", description),
         "entities": recording.get("entities", {}),
     }
@@ -83,7 +97,11 @@ def test_topology_names(release):
 
 @each_recorded_broker("wire.json")
 async def test_released_messages_and_dead_letters_are_read_whole(kind, server, recorded):
-    async with wire.connected(wire.SITES[kind], server.url) as (site, broker):
+    site_class = wire.SITES[kind]
+    layout = recorded["entities"] if site_class.restores_entities else None
+    async with wire.connected(site_class, server.url, layout=layout) as (site, broker):
+        if layout is not None:
+            assert {queue.group for queue in await broker.queues()} == {wire.GROUP}
         *published, dead = site.local(recorded["raw"])
         for raw in (dead, *published):
             await site.write(raw)

@@ -5,10 +5,8 @@ JSON values, with the payload in hex.
 """
 
 import base64
-import json
 from contextlib import ExitStack, asynccontextmanager, closing
 from datetime import UTC, datetime, timedelta
-from uuid import uuid4
 
 import confluent_kafka
 import redis
@@ -19,41 +17,11 @@ from postroom import Message
 from postroom.drivers import open_broker
 from tests.compat import data
 from tests.compat.recordings import plain
+from tests.compat.wire_aws import Sns, Sqs
+from tests.compat.wire_site import GROUP, Site
 from tests.support import kafka, nats, rabbitmq, servicebus
 
-GROUP = "billing"
 HANG = 60
-PLACEHOLDER = "NAMESPACE"
-
-
-class Site:
-    """A namespace of its own on a server. Subclasses add `broker`, `read` and `write`."""
-
-    lists_dead_letters = True
-    options = {}  # noqa: RUF012 - never changed
-
-    def __init__(self, url, stack):
-        self.url, self.stack = url, stack
-        self.name = f"compat-{uuid4().hex[:12]}"
-        self.topic = f"{self.name}.orders"
-
-    async def entities(self):
-        """Return the stored settings of the topology that `topology` does not show."""
-        return {}
-
-    async def prepare(self):
-        """Create what `read` needs."""
-
-    async def remove(self):
-        """Delete what the test created."""
-
-    def portable(self, value):
-        """Replace this namespace with the placeholder."""
-        return json.loads(json.dumps(plain(value)).replace(self.name, PLACEHOLDER))
-
-    def local(self, value):
-        """Replace the placeholder with this namespace."""
-        return json.loads(json.dumps(value).replace(PLACEHOLDER, self.name))
 
 
 class Rabbitmq(Site):
@@ -242,6 +210,8 @@ SITES = {
     "nats": Nats,
     "redis": Redis,
     "servicebus": ServiceBus,
+    "sqs": Sqs,
+    "sns": Sns,
 }
 
 
@@ -277,6 +247,7 @@ def messages(topic):
     times = {"deliver_at": data.START, "expires_at": datetime(2200, 1, 1, tzinfo=UTC)}
     escaped = {"CC": "a", "Nats-Rollup": "b", "postroom-version": "c", "größe": " 5%\n"}
     event = {"ce-specversion": "1.0", "ce-id": "3", "ce-source": "urn:shop", "ce-type": data.TYPE}
+    traced = {"traceparent": f"00-{'1' * 32}-{'2' * 16}-01"}
     return [
         data.message("ready-1", topic=topic, version=2**40, **times),
         data.message("escaped", topic=topic, id="ü 100%", key=" 5%\n", headers=escaped),
@@ -284,6 +255,7 @@ def messages(topic):
         data.message("relayed", topic=topic, headers={"postroom-seq": "7", "postroom-epoch": "2"}),
         data.message("long", topic=topic, id="i" * 200, key="k" * 200),
         data.message("replay", topic=topic, headers={"postroom-replay": "2"}),
+        data.message("text", topic=topic, payload='"Köln"'.encode(), headers=traced),
         Message(id="minimal", type=data.TYPE, topic=topic, payload=b""),
     ]
 

@@ -1,0 +1,64 @@
+"""Run the queued `django.tasks` of a SQLite database, then queue new ones.
+
+    python -m tests.compat.django_queue DATABASE    # prints the calls and the new stored messages
+
+Django's settings are global, so this is a process.
+"""
+
+import asyncio
+import json
+import subprocess
+import sys
+from contextlib import redirect_stdout
+from pathlib import Path
+
+import django
+from django.conf import settings
+from django.core.management import call_command
+
+from postroom.stores.sqlite import SqliteStore
+from tests.compat import data
+
+_BACKEND = {
+    "BACKEND": "postroom.integrations.django.tasks.PostroomBackend",
+    "QUEUES": ["default", "mail"],
+    "OPTIONS": {"modules": ["tests.compat"]},
+}
+
+
+def run_and_enqueue(database):
+    command = [sys.executable, "-m", __name__, database]
+    root = Path(__file__).parents[2]
+    done = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, check=True, timeout=120)
+    return json.loads(done.stdout)
+
+
+async def _stored_messages(database):
+    async with data.opened(SqliteStore(database)) as store:
+        return await data.stored_messages(store)
+
+
+def _main(database):
+    backport = ["django_tasks"] if django.VERSION < (6,) else []
+    settings.configure(
+        INSTALLED_APPS=["postroom.integrations.django", *backport],
+        DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": database}},
+        POSTROOM={"broker": "memory:", "log": {"level": "warning"}},
+        TASKS={"default": _BACKEND, "reports": _BACKEND},
+        USE_TZ=True,
+    )
+    django.setup()
+    from tests.compat.django_jobs import calls, send_receipt  # noqa: PLC0415 - needs the settings
+
+    call_command("migrate", verbosity=0)
+    call_command("postroom", "run", "--until-empty")
+    send_receipt.enqueue(1, city="Köln")
+    send_receipt.using(queue_name="mail", run_after=data.START).enqueue(2, city="Zürich")
+    send_receipt.using(backend="reports").enqueue(3, city="注文")
+    return {"calls": calls, "stored": asyncio.run(_stored_messages(database))}
+
+
+if __name__ == "__main__":
+    with redirect_stdout(sys.stderr):
+        report = _main(sys.argv[1])
+    json.dump(report, sys.stdout)
