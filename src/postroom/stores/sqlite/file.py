@@ -115,8 +115,9 @@ class File:
         ignores those, so it decides.
         """
         watcher = self._opened(self._watcher)
-        await watcher.begin()
+        # Before the first await: another task may consume a commit in the meantime.
         commit = self._commits.setdefault(asyncio.current_task(), asyncio.Event())
+        await watcher.begin()
         sleeping = asyncio.ensure_future(sleep())
         notified = asyncio.ensure_future(commit.wait())
         try:
