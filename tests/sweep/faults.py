@@ -39,6 +39,21 @@ class Fault(NamedTuple):
         return cls(Call(*call, int(number)), kind, when)
 
 
+def covering(faults):
+    """Yield faults so that each call fails in one way, and each name of a call in every way.
+
+    A fault that is left out repeats another one, for another message or at another time.
+    """
+    calls = set()
+    ways = set()
+    for fault in faults:
+        way = (fault.call.process, fault.call.name, fault.kind, fault.when)
+        if fault.call not in calls or way not in ways:
+            yield fault
+        calls.add(fault.call)
+        ways.add(way)
+
+
 class Injector:
     def __init__(self, clock, fault, trace):
         self.fault = fault

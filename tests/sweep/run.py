@@ -7,7 +7,7 @@ import sys
 
 from tests.sweep import workload
 from tests.sweep.backends import BACKENDS
-from tests.sweep.faults import Fault
+from tests.sweep.faults import Fault, covering
 from tests.sweep.setups import SETUPS, Setup
 
 
@@ -17,7 +17,11 @@ def _arguments():
     parser.add_argument("--setup", type=lambda text: Setup(*text.split(",")), help="default: all")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--sample", type=int, help="try only this many faults of each setup")
-    parser.add_argument("--one-per-call", action="store_true", help="the seed chooses the fault")
+    parser.add_argument(
+        "--covering",
+        action="store_true",
+        help="fail each call in one way, and each kind of call in every way",
+    )
     parser.add_argument("--match", default="", help="try only faults whose name has this text")
     parser.add_argument("--fault", type=Fault.parse, help="try one, and print every call and event")
     return parser.parse_args()
@@ -28,8 +32,8 @@ def _runs(backend, setup, options):
     yield first
     faults = [fault for fault in first.injector.possible if options.match in str(fault)]
     random.Random(options.seed).shuffle(faults)
-    if options.one_per_call:
-        faults = list({fault.call: fault for fault in faults}.values())
+    if options.covering:
+        faults = list(covering(faults))
     for fault in () if first.problems else faults[: options.sample]:
         yield workload.run(backend, setup, options.seed, fault)
 

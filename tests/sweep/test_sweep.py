@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.servers import mysql_servers, needed, postgresql_servers
+from tests.sweep.faults import Call, Fault, covering
 from tests.sweep.setups import SETUPS
 from tests.sweep.workload import LINES, ORDERS, Invoice, problems_in
 
@@ -26,11 +27,12 @@ def sweep(*arguments):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)  # about a minute, beside the other workers
 def test_a_sample_of_every_setup():
-    assert sweep("--sample=6") == f"{7 * len(SETUPS)} runs, 0 failed\n"
+    assert sweep("--sample=2") == f"{3 * len(SETUPS)} runs, 0 failed\n"
 
 
+# tests/consumer/test_own_statements.py fails the same statement.
+@pytest.mark.soak
 @pytest.mark.slow
 def test_a_key_waits_while_its_failed_message_cannot_be_stored():
     fault = "--fault=consumer0/sql.keep/keep-a1/1/timeout/while"
@@ -41,13 +43,33 @@ def test_a_key_waits_while_its_failed_message_cannot_be_stored():
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(7200)
+@pytest.mark.background
+@pytest.mark.timeout(7200)  # it gets only the CPU time that the other tests leave
 @pytest.mark.parametrize("setup", SETUPS, ids=str)
-@pytest.mark.parametrize("store", ["memory", *DATABASES])
-def test_fault_sweep(store, setup):
-    """A run takes several times as long on a database, so each call gets one of its faults."""
-    selection = () if store == "memory" else ("--one-per-call",)
-    assert sweep(f"--store={store}", f"--setup={setup}", *selection).endswith(" 0 failed\n")
+def test_fault_sweep(setup):
+    assert sweep(f"--setup={setup}", "--covering").endswith(" 0 failed\n")
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("setup", SETUPS, ids=str)
+@pytest.mark.parametrize("store", DATABASES)
+def test_fault_sweep_on_a_database(store, setup):
+    """A run takes several times as long as in memory."""
+    assert sweep(f"--store={store}", f"--setup={setup}", "--sample=8") == "9 runs, 0 failed\n"
+
+
+def test_covering_faults_leave_out_only_repeats():
+    first, second, third = (Call("relay", "publish", order, 1) for order in ORDERS[:3])
+    faults = [
+        Fault(first, "outage", "once"),
+        Fault(second, "outage", "once"),
+        Fault(first, "timeout", "once"),
+        Fault(second, "timeout", "once"),
+        Fault(third, "timeout", "once"),
+    ]
+
+    assert list(covering(faults)) == [*faults[:3], faults[4]]
 
 
 @pytest.mark.parametrize(

@@ -21,7 +21,7 @@ def lab_run(brokers):
     return decorate
 
 
-def assert_every_scenario_passes(broker, store, tmp_path, *, disclaimer):
+def assert_scenarios_pass(broker, store, tmp_path, *, disclaimer):
     names = scenarios_on(broker.name)
 
     run = run_lab(

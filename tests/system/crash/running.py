@@ -12,12 +12,29 @@ from typing import Any
 
 import pytest
 
-from postroom.lab.brokers.base import CLUSTER
+from postroom.lab.brokers.base import CLUSTER, PARTITIONS
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import STORM, Plan
 
 LONGEST = 1500
 """Seconds after which a lab run counts as hung."""
+
+SERVER_PLANTS = ("by-position", "inbox-outside")
+"""The bug that only a server can show, and a lost effect. test_demo.py plants the others."""
+
+_ON_EVERY_BROKER = (
+    "crash-before-settle",
+    "sigterm",
+    "peak-day",
+    "refused-for-now",
+    "consumer-before-commit",
+    "consumer-after-commit",
+    "twice-in-parallel",
+    "poison",
+    "handlers-fail",
+    "left-to-broker",
+    "nothing-missing",
+)
 
 
 @dataclass(frozen=True)
@@ -63,10 +80,18 @@ def command(*arguments: str) -> Sequence[str]:
 
 
 def scenarios_on(broker: str) -> list[str]:
-    """Return every scenario that can run here on PostgreSQL and that broker, and the storm."""
+    """Return the scenarios whose result depends on that broker's driver, and the storm.
+
+    The others fail a database, or a wrapper around the broker; each store runs those.
+    """
+    own_files = {CLUSTER, PARTITIONS}  # test_lab_clusters.py, test_partition_storm.py
     selected = Plan(seed=0, store="postgresql", broker=broker).selected()
-    selected = [one for one in selected if one.needs_broker != CLUSTER]  # see test_lab_clusters.py
-    return [*(one.name for one in selected if not one.skip_reason()), STORM]
+    specific = [
+        scenario.name
+        for scenario in selected
+        if scenario.needs_broker and scenario.needs_broker not in own_files
+    ]
+    return [*_ON_EVERY_BROKER, *specific, STORM]
 
 
 def start_storm(url: str, folder: Path, option: str = "--store") -> subprocess.Popen[bytes]:

@@ -14,6 +14,7 @@ pytestmark = [
     pytest.mark.soak,
     pytest.mark.lab,
     pytest.mark.crash,
+    pytest.mark.xdist_group("lab-sqlite"),
     pytest.mark.timeout(LONGEST),
 ]
 
@@ -32,6 +33,15 @@ def test_every_scenario_passes(whole_run):
     assert whole_run.wrong_sums() == []
     assert all(whole_run.scenario(name)["messages"] for name in NAMES)
     assert whole_run.code == 0
+
+
+@pytest.mark.parametrize("name", ["ten-relays", "sigterm"])
+def test_nothing_is_sent_twice_without_need(whole_run, name):
+    assert whole_run.scenario(name)["resent"] == 0
+
+
+def test_a_relay_is_killed_while_the_broker_is_locked(whole_run):
+    assert whole_run.scenario("broker-locked")["kills"] == 1
 
 
 def test_the_storm_kills_and_follows_its_seed(whole_run: Run) -> None:

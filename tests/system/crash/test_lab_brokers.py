@@ -43,7 +43,7 @@ OWN = [
 
 
 @pytest.mark.parametrize("server", OWN)
-def test_every_scenario_leaves_nothing_wrong(server: Server, tmp_path: Path) -> None:
+def test_its_scenarios_pass(server: Server, tmp_path: Path) -> None:
     names = scenarios_on(server.name)
 
     run = run_lab(

@@ -42,6 +42,7 @@ pytestmark = [
     pytest.mark.soak,
     pytest.mark.lab,
     pytest.mark.crash,
+    pytest.mark.xdist_group("lab-rabbitmq"),
     pytest.mark.timeout(LONGEST),
 ]
 

@@ -20,7 +20,7 @@ from postroom.lab.runner import Plan
 from postroom.lab.scenarios import requests
 from postroom.lab.servers import postgresql, servicebus
 from tests.support.servers import Server, needed
-from tests.system.crash.hosted import STORES, assert_every_scenario_passes, lab_run
+from tests.system.crash.hosted import STORES, assert_scenarios_pass, lab_run
 from tests.system.crash.running import run_lab
 
 STAND_IN = needed(
@@ -30,8 +30,8 @@ STAND_IN = needed(
 
 @lab_run(STAND_IN)
 @pytest.mark.parametrize("store", STORES)
-def test_every_scenario_passes(broker, store, tmp_path):
-    assert_every_scenario_passes(broker, store, tmp_path, disclaimer="not Azure")
+def test_its_scenarios_pass(broker, store, tmp_path):
+    assert_scenarios_pass(broker, store, tmp_path, disclaimer="not Azure")
 
 
 @lab_run(STAND_IN)

@@ -15,7 +15,7 @@ from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
 from postroom.lab.servers import elasticmq, postgresql
 from tests.support.servers import Server, needed
-from tests.system.crash.hosted import STORES, assert_every_scenario_passes, lab_run
+from tests.system.crash.hosted import STORES, assert_scenarios_pass, lab_run
 from tests.system.crash.running import run_lab
 
 BROKERS = needed([Server("sqs", "sqs")] if elasticmq.installed() else [], "ElasticMQ")
@@ -23,8 +23,8 @@ BROKERS = needed([Server("sqs", "sqs")] if elasticmq.installed() else [], "Elast
 
 @lab_run(BROKERS)
 @pytest.mark.parametrize("store", STORES)
-def test_every_scenario_passes(broker, store, tmp_path):
-    assert_every_scenario_passes(broker, store, tmp_path, disclaimer="not AWS")
+def test_its_scenarios_pass(broker, store, tmp_path):
+    assert_scenarios_pass(broker, store, tmp_path, disclaimer="not AWS")
 
 
 @lab_run(BROKERS)

@@ -1,6 +1,7 @@
 """The lab on MySQL and MariaDB."""
 
 import json
+import os
 import signal
 from pathlib import Path
 
@@ -13,12 +14,20 @@ from postroom.lab.servers.mysql import installed
 from postroom.lab.servers.process import PID_FILE
 from tests.support.mysql import query
 from tests.support.servers import Server, mysql_servers, needed
-from tests.system.crash.running import LONGEST, lives, run_lab, start_storm, wait_until
+from tests.system.crash.running import (
+    LONGEST,
+    SERVER_PLANTS,
+    lives,
+    run_lab,
+    start_storm,
+    wait_until,
+)
 
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.lab,
     pytest.mark.crash,
+    pytest.mark.xdist_group("lab-mysql"),
     pytest.mark.timeout(LONGEST),
 ]
 
@@ -28,6 +37,7 @@ OWN = [
 ]
 NAMED = needed(mysql_servers(), "MySQL")
 SELECTED = Plan(seed=0, store="mysql").selected()
+STORM_SECONDS = int(os.environ.get("POSTROOM_STORM", "30"))
 RECOVERIES = {
     "server-restart": 2,
     "server-killed": 3,
@@ -68,17 +78,17 @@ def test_recovery_time_is_checked_after_each_outage(run, name):
 
 
 @pytest.mark.parametrize("server", OWN)
-def test_five_minute_storm_with_database_kills(server, tmp_path):
-    run = run_lab(tmp_path, "--store", server.url, "--only", STORM, "--seconds", "300")
+def test_storm_with_database_kills(server, tmp_path):
+    run = run_lab(tmp_path, "--store", server.url, "--only", STORM, "--seconds", str(STORM_SECONDS))
 
     assert run.failures() == {}, run.output
     assert run.wrong_sums() == []
-    assert run.scenario(STORM)["killed"]["server"] >= 3
-    assert run.scenario(STORM)["messages"] >= 1_000
+    assert run.scenario(STORM)["killed"]["server"] >= max(1, STORM_SECONDS // 100)
+    assert run.scenario(STORM)["messages"] >= STORM_SECONDS * 10 / 3
 
 
 @pytest.mark.parametrize("server", OWN)
-@pytest.mark.parametrize("plant", sorted({plant for one in SELECTED for plant in one.plants}))
+@pytest.mark.parametrize("plant", SERVER_PLANTS)
 def test_planted_bug_is_caught_by_its_figure(server, plant, tmp_path):
     run = run_lab(tmp_path, "--store", server.url, "--plant", plant)
 

@@ -17,12 +17,21 @@ from postroom.lab.runner import Plan
 from postroom.lab.scenarios import SCENARIOS
 from postroom.lab.servers.postgresql import PID_FILE, installed
 from tests.support.servers import Server, missing, needed, postgresql_servers
-from tests.system.crash.running import LONGEST, Run, lives, run_lab, start_storm, wait_until
+from tests.system.crash.running import (
+    LONGEST,
+    SERVER_PLANTS,
+    Run,
+    lives,
+    run_lab,
+    start_storm,
+    wait_until,
+)
 
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.lab,
     pytest.mark.crash,
+    pytest.mark.xdist_group("lab-postgresql"),
     pytest.mark.timeout(LONGEST),
 ]
 
@@ -31,7 +40,6 @@ NAMED = needed(postgresql_servers()[:1], "PostgreSQL")
 NAMES = [*(one.name for one in Plan(seed=0, store="postgresql").selected()), runner.STORM]
 RETURNS = {"server-restart": 2, "server-killed": 3, "failover": 4, "read-only": 1}
 """How often a server comes back in a scenario."""
-CAUGHT = {plant for one in Plan(seed=0, store="postgresql").selected() for plant in one.plants}
 
 
 @pytest.fixture(scope="module", params=OWN)
@@ -86,7 +94,7 @@ def test_the_report_names_the_store(run: Run) -> None:
 
 
 @pytest.mark.parametrize("server", OWN)
-@pytest.mark.parametrize("plant", sorted(CAUGHT))
+@pytest.mark.parametrize("plant", SERVER_PLANTS)
 def test_a_planted_mistake_is_caught_by_its_figure(
     server: Server, plant: str, tmp_path: Path
 ) -> None:

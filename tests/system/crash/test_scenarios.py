@@ -2,23 +2,21 @@
 
 import pytest
 
-from postroom.lab.runner import Plan
 from tests.system.crash.running import Run, run_lab
 
 pytestmark = [pytest.mark.xdist_group("scenarios"), pytest.mark.crash, pytest.mark.timeout(600)]
 
-NAMES = [one.name for one in Plan(seed=0).selected() if one.name != "contending-writers"]
-"""The scenarios whose faults strike at exact points; test_demo.py adds the random ones."""
 KILLS = {
     "commit-fails": 2,
     "crash-before-publish": 2,
     "crash-before-settle": 2,
     "frozen-with-lock": 1,
-    "broker-locked": 1,
     "consumer-before-commit": 4,
     "consumer-after-commit": 4,
     "handlers-fail": 2,
 }
+NAMES = [*KILLS, "late-verdict"]
+"""The scenarios that kill or freeze a process at an exact point. test_demo.py runs all."""
 
 
 @pytest.fixture(scope="module")
@@ -41,9 +39,8 @@ def test_a_crash_after_the_confirm_sends_again(run: Run) -> None:
     assert run.scenario("crash-before-settle")["resent"] > 0
 
 
-@pytest.mark.parametrize("name", ["ten-relays", "sigterm", "crash-before-publish"])
-def test_nothing_is_sent_twice_without_need(run: Run, name: str) -> None:
-    assert run.scenario(name)["resent"] == 0
+def test_a_crash_before_the_publish_sends_nothing_twice(run: Run) -> None:
+    assert run.scenario("crash-before-publish")["resent"] == 0
 
 
 def test_what_was_paid_is_what_was_ordered(run: Run) -> None:
