@@ -3,7 +3,7 @@
 The default profile tries the same examples in every run. `POSTROOM_PROPERTIES=long` searches for
 new counterexamples at random.
 
-Conformance suites and tests marked `both_loops` run under asyncio and under uvloop.
+Each driver's conformance suite, and tests marked `both_loops`, run under asyncio and under uvloop.
 """
 
 import asyncio
@@ -17,10 +17,9 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
-from tests.support.repeats import SLOW_REPEAT, client_repeats
 from tests.support.servers import MISSING
 
-pytest_plugins = ["tests.support.progress"]
+pytest_plugins = ["tests.support.progress", "tests.support.tiers"]
 
 _CALM = [HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much]
 
@@ -61,23 +60,26 @@ def pytest_asyncio_loop_factories(item):
     return {"asyncio": asyncio.new_event_loop}
 
 
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_pycollect_makeitem():
+    """Repeat a suite under uvloop once per driver, not for its further servers and options."""
+    items = yield
+    if not isinstance(items, list):
+        return items
+    return [
+        item for item in items if not (_repeats_on_uvloop(item) and item.get_closest_marker("soak"))
+    ]
+
+
 def pytest_itemcollected(item):
-    if SLOW_REPEAT.search(item.nodeid):
+    if _repeats_on_uvloop(item) and not item.function.__qualname__.startswith(_UVLOOP_SUBSET):
         item.add_marker(pytest.mark.soak)
+
+
+def _repeats_on_uvloop(item):
     params = item.callspec.params.values() if hasattr(item, "callspec") else ()
-    if (
-        any(param is uvloop.new_event_loop for param in params)
-        and not item.get_closest_marker("both_loops")
-        and not item.function.__qualname__.startswith(_UVLOOP_SUBSET)
-    ):
-        item.add_marker(pytest.mark.soak)
-
-
-@pytest.hookimpl(tryfirst=True)  # before `-m` deselects
-def pytest_collection_modifyitems(items):
-    regular = {item.nodeid: item for item in items if not item.get_closest_marker("soak")}
-    for node_id in client_repeats(regular):
-        regular[node_id].add_marker(pytest.mark.soak)
+    on_uvloop = any(param is uvloop.new_event_loop for param in params)
+    return on_uvloop and not item.get_closest_marker("both_loops")
 
 
 def _is_conformance(item):

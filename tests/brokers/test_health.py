@@ -110,6 +110,7 @@ async def broker(request: pytest.FixtureRequest) -> AsyncIterator[tuple[str, str
             forget(server.url, prefix)
 
 
+@pytest.mark.soak_cases(("nats", "silence"), ("rabbitmq", "refuse"), ("redis", "silence"))
 @pytest.mark.parametrize("cut", [Proxy.refuse, Proxy.silence])
 async def test_a_broker_that_is_cut_off_is_told_until_it_is_back(
     broker: tuple[str, str], cut: Callable[[Proxy], None]
@@ -155,6 +156,7 @@ async def cut_and_restore(
     assert red["reasons"][0].startswith("route default cannot use its broker: ")
 
 
+@pytest.mark.soak_cases("refuse")
 @pytest.mark.parametrize("cut", [Proxy.refuse, Proxy.silence])
 @pytest.mark.parametrize("server", needed(postgresql_servers()[-1:], "PostgreSQL"))
 async def test_a_database_that_is_cut_off_is_told_until_it_is_back(

@@ -57,6 +57,7 @@ def shop(tenants):
     return tenants
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize(
     ("command", "outcome", "states"),
     [

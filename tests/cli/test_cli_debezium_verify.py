@@ -27,7 +27,11 @@ from tests.support.postgresql import database
 from tests.support.servers import kafka_servers, missing, needed
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.xdist_group("debezium-verify")
+# Pruning, archiving and erasing share their verification.
+pytestmark = [
+    pytest.mark.xdist_group("debezium-verify"),
+    pytest.mark.soak_cases("archive", "erase"),
+]
 
 SETTINGS = """
 store = "{store}"
@@ -264,6 +268,7 @@ def test_a_verified_row_is_pruned_without_its_record(site):
     assert "external" not in pruned.err
 
 
+@pytest.mark.soak_except("False", "config0")
 @pytest.mark.parametrize(
     ("config", "reason"),
     [

@@ -338,6 +338,7 @@ async def read_until(stream, pattern):
     raise AssertionError(f"the command ended without {pattern}")
 
 
+@pytest.mark.soak_except("relay")
 @pytest.mark.parametrize(
     ("command", "series"),
     [

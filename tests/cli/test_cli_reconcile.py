@@ -30,6 +30,7 @@ def handle(message, context):
 """
 
 
+@pytest.mark.soak_cases("shared")
 @pytest.mark.parametrize("kind", ["own", "shared"])
 def test_a_lost_broker_file_is_reported_and_repaired(empty_shop, monkeypatch, kind):
     shop, consumer, sent = empty_shop, f"mailing:{kind}", []

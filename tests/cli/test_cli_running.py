@@ -125,6 +125,8 @@ def parcels(shop: Shop) -> list[int]:
     return found
 
 
+# The tutorial takes the same steps.
+@pytest.mark.soak
 def test_the_whole_story(shipping: Shop) -> None:
     """Orders are put by a program, sent, handled once; one is given up and sent again."""
     shop = shipping
@@ -166,6 +168,8 @@ def test_the_whole_story(shipping: Shop) -> None:
     assert parcels(shop) == [-3, 1, 2]
 
 
+# `make test` has the stop while the broker is away.
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", [signal.SIGTERM, signal.SIGINT])
 def test_a_relay_stops_in_time_and_with_0(shop: Shop, kind: signal.Signals) -> None:
     shop.put(*(shop.order(number) for number in range(50)))
@@ -180,6 +184,7 @@ def test_a_relay_stops_in_time_and_with_0(shop: Shop, kind: signal.Signals) -> N
     assert not shop.cli("status", "--json").json["relays"]
 
 
+@pytest.mark.soak_except("2>/dev/full")
 @pytest.mark.parametrize("errors", ["2>/dev/full", "2>&-", "2>&1 | true"])
 async def test_a_relay_that_cannot_log_stops_as_well(shop: Shop, errors: str) -> None:
     """Its disk is full, or whoever read its log has died."""
@@ -237,6 +242,7 @@ AGAIN = dedent("""
 """)
 
 
+@pytest.mark.soak_cases("0-15", "1000-2")
 @pytest.mark.parametrize("kind", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.parametrize("wish", [0, 1000])
 def test_a_later_second_signal_ends_at_once_whatever_runs(kind: signal.Signals, wish: int) -> None:
@@ -252,6 +258,8 @@ def test_a_later_second_signal_ends_at_once_whatever_runs(kind: signal.Signals, 
     assert process.stderr == f"{kind.name}: stopping\n"
 
 
+# SIGINT and SIGTERM share their handler.
+@pytest.mark.soak_cases("2")
 @pytest.mark.parametrize("kind", [signal.SIGTERM, signal.SIGINT])
 def test_a_consumer_stops_in_time_and_with_0(shipping: Shop, kind: signal.Signals) -> None:
     """It would hang if it waited for its next poll or for its lease."""
@@ -378,6 +386,7 @@ def test_a_consumer_without_handlers_ends_with_2(shipping: Shop) -> None:
     assert "has no handlers" in err
 
 
+@pytest.mark.soak_except("n", "y")
 @pytest.mark.parametrize(("answer", "code"), [("y", 0), ("n", 5), ("", 5), ("\x04", 5)])
 def test_a_person_at_a_terminal_is_asked(shop: Shop, answer: str, code: int) -> None:
     shop.dead(2)

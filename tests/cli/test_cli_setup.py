@@ -333,6 +333,8 @@ def test_an_unsupported_address_exits_with_2(shop: Shop) -> None:
     assert "oracle is not supported by this version" in done.err
 
 
+@pytest.mark.soak_two_thirds
+@pytest.mark.soak_cases("POSTROOM_BROKER")
 @pytest.mark.parametrize("variable", ["POSTROOM_STORE", "POSTROOM_BROKER"])
 @pytest.mark.parametrize("command", list(commands()), ids=" ".join)
 def test_no_output_holds_a_password(shop: Shop, command: tuple[str, ...], variable: str) -> None:

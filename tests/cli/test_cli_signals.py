@@ -49,6 +49,7 @@ def command(shop, patch, *args):
     return ended.returncode, ended.stdout.strip()
 
 
+@pytest.mark.soak_cases("doctor")
 @pytest.mark.parametrize(
     ("args", "number"), [("dead list", signal.SIGTERM), ("doctor", signal.SIGHUP)]
 )
@@ -93,6 +94,7 @@ def test_sigterm_ends_a_command_that_waits_for_confirmation(shop):
     assert command(shop, patch, "dead", "discard", "--from", "billing") == (143, "")
 
 
+@pytest.mark.soak_except("relay")
 @pytest.mark.parametrize("args", ["relay", "consume billing:consumer"])
 def test_a_service_keeps_the_default_action_of_sighup(shop, args):
     patch = "Postroom.__aenter__ = lambda _: hang(signal.SIGHUP)"

@@ -82,6 +82,7 @@ def sent_to(*topics):
     return [Message(type=topic, topic=topic, key="42", payload=b"{}") for topic in topics]
 
 
+@pytest.mark.soak_cases("nats")
 @pytest.mark.parametrize(("kind", "server"), BROKERS)
 def test_a_new_handler_receives_its_type_without_topology_apply(shop, kind, server):
     with place(kind, server, shop.path) as where:

@@ -26,6 +26,8 @@ from tests.support.servers import (
     redis_servers,
 )
 
+pytestmark = pytest.mark.soak_cases("nats", "redis")
+
 SECRET = "s3cr3t-Pa55"  # noqa: S105 - what must be found nowhere
 SOON = "300ms"
 

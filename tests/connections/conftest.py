@@ -21,6 +21,13 @@ from tests.support.servers import needed, postgresql_servers
 TABLE = "create table orders (id text primary key)"
 NEWEST = {"asyncpg", "psycopg", "Session-psycopg2", "AsyncSession-asyncpg"}
 """These run on every version of the server; it is the client that makes the difference."""
+REPEATS = {
+    "Connection-psycopg2",
+    "Session-psycopg",
+    "AsyncConnection-asyncpg",
+    "AsyncSession-psycopg",
+}
+"""These run in `make soak`; each SQLAlchemy class and each driver remains in another pair."""
 
 
 @pytest.fixture(scope="session")
@@ -103,8 +110,9 @@ def _parameters() -> list[Any]:
         for kind in POSTGRESQL_KINDS:
             if number == 0 or kind.name in NEWEST:
                 (place,) = server.values
+                marks = [*server.marks, *([pytest.mark.soak] if kind.name in REPEATS else [])]
                 kinds.append(
-                    pytest.param((kind, place), id=f"{kind.name}-{server.id}", marks=server.marks)
+                    pytest.param((kind, place), id=f"{kind.name}-{server.id}", marks=marks)
                 )
     return kinds + on_servers(MYSQL_KINDS, ("pymysql", "AsyncSession-asyncmy"), lambda k: k.name)
 

@@ -20,6 +20,7 @@ async def result(value):
     return await value if inspect.isawaitable(value) else value
 
 
+@pytest.mark.soak_two_thirds
 async def test_it_follows_the_transactions_of_its_connection(shop):
     bound = shop.outbox.bind(shop.connection)
     later = datetime.now(UTC) + timedelta(days=1)

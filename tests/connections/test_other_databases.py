@@ -37,6 +37,7 @@ JOINING: tuple[Callable[[Any], Awaitable[object]], ...] = (
 )
 
 
+@pytest.mark.soak_two_thirds
 async def test_whatever_joins_the_transaction_says_what_is_wrong(shop: Any, tmp_path: Path) -> None:
     """Before anything is sent: PostgreSQL would ignore the rest of the transaction.
 
@@ -60,6 +61,7 @@ async def test_whatever_joins_the_transaction_says_what_is_wrong(shop: Any, tmp_
     assert shop.watcher.orders() == ["a"]
 
 
+@pytest.mark.soak_two_thirds
 async def test_a_store_of_a_third_party_is_not_judged(file_shop: Any) -> None:
     class Own(SqliteStore):
         name = "own"

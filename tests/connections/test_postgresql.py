@@ -62,6 +62,7 @@ def messages(place: Sandbox) -> int:
     return len(place.query("select 1 from postroom_outbox"))
 
 
+@pytest.mark.soak_two_thirds
 @kinds
 async def test_many_messages_are_one_round_trip(place: Sandbox, kind: Kind) -> None:
     parts = urlsplit(place.url)
@@ -79,6 +80,7 @@ async def test_many_messages_are_one_round_trip(place: Sandbox, kind: Kind) -> N
     assert messages(place) == 502
 
 
+@pytest.mark.soak_two_thirds
 @kinds
 async def test_a_failed_transaction_is_refused_and_then_serves_again(
     place: Sandbox, kind: Kind
@@ -105,6 +107,7 @@ async def test_a_failed_transaction_is_refused_and_then_serves_again(
     assert messages(place) == 1
 
 
+@pytest.mark.soak_two_thirds
 @kinds
 async def test_missing_tables_are_said(place: Sandbox, kind: Kind) -> None:
     place.query("drop table postroom_outbox")

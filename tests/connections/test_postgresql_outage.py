@@ -63,6 +63,7 @@ async def error_of(work: Awaitable[Any]) -> BaseException:
     return caught.value
 
 
+@pytest.mark.soak_two_thirds
 @kinds
 async def test_codes(one_place: Sandbox, kind: Kind) -> None:
     """Each code as the server sends it, judged alike through every client."""
@@ -83,6 +84,7 @@ async def test_codes(one_place: Sandbox, kind: Kind) -> None:
     assert found == expected
 
 
+@pytest.mark.soak_two_thirds
 @kinds
 async def test_a_backend_that_is_terminated(one_place: Sandbox, kind: Kind) -> None:
     async with kind.connect(one_place, one_place.store) as shop:
@@ -281,6 +283,7 @@ CLIENTS = list(_connects("postgresql://nobody@127.0.0.1/none"))
 clients = pytest.mark.parametrize("client", CLIENTS)
 
 
+@pytest.mark.soak_two_thirds
 @clients
 async def test_nobody_listens(client: str) -> None:
     url = f"postgresql://postgres@127.0.0.1:{free_port()}/postgres"
@@ -290,6 +293,7 @@ async def test_nobody_listens(client: str) -> None:
     assert outage(error) is not None
 
 
+@pytest.mark.soak_two_thirds
 @clients
 async def test_the_database_is_not_there(one_place: Sandbox, client: str) -> None:
     url = sa.make_url(one_place.url).set(database="nowhere").render_as_string(hide_password=False)
@@ -299,6 +303,7 @@ async def test_the_database_is_not_there(one_place: Sandbox, client: str) -> Non
     assert outage(error) is not None
 
 
+@pytest.mark.soak_two_thirds
 @clients
 async def test_the_server_takes_no_more_connections(one_place: Sandbox, client: str) -> None:
     role = f"postroom_test_{uuid4().hex[:12]}"

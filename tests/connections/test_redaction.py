@@ -26,6 +26,7 @@ async def fail(shop: Any) -> Exception:
     return caught.value
 
 
+@pytest.mark.soak_two_thirds
 async def test_an_error_is_told_without_the_row(shop: Any) -> None:
     """In every client's words, in the reason that is stored and in the whole traceback."""
     written = StringIO()

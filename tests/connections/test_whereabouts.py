@@ -16,6 +16,7 @@ def order() -> Message:
     return Message(type="shop.order-placed", payload=b"{}")
 
 
+@pytest.mark.soak_two_thirds
 async def test_a_put_into_another_file_than_the_stores_is_warned_of_once(
     file_shop: Any, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -32,6 +33,7 @@ async def test_a_put_into_another_file_than_the_stores_is_warned_of_once(
     assert f"different database than the store's, {tmp_path / 'other.db'}" in record.getMessage()
 
 
+@pytest.mark.soak_two_thirds
 async def test_a_put_where_the_tables_are_missing_names_the_store(
     file_shop: Any, watcher: Any, tmp_path: Path
 ) -> None:
@@ -49,6 +51,7 @@ async def test_a_put_where_the_tables_are_missing_names_the_store(
     assert "set its URL as `store` in postroom.toml" in note
 
 
+@pytest.mark.soak_two_thirds
 async def test_a_file_with_two_names_is_one(
     file_shop: Any, path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -69,6 +72,7 @@ async def test_a_file_with_two_names_is_one(
     assert caplog.records == []
 
 
+@pytest.mark.soak_two_thirds
 async def test_every_client_tells_the_database_of_a_transaction(shop: Any) -> None:
     """A server is asked."""
     store = shop.store

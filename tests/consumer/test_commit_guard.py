@@ -61,6 +61,7 @@ def ending(billing: PostgresqlBilling) -> Any:
     return end
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("kind", list(KINDS | BEGUN_ANEW))
 @pytest.mark.parametrize("server", SERVERS)
 async def test_an_effect_without_its_inbox_row_is_none(server: Server, kind: str) -> None:

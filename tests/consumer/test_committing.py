@@ -72,11 +72,13 @@ async def finish(billing: Billing, order: OrderPlaced | Message = ORDER, **optio
     assert "committed by itself" in warned.problem
 
 
+@pytest.mark.soak_two_thirds
 async def test_the_rest_is_done_on_sqlite(billing: Billing) -> None:
     billing.invoke = committing(billing, WRONG)
     await finish(billing, mode="direct")
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("kind", list(KINDS | BEGUN_ANEW))
 @pytest.mark.parametrize("server", SERVERS)
 async def test_the_rest_is_done_on_postgresql(server: Server, kind: str) -> None:
@@ -195,6 +197,7 @@ def spoiling_the_rest(last):
     return invoke
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("last", [ORPHAN, WRONG], ids=["deferred constraint", "swallowed error"])
 @pytest.mark.parametrize("kind", BEGUN_ANEW)
 @pytest.mark.parametrize("server", EVERY_VERSION)
@@ -275,6 +278,8 @@ async def cancelled_after_commit(billing, *, graceful=False, **options):
     assert numbers(billing.effects(), "ann") == [1, 1, 2]
 
 
+@pytest.mark.soak_two_thirds
+@pytest.mark.soak_cases("store-first")
 @pytest.mark.parametrize("graceful", [False, True])
 @pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
 @pytest.mark.parametrize("kind", ["psycopg2", "async asyncpg"])

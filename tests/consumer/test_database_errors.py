@@ -29,6 +29,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("kind", KINDS)
 async def test_read_only_connections_leave_the_pool(server, kind):
     with database(server.url) as url:
@@ -49,6 +50,7 @@ async def test_read_only_connections_leave_the_pool(server, kind):
             assert billing.count(events.HandlerFailed) == 0
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("mode", ["direct", "broker", "store-first"])
 async def test_a_schema_change_pauses_the_consumer(server, mode, fault):

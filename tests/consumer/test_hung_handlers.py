@@ -91,6 +91,7 @@ async def flood(billing, consumer, broker, topic, hang):
     assert numbers(billing.effects(), "ann") == list(range(71))
 
 
+@pytest.mark.soak_cases("False", "kafka", "nats", "redis")
 @pytest.mark.parametrize(
     ("mode", "fails"), [("direct", False), ("direct", True), ("broker", False)]
 )
@@ -132,6 +133,7 @@ async def test_stored_messages_of_the_same_lane_pass(server):
         assert numbers(billing.effects(), "ann") == list(range(71))
 
 
+@pytest.mark.soak_except("direct")
 @pytest.mark.parametrize("mode", ["direct", "broker", "store-first"])
 @pytest.mark.parametrize("server", SERVERS)
 async def test_other_keys_go_on_after_a_broker_outage_and_health_names_the_handler(server, mode):
@@ -194,6 +196,7 @@ def open_transactions(billing):
     return billing.query(sql)[0][0]
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("server", SERVERS)
 async def test_a_timeout_cancels_the_statement(server, kind):
@@ -239,6 +242,7 @@ async def stuck_outside_the_database(billing, before=lambda _connection: None):
     assert len(billing.effects()) == 3, "the handler's late write must not commit"
 
 
+@pytest.mark.soak_two_thirds
 async def test_a_handler_that_ignores_its_timeout_commits_nothing_on_sqlite(billing):
     await stuck_outside_the_database(billing)
 
@@ -247,6 +251,7 @@ async def test_an_open_cursor_does_not_prevent_the_rollback(simple):
     await stuck_outside_the_database(simple, lambda one: one.execute("select * from sqlite_master"))
 
 
+@pytest.mark.soak_except("psycopg")
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if "async" not in kind])
 @pytest.mark.parametrize("server", SERVERS)
 async def test_a_handler_that_ignores_its_timeout_commits_nothing_on_postgresql(server, kind):
@@ -268,6 +273,7 @@ async def test_the_timeout_of_a_handler_overrides_the_consumers(simple):
     assert letter.reason == "handler export exceeded its timeout of 0.5 s"
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize(
     ("kind", "mode", "graceful"),
     [

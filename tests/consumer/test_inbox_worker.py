@@ -93,6 +93,7 @@ class Gate:
             await self._opened.wait()
 
 
+@pytest.mark.soak_cases("fresh")
 @pytest.mark.parametrize("history", ["fresh", "crashed", "redelivered"])
 async def test_a_new_process_fills_every_slot(billing, history, monkeypatch):
     monkeypatch.setattr("postroom.consumer.crash_loops._MAX_HOLD", 3600)
@@ -152,6 +153,7 @@ async def test_after_a_crash_only_older_rows_are_suspects(billing, batch):
     assert_in_order(billing, orders(20, keys=4)[1:])
 
 
+@pytest.mark.soak_cases("held")
 @pytest.mark.parametrize("max_rows", [4096, 128], ids=["read past", "held"])
 async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeypatch):
     monkeypatch.setattr(inbox_worker, "_MAX_ROWS", max_rows)
@@ -191,6 +193,7 @@ async def test_a_key_with_a_large_backlog_does_not_hide_the_rest_of_its_lane(bil
     assert passed[0] < 200
 
 
+@pytest.mark.soak_cases("False")
 @pytest.mark.parametrize("reports_surplus", [True, False])
 async def test_busy_lanes_move_to_a_new_process(billing, reports_surplus, monkeypatch):
     lease = billing.store.lease

@@ -63,6 +63,8 @@ async def until_two_wait(billing: PostgresqlBilling) -> None:
             await asyncio.sleep(0.02)
 
 
+@pytest.mark.soak_two_thirds
+@pytest.mark.soak_cases("async connection asyncpg")
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("server", SERVERS[:1])

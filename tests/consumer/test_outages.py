@@ -236,6 +236,7 @@ async def test_a_message_without_an_id_is_never_handled(simple: Billing) -> None
     assert simple.effects() == []
 
 
+@pytest.mark.soak_two_thirds
 async def test_a_database_without_tables_is_said_before_anything_is_taken(billing: Billing) -> None:
     """Missing tables are nobody's poison: no delivery is spent on them."""
     with closing(sqlite3.connect(billing.path)) as connection:
@@ -298,6 +299,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.soak_cases("Handled-1", "Handling")
 @pytest.mark.crash
 @pytest.mark.parametrize(
     ("moment", "count"), [("Handling", 1), ("Handled", 1), ("Committed", 1), ("Handled", 5)]

@@ -39,6 +39,7 @@ async def running(billing, **options):
         await task
 
 
+@pytest.mark.soak_except("direct")
 @pytest.mark.parametrize("server", SERVERS)
 @pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
 async def test_a_key_waits_while_the_outbox_is_locked(server, mode):

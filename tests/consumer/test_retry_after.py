@@ -12,6 +12,7 @@ from tests.consumer.test_inbox_worker import orders, running
 from tests.support.waiting import until
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("counts", [True, False])
 @pytest.mark.parametrize("batch", [1, 4])
 @pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])

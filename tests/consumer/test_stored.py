@@ -6,6 +6,8 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
+import pytest
+
 from postroom import events
 from postroom._internal.observers import Observers
 from postroom.consumer.ack import Acknowledger
@@ -41,6 +43,7 @@ async def rows(billing: Billing, *states: State) -> list[Entry]:
     return list(await billing.store.find(Query(states=states, route="inbox:billing"), limit=1000))
 
 
+@pytest.mark.soak_except("async session", "sqlite3")
 async def test_a_failed_message_is_stored_and_tried_again_in_order(billing: Billing) -> None:
     """Its key waits behind it in the inbox, the others go on, and the broker has nothing left."""
     billing.invoke = failing(2)
@@ -108,6 +111,7 @@ async def test_what_another_mode_has_stored_is_worked_off(simple: Billing) -> No
     assert await rows(simple) == []
 
 
+@pytest.mark.soak_except("sqlite3")
 async def test_everything_can_be_stored_first(billing: Billing) -> None:
     """What arrived together is written together; from there it goes on in order."""
     await billing.publish(*(OrderPlaced(f"c{n % 3}", n) for n in range(60)))

@@ -135,6 +135,7 @@ async def test_an_older_version_has_no_effect(either: Billing) -> None:
     assert either.count(events.Duplicate) - stale(either) == len(arriving) - len(messages)
 
 
+@pytest.mark.soak_cases("sqlite3-direct", ("psycopg", "store-first"))
 @pytest.mark.parametrize(("mode", "seed"), [("direct", 1), ("store-first", 2)])
 async def test_an_early_version_waits_for_the_one_before_it(
     either: Billing, mode: str, seed: int
@@ -172,6 +173,7 @@ async def test_what_waits_says_for_what(simple: Billing, monkeypatch) -> None:
     assert simple.count(events.HandlerFailed) == 0
 
 
+@pytest.mark.soak_cases(("arriving0", "store-first"), ("arriving1", "direct"))
 @pytest.mark.parametrize("mode", ["direct", "store-first"])
 @pytest.mark.parametrize("arriving", [(7, 4, 3, 1), (3, 7, 1, 4)])
 async def test_a_key_goes_on_when_patience_is_over(

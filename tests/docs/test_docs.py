@@ -91,6 +91,8 @@ def follow(page: Iterable[Block], folder: Path) -> None:
             assert block.language == "text", "a block that is neither saved nor run"
 
 
+# A guide starts a process per command, and each command has tests of its own.
+@pytest.mark.soak_except("docs/tutorial.md")
 @pytest.mark.slow
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
@@ -119,11 +121,13 @@ def test_domain_events_with_the_program_of_one_database(tmp_path):
     assert '"state": "sent"' in run("postroom --app shop:app find --route orders --json", tmp_path)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_the_tenants_of_the_guide(tmp_path):
     follow(list(blocks("docs/guides/outboxes.md"))[:3], tmp_path)
 
 
+@pytest.mark.soak
 def test_a_shop_on_servers(postgresql: str, rabbitmq: str, tmp_path: Path) -> None:
     """The sample for clients without SQLAlchemy, with imports and a handler added."""
     setup, put = next(blocks("docs/guides/connections.md")).text.split("\n\n")
@@ -151,6 +155,7 @@ def test_readme_example(tmp_path: Path) -> None:
     follow([program, commands], tmp_path)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name",

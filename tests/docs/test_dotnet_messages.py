@@ -41,6 +41,7 @@ async def send_twice(url, queue):
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.soak_cases("store-first")
 @pytest.mark.parametrize("mode", ["direct", "store-first"])
 def test_each_takes_effect_once(shop, rabbitmq, mode):
     (program,) = (one.text for one in blocks("docs/guides/foreign-messages.md") if one.title)

@@ -45,6 +45,7 @@ def test_every_example_is_here() -> None:
     assert {path.name for path in EXAMPLES.glob("*.py")} == set(SAYS)
 
 
+@pytest.mark.soak_except("shop_sqlalchemy.py")
 @pytest.mark.parametrize("example", sorted(SAYS))
 def test_example(example: str, tmp_path: Path) -> None:
     run = subprocess.run(

@@ -46,6 +46,7 @@ def type_commands(shop, block, message_id=""):
     return outputs
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 async def test_every_outcome_on_sqlite(tmp_path):
     with copied_shop(tmp_path, SHOP_TIMEOUT_SECONDS="3600", no_proxy="127.0.0.1") as shop:

@@ -203,6 +203,7 @@ def test_life_cycle_on_sqlite(tmp_path, driver):
     assert project.sql("pragma journal_mode") == [("wal",)]
 
 
+@pytest.mark.soak_cases("psycopg2")
 @pytest.mark.parametrize(
     "driver",
     [

@@ -359,6 +359,7 @@ async def test_grace_limits_the_shutdown(simple, caplog):
     assert simple.query("select * from postroom_inbox") == []
 
 
+@pytest.mark.soak_cases(("Outboxes", "lifespan"), ("Postroom", "running_relay"))
 @pytest.mark.parametrize("kind", [Postroom, Outboxes])
 @pytest.mark.parametrize("block", ["lifespan", "running_relay"])
 async def test_a_relay_that_lives_for_one_request_sends_its_messages(postgresql, kind, block):

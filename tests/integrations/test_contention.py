@@ -79,6 +79,8 @@ def contend(place: Sandbox, driver: str, put: Put, bound: SessionOutbox | None =
     return violations(place, versions)
 
 
+# `make test` has contending writers on asyncpg, with and without sessions.
+@pytest.mark.soak
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
 def test_contending_sessions(place: Sandbox, driver: str) -> None:
     outbox = SessionOutbox(place.store)
@@ -86,6 +88,7 @@ def test_contending_sessions(place: Sandbox, driver: str) -> None:
     assert contend(place, driver, outbox.put, outbox) == 0
 
 
+@pytest.mark.soak
 def test_the_same_without_the_hook(place: Sandbox) -> None:
     """What is written where it is put overtakes: the test above would see it."""
     plain = SyncOutbox(place.store)
@@ -114,6 +117,7 @@ async def _work(sessions: async_sessionmaker[AsyncSession], put: Put, seed: int)
     return versions
 
 
+@pytest.mark.soak_cases("psycopg")
 @pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
 async def test_contending_async_sessions(place: Sandbox, driver: str) -> None:
     outbox = SessionOutbox(place.store)

@@ -199,6 +199,7 @@ def test_migrate_on_mysql_finishes_an_interrupted_run(tmp_path, case):
         assert mysql.query(url, "select state from postroom_outbox") == [("ready",)]
 
 
+@pytest.mark.soak
 def test_guide_from_an_empty_folder(tmp_path):
     for block in blocks("docs/guides/django.md"):
         if block.language == "console":
@@ -215,6 +216,7 @@ def test_guide_from_an_empty_folder(tmp_path):
     assert not (tmp_path / "postroom.toml").exists()
 
 
+@pytest.mark.soak
 def test_example(tmp_path):
     shop = shutil.copytree(ROOT / "examples/django_shop", tmp_path / "shop")
 

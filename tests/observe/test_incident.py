@@ -115,6 +115,7 @@ def prometheus(incident, tmp_path):
         yield server
 
 
+@pytest.mark.soak
 def test_from_an_order_number_to_the_repair(incident, broker, prometheus):
     def reaches(expression, value):
         eventually(lambda: prometheus.value(expression) == value)

@@ -306,6 +306,7 @@ async def fail_then_succeed(billing, consumer, messages):
     assert (await billing.operations.dead_groups()).messages == 0
 
 
+@pytest.mark.soak_cases("postgresql")
 @on("sqlite-embedded", "postgresql-embedded")
 async def test_stored_messages_keep_their_order_after_a_failed_canary(billing):
     billing.store_dead(messages := billing.orders(5))
@@ -313,6 +314,7 @@ async def test_stored_messages_keep_their_order_after_a_failed_canary(billing):
     await fail_then_succeed(billing, billing.consumer(), messages)
 
 
+@pytest.mark.soak_cases("nats", "redis")
 @on("sqlite-embedded", "sqlite-rabbitmq", "sqlite-nats", "sqlite-redis")
 async def test_dead_letters_keep_their_order_after_a_failed_canary(billing):
     await billing.reject(messages := billing.orders(5))

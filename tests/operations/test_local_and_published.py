@@ -111,6 +111,7 @@ async def relay_once(postroom):
     await relay.leave()
 
 
+@pytest.mark.soak_cases("memory", ("postgresql", "{'mode': 'store-first'}"))
 @pytest.mark.parametrize("options", [{}, {"mode": "store-first"}, {"batch": 10}], ids=str)
 async def test_a_local_subscriber_handles_each_message_once_and_in_order(service, options):
     messages = [order(key="a") for _ in range(8)]

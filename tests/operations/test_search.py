@@ -231,6 +231,7 @@ def billing_store(request, tmp_path):
             yield PostgresqlStore(url)
 
 
+@pytest.mark.soak_cases(("broker", "postgresql"), ("direct", "sqlite"))
 @pytest.mark.parametrize("mode", ["direct", "broker"])
 async def test_the_story_of_a_repaired_message(system, billing_store, mode):
     trace, broken, postroom = "4bf92f3577b34da6a3ce929d0e0e4736", True, system.postroom

@@ -206,6 +206,7 @@ LONG = os.environ.get("POSTROOM_PROPERTIES") == "long"
 STEPS = 60 if LONG else 40
 
 
+@pytest.mark.soak_cases("SqliteMachine")
 @pytest.mark.timeout(3600 if LONG else 600)
 @pytest.mark.parametrize(
     ("machine", "examples"),

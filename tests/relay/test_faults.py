@@ -4,12 +4,17 @@ import asyncio
 from collections.abc import Sequence
 from datetime import timedelta
 
+import pytest
+
 from postroom import events
 from postroom.errors import BrokerError
 from postroom.message import Message, State
 from postroom.relay import Relay
 from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, note, notes
+
+# The relay's decisions also run on SQLite, and PostgreSQL has its conformance suite.
+pytestmark = pytest.mark.soak_cases("postgresql")
 
 
 async def drain(stage: Stage, *, seconds: int, until: int) -> None:

@@ -18,6 +18,8 @@ from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, note, notes
 
+pytestmark = pytest.mark.soak_cases("memory", "postgresql")
+
 
 class Gate(ScriptedBroker):
     """Holds every publish at the gate until the test opens it."""

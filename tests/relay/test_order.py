@@ -10,6 +10,8 @@ from postroom.message import State
 from postroom.store import Query
 from tests.relay.conftest import Stage, note, notes
 
+pytestmark = pytest.mark.soak_cases("memory")
+
 
 async def test_messages_leave_in_order(stage: Stage) -> None:
     stage.commit(*notes(5, "a"), *notes(5, "b"))

@@ -18,6 +18,9 @@ from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, notes
 from tests.support.waiting import until
 
+# The relay's decisions also run on SQLite, and PostgreSQL has its conformance suite.
+pytestmark = pytest.mark.soak_cases("postgresql")
+
 
 class BlockingBroker(ScriptedBroker):
     """Lets calls in, and none of them out before the test says so."""

@@ -19,6 +19,9 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, note, notes
 
+# The relay's decisions also run on SQLite, and PostgreSQL has its conformance suite.
+pytestmark = pytest.mark.soak_cases("postgresql")
+
 
 async def test_what_was_confirmed_is_settled_when_the_store_is_back(stage: Stage) -> None:
     """A short outage of the database between publish and settle causes no copy."""

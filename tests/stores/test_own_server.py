@@ -31,6 +31,7 @@ def run(directory, url, *more):
     )
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "selection", ["missing_tables or rollback_leaves", pytest.param("", marks=pytest.mark.soak)]
@@ -48,6 +49,7 @@ def test_the_suite_passes_and_leaves_only_what_was_there(server, selection, tmp_
         assert query(url, "select note from postroom_outbox") == [("of the application",)]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("url", "fix"),
     [

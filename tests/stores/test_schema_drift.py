@@ -41,6 +41,7 @@ async def check(store, run, change, expected):
         assert await store.diagnose() == []
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("change", POSTGRESQL)
 async def test_drift_on_postgresql(sandbox, change):
     async with sandbox.connected() as connection:

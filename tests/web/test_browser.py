@@ -59,6 +59,7 @@ async def browsing(shop):
     assert all(one.startswith(url) for one in requests)
 
 
+@pytest.mark.soak
 async def test_find_an_order_read_why_it_died_and_replay_it(tmp_path):
     async with running_shop(tmp_path, traffic=False) as shop, browsing(shop) as page:
         await expect(page.get_by_role("heading", name="Degraded")).to_be_visible()

@@ -12,6 +12,7 @@ from postroom.testing.conformance.broker_sharing import GroupTests
 from postroom.testing.conformance.broker_stage import BrokerHooks
 from postroom.testing.conformance.broker_suite import BrokerSuite
 from tests.brokers.kafka.fixtures import SESSION, dead_letters
+from tests.brokers.repeated_cases import LATE_ANSWERS, PLAIN_FIELDS
 from tests.support.kafka import Sandbox
 
 
@@ -49,10 +50,13 @@ class Hooks(BrokerHooks):
         return dead_letters(self.sandbox.servers, f"{self.sandbox.prefix}{group}.dead")
 
 
+@pytest.mark.soak_cases(*PLAIN_FIELDS, *LATE_ANSWERS)
 class TestOnePartition(Hooks, BrokerSuite):
     """Everything in one order."""
 
 
+# It also runs with one partition, which is harder to share.
+@pytest.mark.soak_cases("test_each_message_goes_to_one_consumer_of_the_group")
 class TestSeveralPartitions(Hooks, GroupTests):
     """What groups promise where a topic has several; without a key nothing has an order there."""
 

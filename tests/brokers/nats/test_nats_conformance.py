@@ -8,9 +8,11 @@ import pytest
 from postroom.broker import Broker
 from postroom.brokers.nats import NatsBroker
 from postroom.testing.conformance.broker_suite import BrokerSuite
+from tests.brokers.repeated_cases import LATE_ANSWERS
 from tests.support.nats import Sandbox
 
 
+@pytest.mark.soak_cases(*LATE_ANSWERS)
 class TestNats(BrokerSuite):
     """With a stream of its own for every test."""
 

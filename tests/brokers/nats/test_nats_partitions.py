@@ -48,6 +48,7 @@ class Hooks:
                     task.cancel()
 
 
+@pytest.mark.soak_cases("4-3")
 class TestPartitions(Hooks, PartitionSuite):
     pass
 
@@ -117,6 +118,7 @@ async def test_groups_of_one_topic_have_their_own_partitions(connect, jetstream)
             assert await drain(box, 2) == ["1", "2"]
 
 
+@pytest.mark.soak_cases("before")
 @pytest.mark.parametrize("when", ["before", "during"])
 async def test_messages_taken_by_another_puller_still_come_first(connect, jetstream, when):
     """As the open pull request of a former owner takes them, before or after the takeover."""

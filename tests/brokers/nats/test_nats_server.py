@@ -23,6 +23,7 @@ __all__ = ["client", "server"]
 pytestmark = pytest.mark.crash
 
 
+@pytest.mark.soak_cases("own-15")
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
 async def test_nothing_confirmed_is_lost_when_the_server_ends(
     server: NatsServer, client: Client, how: signal.Signals
@@ -97,6 +98,7 @@ async def test_a_frozen_server_is_answered_for_in_time(server: NatsServer, clien
     assert await Sandbox(server.url, "postroom", TOPIC).ids() == ["a", "b"]
 
 
+@pytest.mark.soak
 async def test_what_a_killed_consumer_had_comes_to_another_uncounted(
     server: NatsServer, client: Client
 ) -> None:

@@ -159,7 +159,7 @@ def kinds(results: Sequence[BrokerError | None]) -> list[type[BrokerError] | Non
     return [None if result is None else type(result) for result in results]
 
 
-@pytest.fixture(params=["classic", "quorum"])
+@pytest.fixture(params=[pytest.param("classic", marks=pytest.mark.soak), "quorum"])
 def queue_type(request: pytest.FixtureRequest) -> QueueType:
     """Each kind of queue."""
     found: QueueType = request.param

@@ -8,6 +8,7 @@ from postroom.broker import Broker
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.rabbitmq.topology import QueueType
 from postroom.testing.conformance.broker_suite import BrokerSuite
+from tests.brokers.repeated_cases import CORE_TESTS, PLAIN_FIELDS
 from tests.support.rabbitmq import Sandbox
 
 
@@ -39,12 +40,14 @@ class RabbitmqSuite(BrokerSuite):
         connection.abort("cut by the test")
 
 
+@pytest.mark.soak_except(*CORE_TESTS)
 class TestClassicQueues(RabbitmqSuite):
     """On one node."""
 
     queue_type: QueueType = "classic"
 
 
+@pytest.mark.soak_cases(*PLAIN_FIELDS, "test_many_dead_letters_are_replayed_oldest_first")
 class TestQuorumQueues(RabbitmqSuite):
     """Replicated."""
 

@@ -67,6 +67,7 @@ async def test_a_server_that_is_too_old_is_refused(product, version, queue_type,
             await broker.ping()
 
 
+@pytest.mark.soak_cases("uvloop")
 @pytest.mark.parametrize(("name", "expected"), [("client", "saw a login"), (None, "mismatch")])
 async def test_tls_verifies_the_server_name(folder, name, expected):
     """The certificate is for the name `client`, not for the address."""

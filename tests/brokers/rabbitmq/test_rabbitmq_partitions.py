@@ -47,6 +47,7 @@ class Hooks:
         (await broker._consuming().connection()).abort("cut by the test")
 
 
+@pytest.mark.soak_cases("4-3")
 class TestClassicPartitions(Hooks, PartitionSuite):
     pass
 

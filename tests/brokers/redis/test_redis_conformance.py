@@ -12,6 +12,7 @@ from postroom.broker import Broker
 from postroom.brokers.redis import RedisBroker
 from postroom.testing.conformance.broker_suite import BrokerSuite
 from tests.brokers.redis.fixtures import forget
+from tests.brokers.repeated_cases import CORE_TESTS
 
 
 class RedisSuite(BrokerSuite):
@@ -53,6 +54,7 @@ class TestStreams(RedisSuite):
     """As it comes."""
 
 
+@pytest.mark.soak_except(*CORE_TESTS)
 class TestStreamsMadeByPublishing(RedisSuite):
     """A topic that nobody receives is kept; what is done is deleted."""
 
@@ -65,6 +67,7 @@ class TestStreamsMadeByPublishing(RedisSuite):
         return one_redis_url
 
 
+@pytest.mark.soak_except(*CORE_TESTS)
 class TestSingleActiveConsumer(RedisSuite):
     """One consumer of a group receives, and every key keeps its order."""
 

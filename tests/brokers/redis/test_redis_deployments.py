@@ -24,6 +24,7 @@ from tests.support.waiting import until
 NEW = "shop.order-paid"
 
 
+@pytest.mark.soak_cases("uvloop")
 @pytest.mark.both_loops
 async def test_both_sides_follow_a_failover_behind_one_endpoint(client, serve):
     async def says(server, text):

@@ -39,6 +39,13 @@ class Hooks:
                 reader._heartbeat_at += 60  # it can be newer than the last renewal of the lease
 
 
+@pytest.mark.soak_cases(
+    "4-3",
+    "uvloop",
+    "test_a_live_owner_finishes_before_it_hands_over",
+    "test_a_subscription_beyond_the_partitions_is_a_standby",
+    "test_partitions_spread_evenly_and_few_move",
+)
 class TestPartitions(Hooks, PartitionSuite):
     pass
 

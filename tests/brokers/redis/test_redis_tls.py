@@ -69,6 +69,7 @@ async def test_a_name_that_is_not_in_the_certificate_is_refused(
     assert "CERTIFICATE_VERIFY_FAILED" in result.reason
 
 
+@pytest.mark.soak_except("time-out")
 @pytest.mark.parametrize("before", ["nothing", "time-out", "reset"])
 async def test_no_socket_outlives_the_close(
     secured: redis.RedisServer, client: Client, monkeypatch: pytest.MonkeyPatch, before: str

@@ -1,4 +1,4 @@
-"""The Service Bus driver keeps the contract on the stand-in. repeats.py selects the tier."""
+"""The Service Bus driver keeps the contract on the stand-in."""
 
 import asyncio
 import os
@@ -28,6 +28,16 @@ class StandIn(servicebus_suite.ServiceBusSuite):
         return self.server.url
 
 
+# The SDK takes half a second to open each link.
+@pytest.mark.soak_except(
+    "test_a_key_is_with_one_consumer_while_others_flow",
+    "test_a_refusal_stops_later_messages_of_its_key_as_declared",
+    "test_leaving_gives_back_what_is_out_uncounted",
+    "test_others_flow_past_a_retry_and_its_key_waits",
+    "test_the_largest_message_survives_retry_and_dead_letter",
+    ("test_what_a_frozen_consumer_had_comes_to_another", "ack"),
+    "unicode",
+)
 class TestWithSessions(StandIn):
     sessions = True
 

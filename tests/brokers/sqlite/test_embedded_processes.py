@@ -77,6 +77,7 @@ def messages(count: int, *, key: str | None = None) -> list[Message]:
     ]
 
 
+@pytest.mark.soak
 async def test_a_consumer_that_is_killed_loses_its_deliveries_to_another(path: Path) -> None:
     async with opened(path, lease=timedelta(seconds=LEASE)) as broker:
         async with client_process(path, "hold") as victim:
@@ -91,6 +92,7 @@ async def test_a_consumer_that_is_killed_loses_its_deliveries_to_another(path: P
                 await delivery.ack()
 
 
+@pytest.mark.soak
 async def test_a_frozen_consumer_cannot_answer_for_another(path: Path) -> None:
     """The frozen process answers when it wakes up: too late, and it receives no more of the key."""
     async with (

@@ -9,6 +9,7 @@ from contextlib import closing
 import pytest
 
 from postroom.testing.conformance import sqs_suite
+from tests.brokers.repeated_cases import CORE_TESTS
 from tests.support.servers import needed, sns_servers, sqs_servers
 
 
@@ -24,6 +25,9 @@ class OnElasticMq(sqs_suite.SqsSuite):
         return f"{self.server.url}&wait_time={self.wait_time}"
 
 
+# The SDK takes half a second of CPU time in each test.
+@pytest.mark.soak_except(*CORE_TESTS)
+@pytest.mark.soak_cases("uvloop")
 class TestFifoQueues(OnElasticMq):
     pass
 
@@ -38,6 +42,13 @@ class TestStandardQueues(OnElasticMq):
     fifo = False
 
 
+@pytest.mark.soak_cases("uvloop")
+# moto is slow, so `make test` has only the fan-out.
+@pytest.mark.soak_except(
+    "test_every_group_receives_every_message",
+    "test_no_more_than_prefetch_are_out",
+    "test_what_one_group_does_is_nothing_to_the_other",
+)
 class TestSnsTopics(sqs_suite.SqsSuite):
     sns = True
 

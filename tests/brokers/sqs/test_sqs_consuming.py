@@ -187,6 +187,7 @@ async def test_a_queue_of_another_sender_needs_no_topology(sqs):
         )
 
 
+@pytest.mark.soak_cases("False-True", "True-False")
 @pytest.mark.parametrize("fifo", [True, False])
 @pytest.mark.parametrize("raw_delivery", [True, False])
 async def test_each_group_gets_own_and_foreign_messages_of_a_topic(sns, fifo, raw_delivery):

@@ -144,6 +144,7 @@ async def test_a_running_consumer_notices_changes_and_keeps_the_policy(sns, monk
     assert sns.attributes("billing.fifo")["Policy"] == refusing
 
 
+@pytest.mark.soak_cases("run")
 @pytest.mark.parametrize("command", ["consume", "run"])
 async def test_a_run_until_empty_reports_why_the_queue_is_empty(sns, tmp_path, command):
     broker, seen = await sns.broker("billing"), []

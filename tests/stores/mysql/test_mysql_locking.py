@@ -100,6 +100,7 @@ def expected(count):
     }
 
 
+@pytest.mark.soak_cases("1", "500")
 @pytest.mark.parametrize("count", [1, 3, 500])
 async def test_an_open_transaction_blocks_no_write_of_the_store(stage, count):
     """With few rows, the optimizer prefers a scan to an IN list, and would meet the open rows."""

@@ -13,6 +13,7 @@ STEPS = range(30)
 """Turns of the event loop, from the first word to a connection that is there."""
 
 
+@pytest.mark.soak_cases("alone")
 @pytest.mark.parametrize("way", [Database.connect, Database.open], ids=["alone", "pool"])
 async def test_whoever_is_cancelled_leaves_no_error_behind(sandbox: StoreFixture, way: Any) -> None:
     """Python prints it below what was said, as by a consumer that is refused at its start."""

@@ -125,6 +125,7 @@ async def contend(
     return book
 
 
+@pytest.mark.soak_cases("plant1")
 @pytest.mark.parametrize("plant", [None, AT_ONCE])
 async def test_contending_writers_are_published_in_commit_order(
     sandbox: StoreFixture, plant: Plant | None

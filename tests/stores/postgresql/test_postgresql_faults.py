@@ -133,6 +133,7 @@ async def test_a_backend_ended_inside_a_transaction_changes_nothing(sandbox: Sto
     assert len(await store.settle(lanes, sent(*entries), keep=False)) == 2
 
 
+@pytest.mark.soak_cases("restarted")
 @pytest.mark.parametrize("how", ["restarted", "killed"])
 async def test_a_server_that_was_away_is_used_again(how: str) -> None:
     """Within the next call; nothing is lost and nothing was charged."""
@@ -262,6 +263,7 @@ async def test_a_transaction_that_meets_others_for_ever_is_given_up(sandbox: Sto
         await store._database.write(unlucky)
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize(
     "state",
     [

@@ -228,6 +228,7 @@ WAYS: dict[str, Any] = {
 }
 
 
+@pytest.mark.soak_cases("False")
 @pytest.mark.parametrize("wrong", [False, True])
 @pytest.mark.parametrize("way", WAYS)
 async def test_what_becomes_ready_below_the_mark_is_sent(

@@ -98,6 +98,7 @@ def logged(caplog):
     return [record.getMessage() for record in caplog.records if "stalled" in record.name]
 
 
+@pytest.mark.soak_cases("before Sync", "in Bind")
 @pytest.mark.parametrize("unsent", [0, 5, 20], ids=["after Parse", "before Sync", "in Bind"])
 async def test_a_frozen_renewal_does_not_stop_other_relays(sandbox, role, unsent, caplog):
     url = url_as(sandbox, role)
@@ -116,6 +117,7 @@ async def test_a_frozen_renewal_behind_a_pooler(sandbox, caplog):
     assert f"ended session {pid} " in logged(caplog)[0]
 
 
+@pytest.mark.soak_cases("True")
 @pytest.mark.parametrize("shared_pool", [False, True])
 async def test_a_frozen_settle_loses_its_lane_and_is_rolled_back(sandbox, shared_pool):
     """The other relay skips the locked lane, so it gets no lock timeout."""
@@ -222,6 +224,7 @@ async def test_a_role_that_may_not_list_sessions_keeps_working(sandbox, role, ca
     assert "42501" in warning
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("sandbox", needed(postgresql_servers()[-1:], "PostgreSQL"), indirect=True)
 async def test_transaction_timeout_ends_the_session_of_another_role(sandbox, role, caplog):
     store = await sandbox.store(url=url_as(sandbox, role), impatient=True)

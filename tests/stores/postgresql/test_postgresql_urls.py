@@ -70,6 +70,7 @@ async def test_system_certificates_reject_an_unknown_authority(secured):
         await connect(f"postgresql://{secured[0]}?sslmode=require&sslrootcert=system")
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize(
     "option", ["channel_binding=require", "gssencmode=require", "require_auth=md5"]
 )

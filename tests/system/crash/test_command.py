@@ -20,6 +20,7 @@ def lab(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.soak
 def test_it_lists_what_it_can_do() -> None:
     done = lab("--list")
 
@@ -59,6 +60,7 @@ def test_wrong_use_ends_with_two(arguments: Sequence[str]) -> None:
     assert done.stderr
 
 
+@pytest.mark.soak
 def test_a_variant_that_nothing_catches_here_is_told_where_it_is_caught() -> None:
     done = lab("--plant", "by-position")
 
@@ -66,6 +68,7 @@ def test_a_variant_that_nothing_catches_here_is_told_where_it_is_caught() -> Non
     assert "--store postgresql --broker embedded" in done.stderr
 
 
+@pytest.mark.soak
 def test_a_broker_where_nobody_answers_ends_with_three() -> None:
     done = lab("--broker", f"amqp://shop:secret@127.0.0.1:{free_port()}/shop")
 
@@ -74,6 +77,7 @@ def test_a_broker_where_nobody_answers_ends_with_three() -> None:
     assert "secret" not in done.stdout + done.stderr
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql"])
 def test_a_database_where_nobody_answers_ends_with_three(scheme: str) -> None:
     done = lab("--store", f"{scheme}://shop:secret@127.0.0.1:{free_port()}/shop")

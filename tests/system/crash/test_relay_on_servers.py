@@ -24,6 +24,7 @@ BROKERS = [
 ]
 
 
+@pytest.mark.soak_except("rabbitmq")
 @pytest.mark.parametrize("broker", BROKERS)
 @pytest.mark.parametrize("store", needed(postgresql_servers()[-1:], "PostgreSQL"))
 def test_a_killed_relay_loses_nothing(store, broker, tmp_path):

@@ -34,6 +34,8 @@ from generate_series(1, %s) as n
 """
 
 
+# Rows that are kept as sent leave the same dead index entries.
+@pytest.mark.soak_cases("deleted")
 @pytest.mark.parametrize("keep", [False, True], ids=["deleted", "kept"])
 @pytest.mark.parametrize("server", SERVERS)
 async def test_field_02_dead_tuples(server: Server, seen: Seen, *, keep: bool) -> None:

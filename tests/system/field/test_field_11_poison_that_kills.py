@@ -23,6 +23,7 @@ STARTS = 3
 """As many as a consumer allows, where nothing else is said."""
 
 
+@pytest.mark.soak_except("direct-5")
 @pytest.mark.crash
 @pytest.mark.parametrize(
     ("mode", "batch"), [("direct", 1), ("direct", 5), ("store-first", 1), ("broker", 1)]

@@ -19,6 +19,8 @@ LEFT = pairs(
 )
 
 
+@pytest.mark.soak_cases("sqlite-rabbitmq", "sqlite-nats")
+@pytest.mark.soak_except("rabbitmq", "sqlite")
 @pytest.mark.crash
 @pytest.mark.parametrize(
     ("site", "mode"),

@@ -65,6 +65,8 @@ OPTIONS = RelayOptions(
 )
 
 
+# The lab's `late-verdict` runs on SQLite.
+@pytest.mark.soak_cases("sqlite")
 @pytest.mark.crash
 async def test_field_17_lease_stolen_from_sleeper(shop: Shop) -> None:
     store: Store = shop.store

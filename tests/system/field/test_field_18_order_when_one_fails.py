@@ -15,6 +15,8 @@ from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Query
 from tests.relay.conftest import Stage, clock, note, stage
 
+pytestmark = pytest.mark.soak_cases("memory", "postgresql")
+
 __all__ = ["clock", "stage"]
 
 

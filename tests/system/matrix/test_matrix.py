@@ -14,7 +14,10 @@ from tests.system.matrix.worker import FAILS, KILLS, STARTS, WAITS
 
 __all__ = ["site"]
 
-pytestmark = pytest.mark.crash
+pytestmark = [
+    pytest.mark.crash,
+    pytest.mark.soak_cases("mariadb", "mysql", "servicebus", "sqlite-rabbitmq"),
+]
 
 WHOLE = pairs(
     "sqlite-embedded", "postgresql-rabbitmq", "postgresql-kafka", "mysql-rabbitmq", "mariadb-kafka"
@@ -34,6 +37,9 @@ with_two_groups = pytest.mark.parametrize(
 whole = pytest.mark.parametrize("site", WHOLE, indirect=True)
 
 
+# The kill after the commit also needs a redelivery.
+@pytest.mark.soak_except("before the acknowledgement", "postgresql-rabbitmq")
+@pytest.mark.soak_cases("sqlite-kafka", "sqs")
 @everywhere
 @pytest.mark.parametrize(
     ("moment", "done"),
@@ -77,6 +83,8 @@ def test_frozen_in_the_middle_of_a_transaction(site: Site) -> None:
     assert not site.dead()
 
 
+# The inbox recognizes copies, whatever the broker.
+@pytest.mark.soak_except("sqlite-embedded")
 @whole
 @pytest.mark.parametrize(
     "sent",
@@ -94,6 +102,7 @@ def test_copies(site: Site, sent: str) -> None:
     assert not site.dead()
 
 
+@pytest.mark.soak_cases("kafka", "nats", "redis", "sns")
 @with_two_groups
 def test_copies_in_two_processes_at_the_same_time(site: Site) -> None:
     """The second waits for the first to end its transaction, and has nothing to do then."""
@@ -116,6 +125,7 @@ def test_copies_in_two_processes_at_the_same_time(site: Site) -> None:
     assert site.effects() == ["a"]
 
 
+@pytest.mark.soak_cases("postgresql-kafka")
 @whole
 def test_a_message_that_always_fails(site: Site) -> None:
     """It is given up with its reason, and neither its key nor others wait for ever."""
@@ -132,6 +142,7 @@ def test_a_message_that_always_fails(site: Site) -> None:
     assert "nobody can read" in reason
 
 
+@pytest.mark.soak_except("postgresql-rabbitmq")
 @everywhere
 def test_field_11_a_message_that_kills_the_process(site: Site) -> None:
     """It is given up without running again; what was in flight beside it is not."""
