@@ -5,6 +5,8 @@ BIN  := $(VENV)/bin
 
 # Candidates for the interpreter of .venv; `make setup PYTHON=/path/to/python` names one.
 PYTHON ?= python3.11 python3.12 python3.13 python3 python
+# Unless one is named, the tests prefer an optimized build. The demo downloads none.
+OPTIMIZED = $(if $(filter-out file,$(origin PYTHON))$(filter demo,$(MAKECMDGOALS)),echo,.ci/optimized-python)
 
 # What `make bench` measures: sqlite; postgresql, mysql or mariadb (a server is started); or a URL.
 STORE ?= sqlite
@@ -34,24 +36,22 @@ SERVERS  = $(BIN)/python tests/support/servers.py
 PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
 
-# `make soak ONLY=...` names a part. Any other value selects soak tests by name (pytest -k).
-PYTHONS := python3.12 python3.13 python3.14
-PARTS   := static lowest $(PYTHONS) rabbitmq4 tests fuzz
-MATCH   := $(if $(filter-out $(PARTS) python,$(ONLY)),$(ONLY))
-ifeq ($(ONLY),rabbitmq)
-SOAK := tests rabbitmq4
-else ifneq ($(MATCH),)
-SOAK := tests
-else
-SOAK := $(or $(patsubst python,$(PYTHONS),$(ONLY)),$(PARTS))
-endif
+# ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
+SOAK_PARTS   := static lab tests sweep
+PYTHONS      := python3.12 python3.13 python3.14
+MATRIX_PARTS := $(PYTHONS) lowest rabbitmq4 fuzz
+SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab tests)
+MATRIX := $(or $(patsubst python,$(PYTHONS),$(ONLY)),$(MATRIX_PARTS))
 
-# What has passed in the last `make soak` with this ONLY; RESUME=1 does not run it again.
-PROGRESS := build/soak/$(or $(subst $() $(),-,$(ONLY)),all)
-RECORD    = --progress="$(PROGRESS)/$@"
+# What has passed in the last run with this ONLY; RESUME=1 does not run it again.
+PROGRESS = build/$(TIER)/$(or $(subst $() $(),-,$(ONLY)),all)
+RECORD   = --progress="$(PROGRESS)/$@"
+RESTART  = $(if $(filter 1,$(RESUME)),,rm -rf "$(PROGRESS)";) mkdir -p "$(PROGRESS)"
+RERUN    = RERUN="make $(TIER)$(if $(ONLY), ONLY='$(ONLY)') RESUME=1"
+TIER     = $(firstword $(subst -, ,$@))
 
 .DEFAULT_GOAL := help
-.PHONY: help demo setup fmt lint mypy types imports servers collect unit crash docs site test check soak coverage dist workflows hooks bench clean
+.PHONY: help demo setup fmt lint mypy types imports servers collect unit crash docs site test check soak matrix coverage dist workflows hooks bench clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -108,36 +108,56 @@ test: ## Run the checks and the deterministic tests: what CI runs
 
 check: test ## The same as test
 
-soak: $(DEV) servers $(BUILT) ## Run the long and random tests, and other versions; ONLY=kafka selects, RESUME=1 continues
-	@$(if $(filter 1,$(RESUME)),,rm -rf "$(PROGRESS)";) mkdir -p "$(PROGRESS)"
-	@RERUN="make soak$(if $(ONLY), ONLY='$(ONLY)') RESUME=1" .ci/steps $(addprefix soak-,$(SOAK))
+# The lab mostly waits, so the sweep uses the CPU time that it leaves.
+soak: $(DEV) servers $(BUILT) $(PARSER) ## Run the long and random tests; ONLY=kafka selects, RESUME=1 continues
+	@if [ -n "$(filter python $(MATRIX_PARTS),$(ONLY))" ]; then echo "Run: make matrix ONLY=$(ONLY)" >&2; exit 2; fi
+	@$(RESTART)
+	@$(RERUN) BESIDE="$(if $(ONLY),,soak-sweep)" $(SERVERS) .ci/steps $(addprefix soak-,$(SOAK))
 
 soak-static: types site
 
-# The lab checks recovery times, so it runs alone. pytest exits with 5 if it selects no test.
-soak-tests: $(DEV) servers $(BUILT) $(PARSER)
+LAB  = $(BIN)/pytest $(RECORD) -n 2 --dist loadgroup -m "soak and lab"
+REST = $(BIN)/pytest $(RECORD) -n $(WORKERS) --dist loadgroup
+
+soak-lab:
+	$(LAB) tests/system
+
+soak-tests:
 	@.ci/debezium
-	@$(PYTEST) $(RECORD) -m "soak and lab" -k "$(MATCH)"; lab=$$?; \
-	$(PYTEST) $(RECORD) -n 3 --dist loadgroup -m "soak and not lab" -k "$(MATCH)"; \
+	$(REST) -m "soak and not lab and not background"
+
+soak-sweep:
+	nice -n 19 $(BIN)/pytest $(RECORD) -n 2 -m "soak and background" tests/sweep
+
+# pytest exits with 5 if it selects no test.
+soak-matching:
+	@.ci/debezium
+	@$(LAB) -k "$(ONLY)" tests/system; lab=$$?; \
+	$(REST) -m "soak and not lab" -k "$(ONLY)"; \
 	case $$lab,$$? in \
 	  0,0|0,5|5,0) ;; \
-	  5,5) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(PARTS)."; false;; \
+	  5,5) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(SOAK_PARTS)."; false;; \
 	  *) false;; \
 	esac
 
-soak-python3.12 soak-python3.13: soak-%: servers
+matrix: $(DEV) servers ## Test other versions of Python, dependencies and RabbitMQ, and fuzz; ONLY=lowest selects
+	@if [ -n "$(filter-out $(MATRIX_PARTS),$(MATRIX))" ]; then echo "No part '$(ONLY)'. Name python, or one of: $(MATRIX_PARTS)." >&2; exit 2; fi
+	@$(RESTART)
+	@$(RERUN) .ci/steps $(addprefix matrix-,$(MATRIX))
+
+matrix-python3.12 matrix-python3.13: matrix-%:
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow and not server"
 
-soak-python3.14: soak-%: servers
+matrix-python3.14: matrix-%:
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash"
 
-soak-lowest: soak-%: servers
+matrix-lowest: matrix-%:
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow"
 
-soak-rabbitmq4: $(DEV) servers $(BUILT)
-	.ci/variant rabbitmq4 $(RECORD) -n 3 --dist loadgroup -k "rabbitmq and not test_lab_"
+matrix-rabbitmq4: $(BUILT)
+	.ci/variant rabbitmq4 $(RECORD) -n $(WORKERS) --dist loadgroup -m "not lab" -k "rabbitmq and not uvloop"
 
-soak-fuzz: $(DEV) $(FUZZ)
+matrix-fuzz: $(FUZZ)
 	$(BIN)/python -m tests.fuzz.run $(RECORD) --atheris $(dir $(FUZZ)) --seconds $(FUZZ_SECONDS) $(FUZZ_TARGETS)
 
 # Tests fail the target, but not before the report is printed.
@@ -225,6 +245,7 @@ $(BIN)/python:
 	  echo "Install one, or name it: make $(firstword $(MAKECMDGOALS)) PYTHON=/path/to/python3.11" >&2; \
 	  exit 1; \
 	fi; \
+	found=$$($(OPTIMIZED) "$$found"); \
 	if ! "$$found" -c 'import venv, ensurepip' 2>/dev/null; then \
 	  echo "$$found cannot make virtual environments: its venv or ensurepip module is missing." >&2; \
 	  echo "On Debian and Ubuntu: apt-get install python3-venv (or python3.11-venv); then run make again." >&2; \

@@ -24,13 +24,13 @@ jobs:
     container:
       image: python:3.11-bookworm
       options: --init --shm-size=10g
-    timeout-minutes: ${{ matrix.target == 'soak' && 300 || 45 }}
+    timeout-minutes: ${{ contains(fromJSON('["soak", "matrix"]'), matrix.target) && 120 || 45 }}
     strategy:
       fail-fast: false
       matrix:
         target: >-
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name)
-          && '["test", "soak-static", "dist", "workflows"]' || '["soak", "coverage"]') }}
+          && '["test", "soak-static", "dist", "workflows"]' || '["soak", "matrix", "coverage"]') }}
     env:
       NO_COLOR: "1"
       PYTHONUNBUFFERED: "1"
