@@ -32,6 +32,13 @@ def each_release(name):
     return pytest.mark.parametrize("release", releases_with(name), ids=lambda folder: folder.name)
 
 
+def each_release_with_older_in_soak(name):
+    """Like `each_release`, but `make test` runs only the newest."""
+    *older, newest = releases_with(name)
+    cases = [*(pytest.param(folder, marks=pytest.mark.soak) for folder in older), newest]
+    return pytest.mark.parametrize("release", cases, ids=lambda folder: folder.name)
+
+
 def load(path):
     text = path.read_text("utf-8")
     return json.loads(text) if path.suffix == ".json" else text

@@ -27,6 +27,7 @@ from tests.compat.recordings import (
     assert_compatible,
     differences,
     each_release,
+    each_release_with_older_in_soak,
     load,
     plain,
     restore_sqlite,
@@ -77,7 +78,7 @@ async def test_postgresql_store(release, server):
             connection.execute(f"drop schema {schema} cascade")
 
 
-@each_release("mysql.sql")
+@each_release_with_older_in_soak("mysql.sql")  # all have the same schema
 @pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
 async def test_mysql_store(release, server):
     flavor, clock = server.name.partition("-")[0], ManualClock(START)
