@@ -37,10 +37,10 @@ PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
 
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
-SOAK_PARTS   := static lab tests sweep
+SOAK_PARTS   := static lab tests
 PYTHONS      := python3.12 python3.13 python3.14
 MATRIX_PARTS := $(PYTHONS) lowest rabbitmq4 fuzz
-SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab tests)
+SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),$(SOAK_PARTS))
 MATRIX := $(or $(patsubst python,$(PYTHONS),$(ONLY)),$(MATRIX_PARTS))
 
 # What has passed in the last run with this ONLY; RESUME=1 does not run it again.
@@ -108,35 +108,34 @@ test: ## Run the checks and the deterministic tests: what CI runs
 
 check: test ## The same as test
 
-# The lab mostly waits, so the sweep uses the CPU time that it leaves.
 soak: $(DEV) servers $(BUILT) $(PARSER) ## Run the long and random tests; ONLY=kafka selects, RESUME=1 continues
 	@if [ -n "$(filter python $(MATRIX_PARTS),$(ONLY))" ]; then echo "Run: make matrix ONLY=$(ONLY)" >&2; exit 2; fi
 	@$(RESTART)
-	@$(RERUN) BESIDE="$(if $(ONLY),,soak-sweep)" $(SERVERS) .ci/steps $(addprefix soak-,$(SOAK))
+	@$(RERUN) $(SERVERS) .ci/steps $(addprefix soak-,$(SOAK))
 
 soak-static: types site
 
-LAB  = $(BIN)/pytest $(RECORD) -n 2 --dist loadgroup -m "soak and lab"
-REST = $(BIN)/pytest $(RECORD) -n $(WORKERS) --dist loadgroup
+# The lab checks recovery times, so it does not share the machine with other tests.
+SOAK_EXCLUSIVE = $(BIN)/pytest $(RECORD) -m "soak and exclusive" tests/system
+SOAK_LAB       = $(BIN)/pytest $(RECORD) -m "soak and lab and not exclusive" -n 2 --dist loadgroup tests/system
+SOAK_TESTS     = $(BIN)/pytest $(RECORD) -m "soak and not lab" -n $(WORKERS) --dist loadgroup
 
 soak-lab:
-	$(LAB) tests/system
+	@$(SOAK_LAB); shared=$$?; $(SOAK_EXCLUSIVE) && exit $$shared
 
 soak-tests:
 	@.ci/debezium
-	$(REST) -m "soak and not lab and not background"
-
-soak-sweep:
-	nice -n 19 $(BIN)/pytest $(RECORD) -n 2 -m "soak and background" tests/sweep
+	@$(SOAK_TESTS)
 
 # pytest exits with 5 if it selects no test.
 soak-matching:
 	@.ci/debezium
-	@$(LAB) -k "$(ONLY)" tests/system; lab=$$?; \
-	$(REST) -m "soak and not lab" -k "$(ONLY)"; \
-	case $$lab,$$? in \
-	  0,0|0,5|5,0) ;; \
-	  5,5) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(SOAK_PARTS)."; false;; \
+	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
+	$(SOAK_EXCLUSIVE) -k "$(ONLY)"; codes=$$codes$$?; \
+	$(SOAK_TESTS) -k "$(ONLY)"; \
+	case $$codes$$? in \
+	  555) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(SOAK_PARTS)."; false;; \
+	  [05][05][05]) ;; \
 	  *) false;; \
 	esac
 
@@ -149,7 +148,7 @@ matrix-python3.12 matrix-python3.13: matrix-%:
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow and not server"
 
 matrix-python3.14: matrix-%:
-	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash"
+	POSTROOM_TEST_NEWEST=true .ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash"
 
 matrix-lowest: matrix-%:
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow"

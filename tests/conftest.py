@@ -62,18 +62,28 @@ def pytest_asyncio_loop_factories(item):
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_pycollect_makeitem():
-    """Repeat a suite under uvloop once per driver, not for its further servers and options."""
+    """Repeat a whole suite under uvloop once per driver, not for each server and option."""
     items = yield
     if not isinstance(items, list):
         return items
-    return [
-        item for item in items if not (_repeats_on_uvloop(item) and item.get_closest_marker("soak"))
-    ]
+    return [item for item in items if not _is_further_uvloop_repeat(item)]
 
 
 def pytest_itemcollected(item):
-    if _repeats_on_uvloop(item) and not item.function.__qualname__.startswith(_UVLOOP_SUBSET):
+    if _repeats_on_uvloop(item) and not _in_uvloop_subset(item):
         item.add_marker(pytest.mark.soak)
+
+
+def _is_further_uvloop_repeat(item):
+    if not _repeats_on_uvloop(item):
+        return False
+    if item.get_closest_marker("soak_except"):  # a slow driver, or a second setup
+        return not _in_uvloop_subset(item)
+    return item.get_closest_marker("soak") is not None
+
+
+def _in_uvloop_subset(item):
+    return item.function.__qualname__.startswith(_UVLOOP_SUBSET)
 
 
 def _repeats_on_uvloop(item):

@@ -194,7 +194,9 @@ async def migrate_to_this_release(deployment):
     await deployment.stop("unmigrated")
 
 
-@each_release_and_server([OLDEST, NEWEST], needed(postgresql_servers(), "PostgreSQL"))
+@each_release_and_server(
+    [OLDEST, NEWEST], needed(postgresql_servers(), "PostgreSQL", all_versions=True)
+)
 async def test_on_postgresql(server, release, old_source, tmp_path):
     with ExitStack() as stack:
         url = stack.enter_context(database(server.url))

@@ -19,8 +19,6 @@ from tests.support.postgresql import sandbox
 from tests.support.servers import needed, postgresql_servers
 
 TABLE = "create table orders (id text primary key)"
-NEWEST = {"asyncpg", "psycopg", "Session-psycopg2", "AsyncSession-asyncpg"}
-"""These run on every version of the server; it is the client that makes the difference."""
 REPEATS = {
     "Connection-psycopg2",
     "Session-psycopg",
@@ -106,14 +104,11 @@ SERVERS: list[Any] = list(needed(postgresql_servers(), "PostgreSQL"))
 def _parameters() -> list[Any]:
     """Return every kind of connection with the place where it connects to."""
     kinds = [pytest.param((kind, None), id=kind.name) for kind in SQLITE_KINDS]
-    for number, server in enumerate(SERVERS):
+    for server in SERVERS:
+        (place,) = server.values
         for kind in POSTGRESQL_KINDS:
-            if number == 0 or kind.name in NEWEST:
-                (place,) = server.values
-                marks = [*server.marks, *([pytest.mark.soak] if kind.name in REPEATS else [])]
-                kinds.append(
-                    pytest.param((kind, place), id=f"{kind.name}-{server.id}", marks=marks)
-                )
+            marks = [*server.marks, *([pytest.mark.soak] if kind.name in REPEATS else [])]
+            kinds.append(pytest.param((kind, place), id=f"{kind.name}-{server.id}", marks=marks))
     return kinds + on_servers(MYSQL_KINDS, ("pymysql", "AsyncSession-asyncmy"), lambda k: k.name)
 
 

@@ -28,11 +28,11 @@ from tests.support.servers import Server
 
 
 def _parameters() -> list[Any]:
-    """Return every kind on the first server; on the others one, for it is the client's part."""
+    """Return every kind of client on the server."""
     return [
         pytest.param((kind, server.values[0]), id=f"{kind}-{server.id}", marks=server.marks)
-        for number, server in enumerate(SERVERS)
-        for kind in (KINDS if number == 0 else ["async asyncpg"])
+        for server in SERVERS
+        for kind in KINDS
     ]
 
 

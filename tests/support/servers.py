@@ -10,6 +10,7 @@ fails if CI is true.
 
 import asyncio
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -46,6 +47,7 @@ _REDIS_DEFAULT = "redis://127.0.0.1:6379/0"
 _SERVICEBUS = "POSTROOM_TEST_SERVICEBUS"
 _SQS = "POSTROOM_TEST_SQS"
 _SNS = "POSTROOM_TEST_SNS"
+_NEWEST = "POSTROOM_TEST_NEWEST"
 _MEMORY_FOR_FILES = 8 * 1024**3
 
 
@@ -151,7 +153,7 @@ def sns_servers() -> list[Server]:
 def needed(servers: list[Server], what: str, *, all_versions: bool = False) -> list[object]:
     """Return the servers as test parameters, or one skipped parameter if there are none.
 
-    Only the first server is used in `make test`, unless `all_versions`; the rest in `make soak`.
+    Unless `all_versions`, each product has one version, and `make test` has only the first product.
     """
     marks = [pytest.mark.server]
     if not servers:
@@ -159,11 +161,23 @@ def needed(servers: list[Server], what: str, *, all_versions: bool = False) -> l
             raise pytest.UsageError(_reason(what))
         skip = pytest.mark.skip(reason=_reason(what))
         return [pytest.param(None, id=f"no-{what}", marks=[*marks, skip])]
+    if not all_versions:
+        servers = _one_version_each(servers)
     later = marks if all_versions else [*marks, pytest.mark.soak]
     return [
         pytest.param(server, id=server.name, marks=later if number else marks)
         for number, server in enumerate(servers)
     ]
+
+
+def _one_version_each(servers: list[Server]) -> list[Server]:
+    """Return each product's oldest server, or its newest if the environment asks for it."""
+    chosen: dict[str, Server] = {}
+    for server in servers:
+        product = re.sub(r"-[\d.]+$", "", server.name)
+        if product not in chosen or os.environ.get(_NEWEST) == "true":
+            chosen[product] = server
+    return list(chosen.values())
 
 
 def missing(what: str) -> NoReturn:

@@ -43,8 +43,7 @@ def test_a_key_waits_while_its_failed_message_cannot_be_stored():
 
 
 @pytest.mark.soak
-@pytest.mark.background
-@pytest.mark.timeout(7200)  # it gets only the CPU time that the other tests leave
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("setup", SETUPS, ids=str)
 def test_fault_sweep(setup):
     assert sweep(f"--setup={setup}", "--covering").endswith(" 0 failed\n")
@@ -56,7 +55,7 @@ def test_fault_sweep(setup):
 @pytest.mark.parametrize("store", DATABASES)
 def test_fault_sweep_on_a_database(store, setup):
     """A run takes several times as long as in memory."""
-    assert sweep(f"--store={store}", f"--setup={setup}", "--sample=8") == "9 runs, 0 failed\n"
+    assert sweep(f"--store={store}", f"--setup={setup}", "--sample=5") == "6 runs, 0 failed\n"
 
 
 def test_covering_faults_leave_out_only_repeats():

@@ -97,7 +97,9 @@ async def fill(url: str, schema: str, statistics: str) -> None:
 STATISTICS = ["none", "of one busy key", "of a backlog", "of today"]
 
 
-@pytest.fixture(scope="module", params=needed(postgresql_servers(), "PostgreSQL"))
+@pytest.fixture(
+    scope="module", params=needed(postgresql_servers(), "PostgreSQL", all_versions=True)
+)
 def server(request: pytest.FixtureRequest) -> Server:
     """A server."""
     server: Server = request.param

@@ -5,7 +5,7 @@ import pytest
 from postroom.lab.runner import STORM
 from postroom.lab.servers import postgresql
 from tests.support.servers import Server, needed
-from tests.system.crash.running import LONGEST, run_lab, scenarios_on
+from tests.system.crash.running import LONGEST, run_lab, scenarios_for_broker
 
 STORES = needed(
     [Server("postgresql", "postgresql")] if postgresql.installed() else [], "PostgreSQL"
@@ -14,7 +14,7 @@ STORES = needed(
 
 def lab_run(brokers):
     def decorate(test):
-        for mark in (pytest.mark.soak, pytest.mark.lab, pytest.mark.crash):
+        for mark in (pytest.mark.soak, pytest.mark.lab, pytest.mark.exclusive, pytest.mark.crash):
             test = mark(test)
         return pytest.mark.timeout(LONGEST)(pytest.mark.parametrize("broker", brokers)(test))
 
@@ -22,7 +22,7 @@ def lab_run(brokers):
 
 
 def assert_scenarios_pass(broker, store, tmp_path, *, disclaimer):
-    names = scenarios_on(broker.name)
+    names = scenarios_for_broker(broker.name)
 
     run = run_lab(
         tmp_path,

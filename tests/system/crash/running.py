@@ -22,18 +22,13 @@ LONGEST = 1500
 SERVER_PLANTS = ("by-position", "inbox-outside")
 """The bug that only a server can show, and a lost effect. test_demo.py plants the others."""
 
-_ON_EVERY_BROKER = (
-    "crash-before-settle",
-    "sigterm",
-    "peak-day",
-    "refused-for-now",
-    "consumer-before-commit",
-    "consumer-after-commit",
+_ON_EVERY_BROKER = ("crash-before-settle", "handlers-fail", "left-to-broker")
+_ON_EVERY_STORE = (
+    "commit-fails",
+    "contending-writers",
+    "late-verdict",
     "twice-in-parallel",
-    "poison",
-    "handlers-fail",
-    "left-to-broker",
-    "nothing-missing",
+    "flaky-api",
 )
 
 
@@ -79,10 +74,10 @@ def command(*arguments: str) -> Sequence[str]:
     return [sys.executable, "-m", "postroom", "lab", *arguments]
 
 
-def scenarios_on(broker: str) -> list[str]:
+def scenarios_for_broker(broker: str) -> list[str]:
     """Return the scenarios whose result depends on that broker's driver, and the storm.
 
-    The others fail a database, or a wrapper around the broker; each store runs those.
+    test_demo.py runs the others, which test the relay's and the consumer's own decisions.
     """
     own_files = {CLUSTER, PARTITIONS}  # test_lab_clusters.py, test_partition_storm.py
     selected = Plan(seed=0, store="postgresql", broker=broker).selected()
@@ -92,6 +87,12 @@ def scenarios_on(broker: str) -> list[str]:
         if scenario.needs_broker and scenario.needs_broker not in own_files
     ]
     return [*_ON_EVERY_BROKER, *specific, STORM]
+
+
+def scenarios_for_store(store: str) -> list[str]:
+    """Return the scenarios that fail that database server, or depend on its locks."""
+    selected = Plan(seed=0, store=store).selected()
+    return [*_ON_EVERY_STORE, *(scenario.name for scenario in selected if scenario.needs)]
 
 
 def start_storm(url: str, folder: Path, option: str = "--store") -> subprocess.Popen[bytes]:

@@ -30,7 +30,7 @@ from postroom.lab.servers.postgresql import installed as postgresql_installed
 from tests.brokers.redis.fixtures import do
 from tests.support.nats import sandbox
 from tests.support.servers import Server, kafka_servers, nats_servers, needed, redis_servers
-from tests.system.crash.running import LONGEST, run_lab, scenarios_on
+from tests.system.crash.running import LONGEST, run_lab, scenarios_for_broker
 
 pytestmark = [pytest.mark.soak, pytest.mark.lab, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
 
@@ -44,7 +44,7 @@ OWN = [
 
 @pytest.mark.parametrize("server", OWN)
 def test_its_scenarios_pass(server: Server, tmp_path: Path) -> None:
-    names = scenarios_on(server.name)
+    names = scenarios_for_broker(server.name)
 
     run = run_lab(
         tmp_path,

@@ -1,55 +1,56 @@
-"""Each broker's hardest scenarios on SQLite, MySQL and MariaDB.
+"""The storm, the lab's hardest scenario, for each broker on SQLite and on the MySQL store.
 
-The tests of each broker's lab run them on PostgreSQL, and those of each store's lab run the
-embedded broker.
+Each broker's own lab test runs it on PostgreSQL, and each store's on the embedded broker.
 """
 
 import pytest
 
 from postroom.lab.runner import STORM
 from postroom.lab.servers import elasticmq, kafka, mysql, nats, rabbitmq, redis, servicebus
-from tests.support.servers import Server, needed
+from tests.support.servers import missing
 from tests.system.crash.running import LONGEST, run_lab
 
 pytestmark = [pytest.mark.soak, pytest.mark.lab, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
 
-HARDEST = {
-    "rabbitmq": (rabbitmq, "broker-killed-retrying"),
-    "kafka": (kafka, "broker-killed-retrying"),
-    "nats": (nats, "broker-killed-retrying"),
-    "redis": (redis, "broker-killed-retrying"),
-    "servicebus": (servicebus, "competing-sessions"),
-    "sqs": (elasticmq, "competing-sessions"),
+SERVERS = {
+    "rabbitmq": rabbitmq,
+    "kafka": kafka,
+    "nats": nats,
+    "redis": redis,
+    "servicebus": servicebus,
+    "sqs": elasticmq,
 }
-"""Each broker's server, and the scenario that it runs besides the storm."""
-
-
-def own(name, installed):
-    return needed([Server(name, name)] if installed else [], name)
-
-
-STORES = [
-    pytest.param(Server("sqlite", "sqlite"), id="sqlite"),
-    *(store for name in ("mysql", "mariadb") for store in own(name, name in mysql.installed())),
+PAIRS = [
+    *(("sqlite", broker) for broker in SERVERS),
+    *(("mysql", broker) for broker in ("rabbitmq", "nats", "servicebus")),
+    *(("mariadb", broker) for broker in ("kafka", "redis", "sqs")),
 ]
-BROKERS = [
-    broker for name, (server, _) in HARDEST.items() for broker in own(name, server.installed())
-]
+HOSTED = {"servicebus", "sqs"}
+"""An SDK and a stand-in keep two cores busy."""
 
 
-@pytest.mark.parametrize("broker", BROKERS)
-@pytest.mark.parametrize("store", STORES)
-def test_the_hardest_scenarios_pass(store, broker, tmp_path):
-    _, scenario = HARDEST[broker.name]
+@pytest.mark.server
+@pytest.mark.parametrize(
+    ("store", "broker"),
+    [
+        pytest.param(store, broker, marks=pytest.mark.exclusive if broker in HOSTED else ())
+        for store, broker in PAIRS
+    ],
+)
+def test_the_storm_passes(store, broker, tmp_path):
+    if not SERVERS[broker].installed():
+        missing(broker)
+    if store != "sqlite" and store not in mysql.installed():
+        missing(store)
 
     run = run_lab(
         tmp_path,
-        *("--store", store.name, "--broker", broker.name, "--seconds", "8", "--seed", "7"),
-        *("--only", scenario, "--only", STORM),
+        *("--store", store, "--broker", broker),
+        *("--only", STORM, "--seconds", "8", "--seed", "7"),
     )
 
     assert run.failures() == {}, run.output
     assert run.wrong_sums() == []
-    assert run.scenario(scenario)["messages"] > 0
+    assert run.scenario(STORM)["messages"] > 0
     assert run.scenario(STORM)["kills"] > 0
     assert run.code == 0

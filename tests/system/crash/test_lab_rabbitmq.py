@@ -33,7 +33,7 @@ from tests.system.crash.running import (
     Run,
     lives,
     run_lab,
-    scenarios_on,
+    scenarios_for_broker,
     start_storm,
     wait_until,
 )
@@ -51,7 +51,7 @@ OWN = needed(
     "RabbitMQ and PostgreSQL",
 )
 NAMED = needed(rabbitmq_servers(), "RabbitMQ")
-NAMES = scenarios_on("rabbitmq")
+NAMES = [*scenarios_for_broker("rabbitmq"), "twice-in-parallel"]
 
 
 @pytest.fixture(scope="module", params=OWN)

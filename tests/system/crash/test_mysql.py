@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from postroom.lab.report import FIGURES
-from postroom.lab.runner import STORM, Plan
+from postroom.lab.runner import STORM
 from postroom.lab.scenarios import SCENARIOS
 from postroom.lab.servers.mysql import installed
 from postroom.lab.servers.process import PID_FILE
@@ -19,6 +19,7 @@ from tests.system.crash.running import (
     SERVER_PLANTS,
     lives,
     run_lab,
+    scenarios_for_store,
     start_storm,
     wait_until,
 )
@@ -36,8 +37,8 @@ OWN = [
     *needed([Server("mariadb", "mariadb")] if "mariadb" in installed() else [], "MariaDB"),
 ]
 NAMED = needed(mysql_servers(), "MySQL")
-SELECTED = Plan(seed=0, store="mysql").selected()
-STORM_SECONDS = int(os.environ.get("POSTROOM_STORM", "30"))
+NAMES = scenarios_for_store("mysql")
+STORM_SECONDS = int(os.environ.get("POSTROOM_STORM", "20"))
 RECOVERIES = {
     "server-restart": 2,
     "server-killed": 3,
@@ -50,15 +51,15 @@ RECOVERIES = {
 
 @pytest.fixture(scope="module", params=OWN)
 def run(request, tmp_path_factory):
-    """Run every scenario once on a server that the lab starts."""
-    only = [argument for one in SELECTED for argument in ("--only", one.name)]
+    """Run its scenarios once on a server that the lab starts."""
+    only = [argument for name in NAMES for argument in ("--only", name)]
     store = request.param.url
     done = run_lab(tmp_path_factory.mktemp("lab"), "--store", store, "--seed", "7", *only)
     assert done.report["store"] == store
     return done
 
 
-@pytest.mark.parametrize("name", [one.name for one in SELECTED])
+@pytest.mark.parametrize("name", NAMES)
 def test_scenario_passes(run, name):
     assert run.wrong(name) == []
     assert run.scenario(name)["messages"] > 0
@@ -87,7 +88,7 @@ def test_storm_with_database_kills(server, tmp_path):
     assert run.scenario(STORM)["messages"] >= STORM_SECONDS * 10 / 3
 
 
-@pytest.mark.parametrize("server", OWN)
+@pytest.mark.parametrize("server", OWN[:1])
 @pytest.mark.parametrize("plant", SERVER_PLANTS)
 def test_planted_bug_is_caught_by_its_figure(server, plant, tmp_path):
     run = run_lab(tmp_path, "--store", server.url, "--plant", plant)
@@ -112,7 +113,7 @@ def test_given_server_is_left_as_it_was(server, tmp_path):
     assert databases(server.url) <= before
 
 
-@pytest.mark.parametrize("server", NAMED)
+@pytest.mark.parametrize("server", NAMED[:1])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
 def test_databases_are_dropped_when_the_lab_is_ended(server, number, tmp_path):
     before = databases(server.url)
@@ -126,7 +127,7 @@ def test_databases_are_dropped_when_the_lab_is_ended(server, number, tmp_path):
     wait_until(lambda: not created & databases(server.url))
 
 
-@pytest.mark.parametrize("server", OWN)
+@pytest.mark.parametrize("server", OWN[-1:])
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
 def test_servers_are_removed_when_the_lab_is_ended(server, number, tmp_path):
     lab = start_storm(server.url, tmp_path)

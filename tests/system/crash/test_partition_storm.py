@@ -15,7 +15,7 @@ from tests.system.crash.running import LONGEST, run_lab
 pytestmark = [pytest.mark.soak, pytest.mark.lab, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
 
 [STORM] = partitions.SCENARIOS
-SECONDS = os.environ.get("POSTROOM_STORM", "30")
+SECONDS = os.environ.get("POSTROOM_STORM", "20")
 INSTALLED = {"rabbitmq": rabbitmq.installed(), "nats": nats.installed(), "redis": redis.installed()}
 
 

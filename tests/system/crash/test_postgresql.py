@@ -13,7 +13,6 @@ import pytest
 from postroom.lab import runner
 from postroom.lab.faults.planted_bugs import PLANTS
 from postroom.lab.report import FIGURES
-from postroom.lab.runner import Plan
 from postroom.lab.scenarios import SCENARIOS
 from postroom.lab.servers.postgresql import PID_FILE, installed
 from tests.support.servers import Server, missing, needed, postgresql_servers
@@ -23,6 +22,7 @@ from tests.system.crash.running import (
     Run,
     lives,
     run_lab,
+    scenarios_for_store,
     start_storm,
     wait_until,
 )
@@ -37,14 +37,14 @@ pytestmark = [
 
 OWN = needed([Server("own", "postgresql")] if installed() else [], "PostgreSQL")
 NAMED = needed(postgresql_servers()[:1], "PostgreSQL")
-NAMES = [*(one.name for one in Plan(seed=0, store="postgresql").selected()), runner.STORM]
+NAMES = [*scenarios_for_store("postgresql"), runner.STORM]
 RETURNS = {"server-restart": 2, "server-killed": 3, "failover": 4, "read-only": 1}
 """How often a server comes back in a scenario."""
 
 
 @pytest.fixture(scope="module", params=OWN)
 def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Run:
-    """Run everything once on a server of the lab's own, with a short storm."""
+    """Run its scenarios once on a server of the lab's own, with a short storm."""
     only = [argument for name in NAMES for argument in ("--only", name)]
     return run_lab(
         tmp_path_factory.mktemp("lab"),

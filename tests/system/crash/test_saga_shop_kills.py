@@ -15,8 +15,14 @@ from tests.support.waiting import until
 from tests.system.matrix import brokers
 from tests.system.matrix.site import pairs
 
-# `lab`: orders arrive at a fixed rate and time out after ten seconds, so it needs every core.
-pytestmark = [pytest.mark.soak, pytest.mark.lab, pytest.mark.crash, pytest.mark.timeout(600)]
+# Orders arrive at a fixed rate and time out after ten seconds, so it needs every core.
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.lab,
+    pytest.mark.exclusive,
+    pytest.mark.crash,
+    pytest.mark.timeout(600),
+]
 
 SEED = int(os.environ.get("POSTROOM_STORM_SEED", "1"))
 KILLS = 15
@@ -98,17 +104,8 @@ async def storm(shop, kills):
     return initial
 
 
-@pytest.mark.parametrize(
-    "shop",
-    pairs(
-        "sqlite-embedded",
-        "postgresql-rabbitmq",
-        "postgresql-kafka",
-        "postgresql-nats",
-        "postgresql-redis",
-    ),
-    indirect=True,
-)
+# The saga is the same on every broker, and each broker has its storm.
+@pytest.mark.parametrize("shop", pairs("sqlite-embedded", "postgresql-rabbitmq"), indirect=True)
 async def test_every_order_ends_and_stock_and_money_add_up(shop):
     initial = await storm(shop, KILLS)
 
