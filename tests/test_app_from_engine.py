@@ -153,6 +153,7 @@ put()
 """
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_a_forked_child_uses_its_own_connections(postgresql):  # noqa: F811
     printed = subprocess.check_output([sys.executable, "-uc", FORKING, postgresql], text=True)

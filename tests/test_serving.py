@@ -109,6 +109,7 @@ SERVING = dedent("""
 """)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(("wish", "code", "said"), [(1000, 0, "ended\n"), (0, -2, "")])
 def test_serve_takes_two_signals_at_once_for_one(wish: int, code: int, said: str) -> None:
     """Also where it has returned by then; a later one has its usual effect."""

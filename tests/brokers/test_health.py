@@ -110,7 +110,7 @@ async def broker(request: pytest.FixtureRequest) -> AsyncIterator[tuple[str, str
             forget(server.url, prefix)
 
 
-@pytest.mark.soak_cases(("nats", "silence"), ("rabbitmq", "refuse"), ("redis", "silence"))
+@pytest.mark.soak
 @pytest.mark.parametrize("cut", [Proxy.refuse, Proxy.silence])
 async def test_a_broker_that_is_cut_off_is_told_until_it_is_back(
     broker: tuple[str, str], cut: Callable[[Proxy], None]

@@ -88,6 +88,7 @@ async def relaying(shop: Shop) -> AsyncIterator[None]:
             yield
 
 
+@pytest.mark.soak
 async def test_one_broker_falls_silent_and_the_other_goes_on(
     tmp_path: Path, rabbit: Sandbox, proxy: Proxy, log: kafka.Sandbox
 ) -> None:

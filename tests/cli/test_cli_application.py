@@ -132,6 +132,7 @@ def test_a_wrong_pyproject_entry_is_not_ignored(project, tmp_path):
     assert run("init --help").code == 0
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("naming", ["--app own_app:outboxes", "own_app:billing"])
 def test_a_consumer_of_one_outbox_runs_beside_all_of_them(project, naming):
     run = project(MANY)

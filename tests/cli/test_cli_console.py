@@ -35,6 +35,7 @@ def client():
     return httpx.Client(follow_redirects=True, timeout=60, trust_env=False)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_the_demo_leaves_no_files(empty_shop, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(empty_shop.path))
@@ -46,6 +47,7 @@ def test_the_demo_leaves_no_files(empty_shop, monkeypatch):
     assert not list(empty_shop.path.iterdir())
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 def test_a_shared_read_only_console(shop):
     (dead,) = shop.dead(1)

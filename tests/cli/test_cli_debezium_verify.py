@@ -230,6 +230,7 @@ def test_waiting_fails_until_the_skipped_row_is_published(site):
     assert "are in Kafka" in site.cli(*WAIT).out
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("setting", ["role=pg_read_all_data", "default_transaction_read_only=on"])
 def test_a_read_only_wait_finds_the_skipped_row(site, setting):
     read_only = f"{site.url}?options={quote(f'-c{setting}')}"
@@ -268,7 +269,7 @@ def test_a_verified_row_is_pruned_without_its_record(site):
     assert "external" not in pruned.err
 
 
-@pytest.mark.soak_except("False", "config0")
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("config", "reason"),
     [
@@ -437,6 +438,7 @@ def test_the_first_prune_warns_of_an_overdue_row(site):
     assert "Kafka does not have them" in errors(site.cli("prune"))
 
 
+@pytest.mark.soak
 def test_a_strict_store_needs_an_applications_desk(site, caplog):
     site.set_verify_external("true")
     site.skip_one()

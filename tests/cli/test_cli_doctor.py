@@ -188,6 +188,7 @@ def test_the_variable_of_a_further_broker_is_named(shop: Shop) -> None:
     assert "set POSTROOM_BROKERS__AUDIT if another is meant" in found["cure"]
 
 
+@pytest.mark.soak
 def test_the_topics_of_a_consumer_are_looked_at(shop: Shop) -> None:
     """The embedded broker keeps what was handled for a day, unless it is told otherwise."""
     (shop.path / "checked.py").write_text(

@@ -223,6 +223,7 @@ def test_a_broker_that_cannot_be_used_is_a_warning(shop):
     assert (done.code, "its dead letters are left out" in done.err) == (0, True)
 
 
+@pytest.mark.soak
 def test_a_dead_letter_in_rabbitmq_is_found_and_replayed(shop, rabbitmq, monkeypatch):
     path = "amqp_billing:consumer"
     monkeypatch.setenv("POSTROOM_BROKER", rabbitmq)

@@ -55,6 +55,7 @@ def exists(path: Path) -> None:
         time.sleep(0.01)
 
 
+@pytest.mark.soak
 def test_ready_goes_red_first_and_what_has_begun_is_ended(shop: Shop) -> None:
     """A probe that comes while the process ends is told so, and that it lives."""
     (shop.path / "slow.py").write_text(SLOW)
@@ -96,6 +97,7 @@ def test_a_relay_without_its_broker_is_live_and_not_ready(shop: Shop) -> None:
     assert (live, process.returncode) == (200, 0)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
 def test_a_relay_waits_for_a_database_that_starts_later(shop: Shop, server: Server) -> None:
     """And is not ready meanwhile; what no waiting can cure ends it."""
@@ -161,6 +163,7 @@ def test_the_monitor_prints_its_files_without_any_database(empty_shop: Shop) -> 
     assert not list(empty_shop.path.iterdir())
 
 
+@pytest.mark.soak
 def test_the_monitor_answers_while_the_database_is_down_and_shows_no_password(shop: Shop) -> None:
     store = f"postgresql://ann:s3cr3t@127.0.0.1:{free_port()}/shop"
     process = shop.process("monitor", "--health", "127.0.0.1:0", POSTROOM_STORE=store)

@@ -26,7 +26,7 @@ APP = dedent("""
 """)
 
 
-@pytest.mark.soak_except("uvloop")
+@pytest.mark.soak
 @pytest.mark.parametrize(("flags", "loop"), [((), "uvloop"), (("--loop", "asyncio"), "asyncio")])
 def test_handlers_run_on_the_chosen_loop(shop, flags, loop):
     (shop.path / "loops.py").write_text(APP)

@@ -303,6 +303,7 @@ def test_prune_covers_all_outboxes(tenants):
     assert (ended.code, ended.json["sent"], ended.json["outboxes"]["acme"]["sent"]) == (3, 3, 2)
 
 
+@pytest.mark.soak
 def test_topology_creates_a_queue_for_each_tenant(tenants, rabbitmq):
     def cli(*args):
         return tenants.cli(*args, "tenants:billing", "--json", POSTROOM_BROKER=rabbitmq)
@@ -320,6 +321,7 @@ def test_topology_creates_a_queue_for_each_tenant(tenants, rabbitmq):
     assert [one["group"] for one in status["broker"]["queues"]] == ["billing@bolt"]
 
 
+@pytest.mark.soak
 def test_more_schemas_than_are_worked_on_at_once(tenants, postgresql):
     names = [f"tenant{number}" for number in range(10)]
     discover(tenants, **{name: f"{postgresql}?schema={name}" for name in names})
@@ -338,7 +340,7 @@ async def read_until(stream, pattern):
     raise AssertionError(f"the command ended without {pattern}")
 
 
-@pytest.mark.soak_except("relay")
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("command", "series"),
     [
@@ -370,6 +372,7 @@ async def test_a_service_picks_up_a_new_tenant(tenants, command, series):
     assert process.returncode == 0
 
 
+@pytest.mark.soak
 async def test_watch_shows_the_totals_of_all_outboxes(tenants):
     put("acme")
     with tenants.process("status", "--watch", "0.1") as process:

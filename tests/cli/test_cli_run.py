@@ -117,6 +117,7 @@ def test_a_consumer_outside_the_local_routes_is_warned_of_a_new_broker(shop, com
     assert "no broker is configured" in shop.cli(command, *RUN[1:], "--until-empty").err
 
 
+@pytest.mark.soak
 def test_until_empty_follows_messages_between_outboxes_and_names_a_broken_one(tenants):
     (tenants.path / "tenants.py").write_text(TENANTS + SIGN_UP)
     del sys.modules["tenants"]

@@ -184,7 +184,7 @@ def test_a_relay_stops_in_time_and_with_0(shop: Shop, kind: signal.Signals) -> N
     assert not shop.cli("status", "--json").json["relays"]
 
 
-@pytest.mark.soak_except("2>/dev/full")
+@pytest.mark.soak
 @pytest.mark.parametrize("errors", ["2>/dev/full", "2>&-", "2>&1 | true"])
 async def test_a_relay_that_cannot_log_stops_as_well(shop: Shop, errors: str) -> None:
     """Its disk is full, or whoever read its log has died."""
@@ -205,6 +205,7 @@ async def test_a_relay_that_cannot_log_stops_as_well(shop: Shop, errors: str) ->
     assert not await asyncio.to_thread(relays)
 
 
+@pytest.mark.soak
 def test_two_signals_at_once_are_one(shop: Shop) -> None:
     """Coreutils' `timeout` signals the process and its group."""
     process = shop.process("relay", "--json")
@@ -242,7 +243,7 @@ AGAIN = dedent("""
 """)
 
 
-@pytest.mark.soak_cases("0-15", "1000-2")
+@pytest.mark.soak
 @pytest.mark.parametrize("kind", [signal.SIGTERM, signal.SIGINT])
 @pytest.mark.parametrize("wish", [0, 1000])
 def test_a_later_second_signal_ends_at_once_whatever_runs(kind: signal.Signals, wish: int) -> None:
@@ -377,6 +378,7 @@ def test_a_wrong_path_is_explained(shipping: Shop, path: str, expected: str, mon
     assert ("the same command with --debug shows the traceback" in err) == ("importing" in expected)
 
 
+@pytest.mark.soak
 def test_a_consumer_without_handlers_ends_with_2(shipping: Shop) -> None:
     (shipping.path / "idle.py").write_text(SHIPPING.partition("@shipping.on")[0])
 
@@ -386,7 +388,7 @@ def test_a_consumer_without_handlers_ends_with_2(shipping: Shop) -> None:
     assert "has no handlers" in err
 
 
-@pytest.mark.soak_except("n", "y")
+@pytest.mark.soak
 @pytest.mark.parametrize(("answer", "code"), [("y", 0), ("n", 5), ("", 5), ("\x04", 5)])
 def test_a_person_at_a_terminal_is_asked(shop: Shop, answer: str, code: int) -> None:
     shop.dead(2)

@@ -60,6 +60,7 @@ def test_a_signal_lets_a_command_clean_up(shop, args, number):
     assert command(shop, patch, *args.split()) == (128 + number, "cleaned up")
 
 
+@pytest.mark.soak
 def test_a_later_second_signal_ends_the_process(shop):
     patch = """
         runtime._DUPLICATE_WINDOW = -1
@@ -69,6 +70,7 @@ def test_a_later_second_signal_ends_the_process(shop):
     assert command(shop, patch, "status") == (-signal.SIGTERM, "")
 
 
+@pytest.mark.soak
 def test_sighup_stays_ignored_under_nohup(shop):
     patch = """
         signal.signal(signal.SIGHUP, signal.SIG_IGN)
@@ -78,6 +80,7 @@ def test_sighup_stays_ignored_under_nohup(shop):
     assert command(shop, patch, "status") == (128 + signal.SIGTERM, "cleaned up")
 
 
+@pytest.mark.soak
 def test_sigterm_ends_a_command_that_waits_for_confirmation(shop):
     shop.reject("billing", shop.order(), file="postroom-broker.db")
     patch = """

@@ -82,7 +82,7 @@ def sent_to(*topics):
     return [Message(type=topic, topic=topic, key="42", payload=b"{}") for topic in topics]
 
 
-@pytest.mark.soak_cases("nats")
+@pytest.mark.soak
 @pytest.mark.parametrize(("kind", "server"), BROKERS)
 def test_a_new_handler_receives_its_type_without_topology_apply(shop, kind, server):
     with place(kind, server, shop.path) as where:
@@ -170,6 +170,7 @@ def test_doctor_compares_a_raised_payload_limit_with_the_brokers(empty_shop):
     assert "max_message_bytes" in lower.out
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("server", KAFKA)
 def test_a_dead_letter_from_kafka_shows_partition_and_offset(shop, server):
     with place("kafka", server, shop.path) as where:
@@ -182,6 +183,7 @@ def test_a_dead_letter_from_kafka_shows_partition_and_offset(shop, server):
     assert "offset 0" in shown
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("named", [False, True])
 def test_a_database_server_without_a_broker_is_reported(empty_shop, postgresql, named, caplog):
     environ = {"POSTROOM_STORE": postgresql}
@@ -215,6 +217,7 @@ def test_doctor_reports_schema_drift(shop, postgresql):
     assert "postroom_outbox_ready" in done.out
 
 
+@pytest.mark.soak
 def test_sigterm_ends_a_process_whose_handler_never_returns(shop):
     shop.put(shop.order())
     assert shop.cli("relay", "--until-empty").code == 0

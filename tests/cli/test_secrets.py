@@ -172,6 +172,7 @@ def test_what_goes_well_tells_no_secret(
     assert SECRET not in told(shop, *ended)
 
 
+@pytest.mark.soak
 def test_no_error_of_the_broker_tells_a_secret(
     empty_shop: Shop, store: Secretive, broker: Secretive
 ) -> None:
@@ -180,6 +181,7 @@ def test_no_error_of_the_broker_tells_a_secret(
         _fails(empty_shop, store.url, address)
 
 
+@pytest.mark.soak
 def test_no_error_of_the_store_tells_a_secret(
     empty_shop: Shop, store: Secretive, broker: Secretive
 ) -> None:

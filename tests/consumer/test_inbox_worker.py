@@ -172,6 +172,7 @@ async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeyp
     assert bool(billing.count(events.Held)) == (max_rows < len(placed))
 
 
+@pytest.mark.soak
 async def test_a_key_with_a_large_backlog_does_not_hide_the_rest_of_its_lane(billing, monkeypatch):
     monkeypatch.setattr(inbox_worker, "_MAX_ROWS", 128)
     # As with the defaults, one release is smaller than the lane's share.

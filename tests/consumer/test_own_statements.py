@@ -112,6 +112,7 @@ async def test_a_frozen_peer_delays_only_its_keys_on_postgresql(server, kind, mo
             await check_frozen_peer(billing, peer, mode, batch)
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize("server", MYSQL)
 @pytest.mark.parametrize(("kind", "mode", "batch"), frozen_peer_cases(MYSQL_KINDS, {1}))
@@ -135,6 +136,7 @@ async def test_a_write_that_does_not_return_makes_the_process_not_ready(server, 
         assert billing.effects() == [("ann", 1)]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("server", MYSQL)
 @pytest.mark.parametrize("mode", ["direct", pytest.param("store-first", marks=pytest.mark.soak)])
 async def test_a_message_over_max_allowed_packet_is_dead_in_the_broker(server, mode):

@@ -91,8 +91,7 @@ def follow(page: Iterable[Block], folder: Path) -> None:
             assert block.language == "text", "a block that is neither saved nor run"
 
 
-# A guide starts a process per command, and each command has tests of its own.
-@pytest.mark.soak_except("docs/tutorial.md")
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(
@@ -171,6 +170,7 @@ def test_a_first_application_on_servers(name, postgresql, rabbitmq, tmp_path, mo
     )
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "page",
     ["docs/guides/sqlalchemy.md", "docs/guides/cloudevents.md", "docs/reference/operations.md"],
@@ -192,6 +192,7 @@ def test_program_and_its_output(page: str, tmp_path: Path) -> None:
     assert matches(shown.text, run.stdout), run.stdout + run.stderr
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("page", ["docs/guides/testing.md"])
 def test_the_tests_of_a_guide_pass(page: str, tmp_path: Path) -> None:
     for block in blocks(page):

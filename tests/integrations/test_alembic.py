@@ -393,6 +393,7 @@ def test_a_transaction_of_env_py_is_not_committed(on_postgresql, caplog):
     project.assert_current()
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     "select",
     [

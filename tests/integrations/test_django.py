@@ -100,6 +100,7 @@ class Site:
         assert int(re.search(r"Ran (\d+) tests", printed)[1]) > 10
 
 
+@pytest.mark.soak
 def test_planted_dual_writes_and_repeated_effects(tmp_path):
     Site(tmp_path, POSTROOM={"celery": "shop.effect_cases:celery"}).run_cases("effect_cases.py")
 
@@ -185,6 +186,7 @@ def test_cases_on_mysql(tmp_path, case):
         Site(tmp_path, default, pymysql=client == "pymysql").run_cases("cases_*.py")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("case", on_servers(["mysqlclient"], ["mysqlclient"]))
 def test_migrate_on_mysql_finishes_an_interrupted_run(tmp_path, case):
     with mysql.database(case[1].url) as url:
@@ -333,6 +335,7 @@ def test_store_connects_as_django_does(tmp_path, postgresql):
             admin.execute(f'drop owned by {owner}; drop role "{user}", {owner}')
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [

@@ -240,6 +240,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.soak
 async def test_workers_share_counters_but_do_not_add_up_gauges(system, tmp_path):
     await system.dead()
     (tmp_path / "metrics").mkdir()

@@ -160,6 +160,7 @@ async def test_a_timeline_reads_no_dead_letters_that_cannot_have_the_message(sys
     assert [[one.code for one in each] for each in found] == [[], [], ["broker_not_read"]]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("server", RABBITMQ)
 @pytest.mark.parametrize("queue_type", ["classic", pytest.param("quorum", marks=pytest.mark.soak)])
 async def test_rabbitmq(server, queue_type, tmp_path, monkeypatch):

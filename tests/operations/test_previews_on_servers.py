@@ -57,6 +57,7 @@ async def apply_twice(one, other, run, served):
     assert [each.count for each in await Operations(one).audit()] == [5] * len(ACTIONS)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
 async def test_on_postgresql(server, served):
     url, schema = server.url, f"previews_{uuid4().hex[:8]}"

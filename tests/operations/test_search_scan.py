@@ -111,6 +111,7 @@ async def all_pages(operations, search, *, quick):
         assert len(page.entries) == 12 or "search_paused" in notices
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.soak) for n in (1, 2, 3))])
 async def test_no_match_is_left_out_without_a_notice(postroom, monkeypatch, seed):
     monkeypatch.setattr("postroom.operations.search._QUICK_SECONDS", 60 * (seed % 2))

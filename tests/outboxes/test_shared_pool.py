@@ -89,6 +89,7 @@ def server(request):
         yield Server(url)
 
 
+@pytest.mark.soak
 async def test_many_schemas_share_few_connections_and_close_them(server):
     names = [f"tenant_{number}" for number in range(POOL_SIZE + 4)]
 

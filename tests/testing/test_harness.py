@@ -156,6 +156,7 @@ def test_the_test_may_have_its_own_engine(place, engine):
     assert (place.orders(), app.store.name) == (["1"], "postgresql")
 
 
+@pytest.mark.soak
 def test_with_a_memory_store_and_an_endless_chain():
     app = Postroom(Settings(), store=MemoryStore())
     billing = app.consumer("billing", begin=app.store.begin)

@@ -28,6 +28,7 @@ async def rows(store, *states, key=None):
     return await store.find(Query(states=states, key=key), limit=1000)
 
 
+@pytest.mark.soak
 async def test_it_starts_with_failures_that_an_operator_can_resolve(tmp_path, monkeypatch, caplog):
     (tmp_path / "postroom.toml").write_text("not TOML")
     monkeypatch.chdir(tmp_path)
@@ -102,6 +103,7 @@ async def test_pruning_deletes_finished_work_and_keeps_the_failures(tmp_path, mo
         assert await dead_counts(shop) == failures
 
 
+@pytest.mark.soak
 def test_it_needs_no_other_extra():
     others = ("postroom.lab", "typer", "rich", "sqlalchemy")
     program = f"import sys, postroom.web.demo; print([m for m in {others} if m in sys.modules])"

@@ -15,6 +15,7 @@ from tests.support import rabbitmq
 from tests.web.visitor import LISTS, console_of, visiting
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("server", RABBITMQ)
 async def test_only_a_post_reads_them(server, tmp_path, monkeypatch):
     monkeypatch.setattr(actions, "_FIRST_WAIT", 60)

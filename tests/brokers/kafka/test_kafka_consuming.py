@@ -172,6 +172,7 @@ async def test_a_retry_holds_its_key_and_no_other(broker: KafkaBroker, topic: st
             await one.ack()
 
 
+@pytest.mark.soak
 async def test_far_more_than_fits_flows_past_a_held_key(broker: KafkaBroker, topic: str) -> None:
     """The partition is paused and resumed, and nothing is lost or out of order."""
     names = [str(number) for number in range(5000)]

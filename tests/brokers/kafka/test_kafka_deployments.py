@@ -34,6 +34,7 @@ async def rejected(broker, log, value, *, config=None, header=b"7"):
     return everything(log.servers, f"{log.prefix}billing.dead")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("value", "config"), [(b"x" * 2_000_000, None), (NOISE, LARGE)], ids=["gzip", "large topic"]
 )
@@ -43,6 +44,7 @@ async def test_a_large_record_is_dead_lettered_whole(kafka_client, log, value, c
     assert (letter.key(), letter.value(), letter.headers()[0]) == (b"k", value, ("tenant", b"7"))
 
 
+@pytest.mark.soak
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "header",

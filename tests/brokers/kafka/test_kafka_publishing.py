@@ -77,6 +77,7 @@ async def test_no_topic_is_made_by_a_publish(broker: KafkaBroker, log: Sandbox) 
     assert kinds(await outcome(broker, message("a", topic=missing))) == [RefusedForNow]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("hurried", [False, True])
 async def test_a_deleted_topic_is_refused_and_used_again_once_it_is_back(
     broker: KafkaBroker, log: Sandbox, topic: str, hurried: bool
@@ -179,6 +180,7 @@ async def test_a_refused_batch_is_not_overtaken_by_the_next(
     assert ids(log.servers, topic) == ["first", *(str(n) for n in range(320))]
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("full_batches")
 async def test_what_a_producer_takes_no_more_was_not_sent(
     broker: KafkaBroker, log: Sandbox, topic: str

@@ -151,6 +151,7 @@ def _tls(folder: Path, more: str = "") -> str:
     }}"""
 
 
+@pytest.mark.soak
 @pytest.mark.usefixtures("own")
 @pytest.mark.parametrize("more", ["", "handshake_first: true"])
 async def test_over_tls(client: Client, folder: Path, more: str) -> None:

@@ -83,6 +83,7 @@ async def test_tls_verifies_the_server_name(folder, name, expected):
             await broker.ping()
 
 
+@pytest.mark.soak
 async def test_a_cluster_list_fails_over(rabbit, exchange):
     real = urlsplit(rabbit.url)
     with Proxy("127.0.0.1", real.port) as first, Proxy("127.0.0.1", real.port) as second:

@@ -174,6 +174,7 @@ async def give_up(url: str, exchange: str, group: str) -> None:
             await (await anext(deliveries)).reject("no such customer")
 
 
+@pytest.mark.soak
 def test_the_queue_of_a_consumer_is_seen_by_its_name(
     shop: Shop, rabbit: Sandbox, exchange: str
 ) -> None:
@@ -206,6 +207,7 @@ def test_the_queue_of_a_consumer_is_seen_by_its_name(
     assert unknown.code == 4
 
 
+@pytest.mark.soak
 def test_the_database_names_the_consumers_that_worked_here(
     shop: Shop, rabbit: Sandbox, exchange: str
 ) -> None:
@@ -241,6 +243,7 @@ def test_the_database_names_the_consumers_that_worked_here(
     assert still.json["problems"] == ["group billing: 1 message and no consumer is alive"]
 
 
+@pytest.mark.soak
 def test_until_empty_waits_for_the_retries_of_the_broker(
     shop: Shop, quiet: Sandbox, exchange: str
 ) -> None:

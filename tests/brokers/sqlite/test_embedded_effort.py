@@ -65,6 +65,7 @@ def delayed_keys(connection: sqlite3.Connection, count: int) -> None:
         deliveries.retry(connection, BILLING, handed, free_at=HOUR, reason="not yet")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("fill", [backlog, one_blocked_key, delayed_keys])
 def test_the_effort_is_the_same_with_fifty_times_as_much(
     tmp_path: Path, fill: Callable[[sqlite3.Connection, int], None]
@@ -90,6 +91,7 @@ def test_a_new_group_of_a_long_key_is_set_up_in_one_pass(tmp_path: Path) -> None
     assert handed.message.id == "0"
 
 
+@pytest.mark.soak
 def test_the_page_shows_a_program_that_runs(tmp_path: Path) -> None:
     page = (ROOT / "docs" / "drivers" / "embedded-broker.md").read_text()
     program = page.split('```python title="hello_broker.py"\n', 1)[1].split("```", 1)[0]

@@ -41,6 +41,7 @@ loop.run_until_complete(main())
 """
 
 
+@pytest.mark.soak
 def test_drivers_import_and_the_embedded_broker_works_without_unix(path):
     done = subprocess.run(
         [sys.executable, "-c", WITHOUT_UNIX, path], capture_output=True, text=True, check=False

@@ -32,6 +32,7 @@ async def dead_ids(broker):
     return [letter.message.id for letter in await broker.dead_letters("billing")]
 
 
+@pytest.mark.soak
 async def test_an_operator_counts_discards_and_replays(sqs):
     names = list("abcdefghijkl")
     await reject_each(await sqs.broker("billing"), *(message(name, "k") for name in names))
@@ -136,6 +137,7 @@ async def test_letters_that_another_program_hides_are_reported(sqs, monkeypatch,
     assert "returned 1 of about 2" in caplog.text
 
 
+@pytest.mark.soak
 async def test_a_foreign_message_at_both_limits_survives(sqs):
     broker = await sqs.broker("billing")
     sqs.sqs.send_message(

@@ -286,6 +286,7 @@ def test_a_planted_mistake_in_a_query_is_found(checker, name, right, wrong, prob
         checker.check(sent(SQL[name].replace(right, wrong), values_of(name)))
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize(
     ("right", "wrong", "problem"),
     [

@@ -84,6 +84,7 @@ async def test_a_server_that_is_not_there_is_told_and_may_come(
     await store.close()
 
 
+@pytest.mark.soak
 async def test_a_wire_cut_without_a_word_hangs_nobody(sandbox: StoreFixture, proxy: Proxy) -> None:
     store = await sandbox.store(impatient=True, url=through(proxy, sandbox))
     lanes = await lease(store)
@@ -161,6 +162,7 @@ async def test_a_server_that_was_away_is_used_again(how: str) -> None:
         server.remove()
 
 
+@pytest.mark.soak
 def test_a_killed_server_leaves_no_process_behind() -> None:
     """Not one either that is nobody's child any more: it would keep the next from starting."""
     if not installed():

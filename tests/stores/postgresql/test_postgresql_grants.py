@@ -292,6 +292,7 @@ async def test_a_writer_cannot_read_what_others_wrote(staff: RestrictedRole) -> 
             )
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("staff", ["desk"], indirect=True)
 async def test_a_role_without_access_to_failures_still_prunes(staff: RestrictedRole) -> None:
     await staff.change(Right(role="desk", what="all", on="postroom_failure"), "revoke")
@@ -300,6 +301,7 @@ async def test_a_role_without_access_to_failures_still_prunes(staff: RestrictedR
     assert await desk.prune(sent_before=now, inbox_before=now, limit=1, **ADA) == (0, 0)
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("staff", ["relay"], indirect=True)
 async def test_a_role_that_may_not_apply_optional_migrations_still_starts(
     staff: RestrictedRole, caplog: pytest.LogCaptureFixture

@@ -130,6 +130,7 @@ async def test_without_a_reason_nothing_is_searched(sandbox: StoreFixture, seen:
     assert len(seen["blocked-keys"]) == 1
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("plants", [(), (FROM_THE_START,)], ids=["as it is", "from the start"])
 async def test_a_release_does_not_walk_over_what_vacuum_must_keep(
     sandbox: StoreFixture, seen: Seen, plants: Sequence[Plant]

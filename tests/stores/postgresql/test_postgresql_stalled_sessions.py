@@ -141,6 +141,7 @@ async def test_a_frozen_settle_loses_its_lane_and_is_rolled_back(sandbox, shared
         assert ids(await sandbox.look(new, taken)) == ["first", "second", "third"]
 
 
+@pytest.mark.soak
 async def test_an_unread_result_does_not_block_a_migration(sandbox, caplog):
     await sandbox.put(replace(message("large"), payload=bytes(32 * 2**20)))
     migrator = await sandbox.store()
@@ -188,6 +189,7 @@ async def _count_is(sandbox, count):
     return len(await sandbox.sql(WAITING, "ClientRead")) == count
 
 
+@pytest.mark.soak
 async def test_another_role_names_the_session_until_it_may_end_it(sandbox, role, caplog):
     store = await sandbox.store(url=url_as(sandbox, role), impatient=True)
 

@@ -63,6 +63,7 @@ def _text(value: Any) -> str:
     return rf"\x{value.hex()}" if isinstance(value, bytes) else str(value)
 
 
+@pytest.mark.soak
 async def test_a_plan_from_when_the_tables_were_small_does_no_harm(sandbox: StoreFixture) -> None:
     """Nothing was analyzed since, and 50,000 messages are stored."""
     store = await sandbox.store(timed=False)

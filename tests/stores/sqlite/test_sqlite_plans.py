@@ -273,6 +273,7 @@ def test_rows_of_rare_states_are_found_by_their_index(
     assert FOUND[state] in step
 
 
+@pytest.mark.soak
 async def test_a_long_queue_behind_one_key_costs_the_others_nothing(
     sqlite_store: SqliteStore, put: Put
 ) -> None:

@@ -86,6 +86,7 @@ def go(process: subprocess.Popen[str]) -> None:
     process.stdin.flush()
 
 
+@pytest.mark.soak
 async def test_writers_and_a_relay_in_processes_of_their_own(sqlite_store: SqliteStore) -> None:
     store = sqlite_store
     lanes = await store.lease(

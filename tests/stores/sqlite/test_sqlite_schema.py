@@ -101,6 +101,7 @@ async def test_many_may_migrate_at_once(tmp_path: Path) -> None:
     assert sorted(len(names) for names in applied) == [0] * 7 + [3]
 
 
+@pytest.mark.soak
 def test_many_processes_may_migrate_at_once(tmp_path: Path) -> None:
     path = tmp_path / "store.db"
     processes = [

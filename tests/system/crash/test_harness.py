@@ -52,6 +52,7 @@ def test_a_trap_does_not_freeze_another_thread_with_the_write_lock(tmp_path):
         process.join()
 
 
+@pytest.mark.soak
 async def test_a_stuck_backlog_fails_the_scenario_even_if_it_drains_later(tmp_path, monkeypatch):
     async def without_a_relay(shop):
         shop.place_order(0)

@@ -15,6 +15,7 @@ pytestmark = pytest.mark.crash
 FLAVOURS = needed([Server(name, name) for name in sorted(mysql.installed())], "MariaDB")
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("flavour", FLAVOURS)
 def test_commits_survive_a_kill(flavour):
     server = mysql.any_server(flavour.name)
