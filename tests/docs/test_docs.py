@@ -158,7 +158,7 @@ def test_readme_example(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
-    ["application", *(pytest.param(name, marks=pytest.mark.soak) for name in ("flask", "fastapi"))],
+    ["application", "flask", "fastapi"],
 )
 def test_a_first_application_on_servers(name, postgresql, rabbitmq, tmp_path, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", postgresql.replace(":", "+psycopg:", 1))

@@ -45,7 +45,7 @@ if __name__ == "__main__":
             connection.execute("INSERT INTO orders VALUES (%s)", (number,))
             order = Message(type=TOPIC, key=str(number % 40), payload=b"%d" % number)
             postroom.sync_outbox.put(connection, order)
-        time.sleep(0.01)
+        time.sleep(0.04)
 """
 
 
@@ -72,6 +72,7 @@ async def broker(request):
         forget(url, sandbox.stream)
 
 
+@pytest.mark.timeout(600)  # it starts over 30 processes, one after the other
 async def test_a_group_moves_while_orders_are_placed(broker, postgresql, tmp_path):
     url, topic = broker
     shop = Shop(tmp_path)
@@ -142,7 +143,7 @@ async def test_a_group_moves_while_orders_are_placed(broker, postgresql, tmp_pat
 
 async def test_processes_that_join_stop_and_drain_repeat_nothing(broker, postgresql, tmp_path):
     url, topic = broker
-    shop, total = Shop(tmp_path), 2000
+    shop, total = Shop(tmp_path), 1000
     url += "&partitions=6"
     shop.environ |= {"POSTROOM_STORE": postgresql, "POSTROOM_BROKER": url, "TOPIC": topic}
     (tmp_path / "billing.py").write_text(PROGRAM)

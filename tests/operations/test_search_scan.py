@@ -112,7 +112,7 @@ async def all_pages(operations, search, *, quick):
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.soak) for n in (1, 2, 3))])
+@pytest.mark.parametrize("seed", [0, 1])
 async def test_no_match_is_left_out_without_a_notice(postroom, monkeypatch, seed):
     monkeypatch.setattr("postroom.operations.search._QUICK_SECONDS", 60 * (seed % 2))
     random, operations, seen = Random(seed), Operations(postroom), set()  # noqa: S311

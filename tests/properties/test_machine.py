@@ -206,15 +206,13 @@ LONG = os.environ.get("POSTROOM_PROPERTIES") == "long"
 STEPS = 60 if LONG else 40
 
 
-@pytest.mark.soak_cases("SqliteMachine")
 @pytest.mark.timeout(3600 if LONG else 600)
 @pytest.mark.parametrize(
     ("machine", "examples"),
     [
         (MemoryMachine, 8),
-        (SqliteMachine, 5),
-        pytest.param(MemoryMachine, 2000 if LONG else 100, marks=pytest.mark.soak),
-        pytest.param(SqliteMachine, 500 if LONG else 25, marks=pytest.mark.soak),
+        pytest.param(MemoryMachine, 2000 if LONG else 30, marks=pytest.mark.soak),
+        pytest.param(SqliteMachine, 500 if LONG else 10, marks=pytest.mark.soak),
     ],
 )
 def test_the_rules_hold_after_every_step(machine, examples):

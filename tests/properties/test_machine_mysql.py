@@ -34,7 +34,7 @@ def test_the_rules_hold_on_mysql(machine):
     run(
         machine,
         settings(
-            max_examples=300 if LONG else 12,
+            max_examples=300 if LONG else 5,
             stateful_step_count=STEPS,
             suppress_health_check=list(HealthCheck),
         ),

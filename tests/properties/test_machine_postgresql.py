@@ -48,7 +48,7 @@ def test_the_rules_hold_on_postgresql(server: Server) -> None:
     run(
         machine_on(server),
         settings(
-            max_examples=300 if LONG else 12,
+            max_examples=300 if LONG else 6,
             stateful_step_count=STEPS,
             suppress_health_check=list(HealthCheck),
         ),

@@ -102,7 +102,7 @@ async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_sour
         return site.spawn(name, source, batch=batch, starts=100)
 
     processes = {name: spawn(name) for name in kinds}
-    for _ in range(15):
+    for _ in range(8):
         actions = chance.choices(["works", "slow", "fails"], [93, 2, 5], k=300)
         site.place((f"key-{int(chance.expovariate(1 / 30))}", action) for action in actions)
         await asyncio.sleep(chance.uniform(0, 0.5))

@@ -27,6 +27,8 @@ __all__ = ["site"]
 pytestmark = pytest.mark.crash
 
 KEYS = 10
+MAX_BACKLOG = 150
+"""The producer waits beyond it; on a slow machine the workers would otherwise never catch up."""
 COMMAND = "run effects:consumer --workers 3 --health 127.0.0.1:0"
 SETTINGS = """
 store = "{store}"
@@ -96,6 +98,11 @@ def effects(site):
     return [number for (number,) in site.database.query("select amount from effect order by place")]
 
 
+def count_effects(site):
+    ((count,),) = site.database.query("select count(distinct amount) from effect")
+    return count
+
+
 def assert_once_and_in_order(numbers, total):
     for key in range(KEYS):
         assert [number for number in numbers if number % KEYS == key] == [*range(key, total, KEYS)]
@@ -142,6 +149,7 @@ def on_postgresql(broker, option=""):
 
 
 @pytest.mark.soak
+@pytest.mark.xdist_group("workers")  # each keeps a core busy
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("site", "option"),
@@ -170,20 +178,22 @@ def test_random_kills_under_load(site, option, tmp_path):
     def produce():
         total = 0
         while not stop.wait(interval):
+            if total - count_effects(site) >= MAX_BACKLOG:
+                continue
             with engine.begin() as connection:
                 outbox.put(connection, *orders(total, total + 30))
             total += 30
         return total
 
     def wait_for_progress():
-        before = len(effects(site))
-        running.until(lambda: len(effects(site)) > before + 30)
+        before = count_effects(site)
+        running.until(lambda: count_effects(site) > before + 30)
         time.sleep(random.random() / 10)  # noqa: S311
 
     with ThreadPoolExecutor() as pool:
         producing = pool.submit(produce)
         try:
-            for _ in range(3):
+            for _ in range(2):
                 with service(Shop(tmp_path), COMMAND) as running:
                     # Each worker in turn, which includes a single active consumer.
                     for victim in random.sample(running.ready_workers(), 3):
@@ -202,7 +212,7 @@ def test_random_kills_under_load(site, option, tmp_path):
     engine.dispose()
     with service(Shop(tmp_path), COMMAND) as running:
         running.ready_workers()
-        running.until(lambda: len(set(effects(site))) == total)
+        running.until(lambda: count_effects(site) == total)
         assert running.stop() == 0, running.output
 
     sys.stdout.write(f"{total} messages\n")

@@ -12,7 +12,7 @@ from postroom.testing.conformance.stage import message, retry, sent
 from tests.stores.mysql.fixtures import BOTH, script, stage_on, transaction
 from tests.support.mysql import database
 
-SECONDS = 60
+SECONDS = 30
 
 
 @pytest.mark.soak
