@@ -138,7 +138,7 @@ async def test_a_write_that_does_not_return_makes_the_process_not_ready(server, 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("server", MYSQL)
-@pytest.mark.parametrize("mode", ["direct", pytest.param("store-first", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("mode", ["direct", "store-first"])
 async def test_a_message_over_max_allowed_packet_is_dead_in_the_broker(server, mode):
     async with mysql_billing("pymysql", server) as billing:
         ((limit,),) = billing.query("select @@max_allowed_packet")

@@ -156,10 +156,7 @@ def test_readme_example(tmp_path: Path) -> None:
 
 @pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "name",
-    ["application", "flask", "fastapi"],
-)
+@pytest.mark.parametrize("name", ["application", "flask", "fastapi"])
 def test_a_first_application_on_servers(name, postgresql, rabbitmq, tmp_path, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", postgresql.replace(":", "+psycopg:", 1))
     monkeypatch.setenv("AMQP_URL", rabbitmq)

@@ -335,7 +335,6 @@ def test_store_connects_as_django_does(tmp_path, postgresql):
             admin.execute(f'drop owned by {owner}; drop role "{user}", {owner}')
 
 
-@pytest.mark.soak
 @pytest.mark.parametrize(
     ("settings", "expected"),
     [

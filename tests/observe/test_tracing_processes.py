@@ -71,15 +71,7 @@ async def test_the_context_survives_the_broker(site, traces, tmp_path):
 # `make test` follows the context through each broker in one process.
 @pytest.mark.soak
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "site",
-    EMBEDDED
-    + [
-        pytest.param(*one.values, id=one.id, marks=[*one.marks, pytest.mark.soak])
-        for one in SERVERS
-    ],
-    indirect=True,
-)
+@pytest.mark.parametrize("site", EMBEDDED + SERVERS, indirect=True)
 def test_one_trace_through_four_processes(site, tmp_path):
     """The relay and the consumers export their spans only after SIGTERM."""
 

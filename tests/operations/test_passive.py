@@ -162,7 +162,7 @@ async def test_a_timeline_reads_no_dead_letters_that_cannot_have_the_message(sys
 
 @pytest.mark.soak
 @pytest.mark.parametrize("server", RABBITMQ)
-@pytest.mark.parametrize("queue_type", ["classic", pytest.param("quorum", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("queue_type", ["classic", "quorum"])
 async def test_rabbitmq(server, queue_type, tmp_path, monkeypatch):
     with rabbitmq.sandbox(server.url) as sandbox:
         url = f"{sandbox.url}?declare=true&queue_type={queue_type}"

@@ -33,9 +33,7 @@ def run(directory, url, *more):
 
 @pytest.mark.soak
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    "selection", ["missing_tables or rollback_leaves", pytest.param("", marks=pytest.mark.soak)]
-)
+@pytest.mark.parametrize("selection", ["missing_tables or rollback_leaves", ""])
 @pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
 def test_the_suite_passes_and_leaves_only_what_was_there(server, selection, tmp_path):
     with database(server.url) as url:
@@ -54,7 +52,7 @@ def test_the_suite_passes_and_leaves_only_what_was_there(server, selection, tmp_
     ("url", "fix"),
     [
         ("", "set it to an mssql://"),
-        pytest.param("mssql://ann:s3cr3t@host", "name a user", marks=pytest.mark.soak),
+        ("mssql://ann:s3cr3t@host", "name a user"),
     ],
 )
 def test_an_unusable_url_ends_the_run_with_one_message(url, fix, tmp_path):

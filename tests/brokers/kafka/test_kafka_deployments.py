@@ -48,7 +48,7 @@ async def test_a_large_record_is_dead_lettered_whole(kafka_client, log, value, c
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "header",
-    [pytest.param(b"7", id="value"), pytest.param(NOISE, id="header", marks=pytest.mark.soak)],
+    [pytest.param(b"7", id="value"), pytest.param(NOISE, id="header")],
 )
 async def test_a_record_over_the_dead_letter_limit_is_split(kafka_client, log, header):
     make_topic(log.servers, f"{log.prefix}billing.dead", config={"max.message.bytes": "300000"})

@@ -4,7 +4,6 @@ import asyncio
 import signal
 from datetime import timedelta
 
-
 from postroom.brokers.redis.consumer import Consumer
 from postroom.errors import DeliveryLost
 from postroom.testing.conformance.broker_stage import drain
