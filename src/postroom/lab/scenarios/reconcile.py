@@ -101,7 +101,13 @@ async def _repair(harness: Harness, lost: Sequence[str], consumers: Sequence[str
     async with _operations(harness) as operations:
         report = await operations.reconcile()
         listed = [(message.consumer, message.id) for message in report.messages()]
-        harness.check(f"it listed exactly the {len(expected)} missing messages", listed == expected)
+        in_flight = sum(balance.in_flight for balance in report.consumers)
+        unknown = sum(balance.unknown for balance in report.consumers)
+        harness.check(
+            f"it listed exactly the {len(expected)} missing messages"
+            f" ({len(listed)} listed, {in_flight} in flight, {unknown} unknown)",
+            listed == expected,
+        )
         await operations.repair(report).apply(actor="lab")
         harness.check_consumer_order = True
         harness.start_recovery()
