@@ -28,9 +28,9 @@ from tests.consumer.conftest import (
     _message,
     numbers,
 )
-from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
+from tests.consumer.postgresql import BEGUN_ANEW, KINDS, postgresql_billing
 from tests.consumer.test_stored import QUICK
-from tests.support.servers import Server
+from tests.support.servers import Server, needed, postgresql_servers
 
 CUSTOMERS = 20
 
@@ -163,7 +163,8 @@ async def test_copies_have_one_effect(billing: Billing) -> None:
 
 
 @pytest.mark.parametrize("kind", list(KINDS | BEGUN_ANEW))
-@pytest.mark.parametrize("server", SERVERS[-1:])
+@pytest.mark.soak
+@pytest.mark.parametrize("server", needed(postgresql_servers()[-1:], "PostgreSQL"))
 async def test_no_handler_can_end_the_transaction_of_others(server: Server, kind: str) -> None:
     """A commit in the middle would keep marks of messages whose handlers have not run."""
     async with postgresql_billing(kind, server) as billing:

@@ -14,10 +14,10 @@ from postroom.message import State
 from postroom.store import Query
 from postroom.testing.clock import ManualClock
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
-from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.consumer.postgresql import postgresql_billing
 from tests.consumer.test_outages import FlakyDelivery
 from tests.consumer.test_stored import QUICK, rows
-from tests.support.servers import Server
+from tests.support.servers import Server, needed, postgresql_servers
 
 
 @pytest.fixture
@@ -132,7 +132,8 @@ async def test_it_never_stops_the_others(
     assert simple.count(events.DeadLettered) == 1
 
 
-@pytest.mark.parametrize("server", SERVERS[-1:])
+@pytest.mark.soak
+@pytest.mark.parametrize("server", needed(postgresql_servers()[-1:], "PostgreSQL"))
 async def test_sessions_that_are_ended_cost_nobody_an_attempt(server: Server) -> None:
     """Forty in a moment; one message that ends its own for a long time has failed."""
     clock = ManualClock()

@@ -28,11 +28,14 @@ from tests.consumer.test_stored import QUICK, failing, rows
 KEYS = ("ann", "bob", "cid")
 
 
+pytestmark = pytest.mark.soak_cases("async asyncpg")
+
 FIXTURES: list[Any] = [
     "sqlite3",
     *(
         pytest.param((kind, server.values[0]), id=f"{kind}-{server.id}", marks=server.marks)
-        for kind, server in (("psycopg", SERVERS[0]), ("async asyncpg", SERVERS[-1]))
+        for kind in ("psycopg", "async asyncpg")
+        for server in SERVERS
     ),
 ]
 

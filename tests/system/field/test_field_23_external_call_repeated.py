@@ -84,7 +84,8 @@ async def test_field_23_external_call_repeated(
     await broker.close()
 
 
-@pytest.mark.parametrize("postgresql_shop", SERVERS[-1:], indirect=True)
+@pytest.mark.soak
+@pytest.mark.parametrize("postgresql_shop", SERVERS, indirect=True)
 @pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ"))
 async def test_field_23_on_postgresql_and_rabbitmq(
     postgresql_shop: Shop, server: Server, service: Any
