@@ -1,14 +1,16 @@
 """`--progress=FILE` lists the tests that pass in a file, and deselects those that it lists already.
 
-`make soak RESUME=1` continues an interrupted or failed run with it.
+`make soak RESUME=1` continues an interrupted or failed run with it. `FILE.log` gets each test's
+duration and each failure's traceback at once, so that an interrupted run loses neither.
 """
 
 from pathlib import Path
+from textwrap import indent
 
 import pytest
 
 _TEST_ID = pytest.StashKey[str]()
-_FAILED_OR_SKIPPED = pytest.StashKey[bool]()
+_REPORTS = pytest.StashKey[list[pytest.TestReport]]()
 
 
 class Progress:
@@ -43,12 +45,19 @@ class Progress:
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_makereport(self, item):
         report = yield
-        if not report.passed:
-            item.stash[_FAILED_OR_SKIPPED] = True
-        if report.when == "teardown" and _FAILED_OR_SKIPPED not in item.stash:
-            with self.path.open("a", encoding="utf-8") as passed:
-                passed.write(f"{item.stash[_TEST_ID]}\n")
+        reports = item.stash.setdefault(_REPORTS, [])
+        reports.append(report)
+        if report.when == "teardown":
+            self._record(item.stash[_TEST_ID], reports)
         return report
+
+    def _record(self, test_id, reports):
+        outcome = next((report.outcome for report in reports if not report.passed), "passed")
+        if outcome == "passed":
+            _append(self.path, [test_id])
+        seconds = sum(report.duration for report in reports)
+        tracebacks = [indent(report.longreprtext, "| ") for report in reports if report.failed]
+        _append(Path(f"{self.path}.log"), [f"{seconds:.2f} {outcome} {test_id}", *tracebacks])
 
     def pytest_sessionfinish(self, session, exitstatus):
         if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and self.left_out:
@@ -57,6 +66,11 @@ class Progress:
     def pytest_terminal_summary(self, terminalreporter):
         if self.left_out:
             terminalreporter.write_line(f"Resumed: {self.left_out} tests had passed before.")
+
+
+def _append(path, lines):
+    with path.open("a", encoding="utf-8", errors="backslashreplace") as file:
+        file.write("\n".join(lines) + "\n")
 
 
 def pytest_addoption(parser):

@@ -55,6 +55,11 @@ def test_a_resumed_run_repeats_only_what_did_not_pass(tmp_path, workers):
         return done.returncode, sorted((tmp_path / "ran").read_text().split())
 
     assert run() == (1, [*UNFINISHED, "test_passes"])
+    log = (tmp_path / "passed.log").read_text()
+    assert " passed test_sample.py::test_passes\n" in log
+    assert " skipped test_sample.py::test_is_skipped\n" in log
+    assert " failed test_sample.py::test_fails_in_teardown\n| " in log
+    assert "def test_fails(): assert not BROKEN" in log
     (tmp_path / "fixed").touch()
     assert run() == (0, UNFINISHED)
     assert run() == (0, [])
