@@ -5,7 +5,7 @@ The admin client is not used: `list_consumer_group_offsets` can crash the proces
 """
 
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
@@ -15,9 +15,9 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaExcepti
 from postroom._internal.clock import nearest_moment
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.brokers.kafka.errors import describe, error_of
+from postroom.brokers.kafka.offsets import PartitionKey, committed_offsets, offsets_at
 from postroom.errors import BrokerUnavailable
 
-_Partition = tuple[str, int]
 _PEEK_TIMEOUT = 1.5
 """Seconds to wait for the first unread records; half of what a monitor allows a broker."""
 _PEEKING = {
@@ -86,27 +86,26 @@ class _Reader:
         topics = self._consumer.list_topics(timeout=self._left).topics
         return {name: len(topics[name].partitions) for name in topics if not name.startswith("__")}
 
-    def committed(self, partitions: Mapping[str, int]) -> dict[_Partition, int]:
-        asked = [TopicPartition(name, n) for name in partitions for n in range(partitions[name])]
-        return offsets_of(self._consumer.committed(asked, self._left)) if asked else {}
+    def committed(self, partitions: Mapping[str, int]) -> dict[PartitionKey, int]:
+        keys = [(topic, number) for topic, count in partitions.items() for number in range(count)]
+        return committed_offsets(self._consumer, keys, self._left)
 
-    def unread(self, committed: Mapping[_Partition, int]) -> dict[_Partition, range]:
+    def unread(self, committed: Mapping[PartitionKey, int]) -> dict[PartitionKey, range]:
         """Return the offsets after the committed ones."""
         # As timestamps, these two constants ask for the first and the next offset.
-        first, end = self._at(committed, OFFSET_BEGINNING), self._at(committed, OFFSET_END)
+        first = offsets_at(self._consumer, committed, OFFSET_BEGINNING, self._left)
+        end = offsets_at(self._consumer, committed, OFFSET_END, self._left)
         return {key: range(max(committed[key], first[key]), end[key]) for key in end}
 
-    def _at(self, partitions: Iterable[_Partition], timestamp: int) -> dict[_Partition, int]:
-        asked = [TopicPartition(*key, timestamp) for key in partitions]
-        return offsets_of(self._consumer.offsets_for_times(asked, self._left)) if asked else {}
-
-    def first_times(self, unread: Mapping[_Partition, range]) -> dict[_Partition, datetime | None]:
+    def first_times(
+        self, unread: Mapping[PartitionKey, range]
+    ) -> dict[PartitionKey, datetime | None]:
         """Return the time of each partition's first unread record, or None if it is unknown.
 
         A partition with nothing unread but transaction markers is left out.
         """
         waiting = {key for key, offsets in unread.items() if offsets}
-        times: dict[_Partition, datetime | None] = dict.fromkeys(waiting)
+        times: dict[PartitionKey, datetime | None] = dict.fromkeys(waiting)
         self._consumer.assign([TopicPartition(*key, unread[key].start) for key in waiting])
         until = min(self._until, time.monotonic() + _PEEK_TIMEOUT)
         while waiting and time.monotonic() < until:
@@ -136,11 +135,3 @@ def _reading(config: Mapping[str, Any], timeout: float) -> Iterator[_Reader]:
     except KafkaException as error:
         if "AUTHORIZATION" not in error_of(error).name():
             raise BrokerUnavailable(f"cannot read the lag: {describe(error_of(error))}") from error
-
-
-def offsets_of(answers: list[TopicPartition]) -> dict[tuple[str, int], int]:
-    """Return the offsets by topic and partition. Raises KafkaException if one has an error."""
-    for answer in answers:
-        if answer.error is not None:
-            raise KafkaException(answer.error)
-    return {(answer.topic, answer.partition): answer.offset for answer in answers}

@@ -12,8 +12,8 @@ from confluent_kafka import Message as KafkaRecord
 
 from postroom._internal.external import Published
 from postroom.brokers.kafka.errors import describe, error_of
-from postroom.brokers.kafka.lag import offsets_of
 from postroom.brokers.kafka.mapping import ID, headers_of
+from postroom.brokers.kafka.offsets import offsets_at
 from postroom.brokers.kafka.topics import Topic
 from postroom.chain import OUTBOX
 from postroom.errors import BrokerUnavailable
@@ -73,12 +73,9 @@ def _offset_ranges(
 ) -> dict[tuple[str, int], range]:
     # With read_committed, another producer's open transaction would hide the records after it.
     with closing(Consumer({**config, "isolation.level": "read_uncommitted"})) as consumer:
-
-        def offsets_at(timestamp: int) -> dict[tuple[str, int], int]:
-            asked = [TopicPartition(topic.name, n, timestamp) for n in range(topic.partitions)]
-            return offsets_of(consumer.offsets_for_times(asked, timeout))
-
-        starts, ends = offsets_at(since_ms), offsets_at(OFFSET_END)
+        keys = [(topic.name, number) for number in range(topic.partitions)]
+        starts = offsets_at(consumer, keys, since_ms, timeout)
+        ends = offsets_at(consumer, keys, OFFSET_END, timeout)
     return {key: range(start, ends[key]) for key, start in starts.items() if 0 <= start < ends[key]}
 
 

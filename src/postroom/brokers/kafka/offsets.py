@@ -1,0 +1,69 @@
+"""Look up offsets, and wait for a partition's leader or a group's coordinator if necessary.
+
+The client fails these requests at once during an election, or just after a topic was created.
+The functions block, and raise KafkaException.
+"""
+
+import time
+from collections.abc import Callable, Iterable
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
+
+from postroom.brokers.kafka.errors import error_of
+
+PartitionKey = tuple[str, int]
+"""A topic and a partition number."""
+_Request = Callable[[list[TopicPartition], float], list[TopicPartition]]
+
+_RETRY_DELAY = 0.1
+_ELECTION_ERRORS = frozenset(
+    {
+        KafkaError.LEADER_NOT_AVAILABLE,
+        KafkaError.NOT_LEADER_FOR_PARTITION,
+        KafkaError.OFFSET_NOT_AVAILABLE,
+        KafkaError.FENCED_LEADER_EPOCH,
+        KafkaError.UNKNOWN_LEADER_EPOCH,
+        KafkaError.COORDINATOR_LOAD_IN_PROGRESS,
+        KafkaError.COORDINATOR_NOT_AVAILABLE,
+        KafkaError.NOT_COORDINATOR,
+    }
+)
+
+
+def committed_offsets(
+    consumer: Consumer, keys: Iterable[PartitionKey], timeout: float
+) -> dict[PartitionKey, int]:
+    """Return the committed offsets of the consumer's group; negative where it has none."""
+    partitions = [TopicPartition(*key) for key in keys]
+    return _look_up(consumer.committed, partitions, timeout)
+
+
+def offsets_at(
+    consumer: Consumer, keys: Iterable[PartitionKey], timestamp_ms: int, timeout: float
+) -> dict[PartitionKey, int]:
+    """Return each partition's first offset at or after that time; negative where it has none."""
+    partitions = [TopicPartition(*key, timestamp_ms) for key in keys]
+    return _look_up(consumer.offsets_for_times, partitions, timeout)
+
+
+def _look_up(
+    request: _Request, partitions: list[TopicPartition], timeout: float
+) -> dict[PartitionKey, int]:
+    if not partitions:
+        return {}
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            return _offsets_of(request(partitions, timeout))
+        except KafkaException as error:
+            timeout = deadline - time.monotonic() - _RETRY_DELAY
+            if timeout <= 0 or error_of(error).code() not in _ELECTION_ERRORS:
+                raise
+        time.sleep(_RETRY_DELAY)
+
+
+def _offsets_of(replies: list[TopicPartition]) -> dict[PartitionKey, int]:
+    for reply in replies:
+        if reply.error is not None:
+            raise KafkaException(reply.error)
+    return {(reply.topic, reply.partition): reply.offset for reply in replies}
