@@ -16,13 +16,22 @@ from tests.support.servicebus import bus_on
 SERVERS = needed(servicebus_servers(), "the Service Bus stand-in")
 
 
+@pytest.fixture(scope="module", params=SERVERS)
+def own_namespace():
+    """`queues` reads every topic, and other tests leave hundreds in the shared namespace."""
+    server = ServiceBusServer()
+    server.start()
+    yield server
+    server.remove()
+
+
 class StandIn(servicebus_suite.ServiceBusSuite):
     short_lock = timedelta(seconds=3)
 
-    @pytest.fixture(scope="class", autouse=True, params=SERVERS)
+    @pytest.fixture(scope="class", autouse=True)
     @classmethod
-    def _server(cls, request):
-        cls.server = request.param
+    def _server(cls, own_namespace):
+        cls.server = own_namespace
 
     def url(self):
         return self.server.url
