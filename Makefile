@@ -37,10 +37,12 @@ PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
 
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
-SOAK_PARTS   := static tests lab
+SOAK_PARTS   := static sweep tests lab
 PYTHONS      := python3.12 python3.13 python3.14
 MATRIX_PARTS := $(PYTHONS) lowest rabbitmq4 fuzz
 SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),$(SOAK_PARTS))
+# The sweep runs on virtual time, so it can use the CPU time that the other parts leave.
+SOAK_BESIDE := $(if $(ONLY),,soak-sweep)
 MATRIX := $(or $(patsubst python,$(PYTHONS),$(ONLY)),$(MATRIX_PARTS))
 
 # What has passed in the last run with this ONLY; RESUME=1 does not run it again.
@@ -111,28 +113,31 @@ check: test ## The same as test
 soak: $(DEV) servers $(BUILT) $(PARSER) ## Run the long and random tests; ONLY=kafka selects, RESUME=1 continues
 	@if [ -n "$(filter python $(MATRIX_PARTS),$(ONLY))" ]; then echo "Run: make matrix ONLY=$(ONLY)" >&2; exit 2; fi
 	@$(RESTART)
-	@$(RERUN) $(SERVERS) .ci/steps $(addprefix soak-,$(SOAK))
+	@$(RERUN) BESIDE=$(SOAK_BESIDE) $(SERVERS) .ci/steps $(filter-out $(SOAK_BESIDE),$(addprefix soak-,$(SOAK)))
 
 soak-static: types site
 
-# The lab checks recovery times, so it does not share the machine with other tests.
+# The lab checks recovery times, so no other test competes with it for CPU time.
 SOAK_EXCLUSIVE = $(BIN)/pytest $(RECORD) -m "soak and exclusive" tests/system
 SOAK_LAB       = $(BIN)/pytest $(RECORD) -m "soak and lab and not exclusive" -n 2 --dist loadgroup tests/system
-SOAK_TESTS     = $(BIN)/pytest $(RECORD) -m "soak and not lab" -n $(WORKERS) --dist loadgroup
+SOAK_TESTS     = $(BIN)/pytest $(RECORD) -n $(WORKERS) --dist loadgroup
+
+soak-sweep:
+	@nice -n 19 $(BIN)/pytest $(RECORD) -m background -n 2 tests/sweep
 
 soak-lab:
 	@$(SOAK_LAB); shared=$$?; $(SOAK_EXCLUSIVE) && exit $$shared
 
 soak-tests:
 	@.ci/debezium
-	@$(SOAK_TESTS)
+	@$(SOAK_TESTS) -m "soak and not lab and not background"
 
 # pytest exits with 5 if it selects no test.
 soak-matching:
 	@.ci/debezium
 	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
 	$(SOAK_EXCLUSIVE) -k "$(ONLY)"; codes=$$codes$$?; \
-	$(SOAK_TESTS) -k "$(ONLY)"; \
+	$(SOAK_TESTS) -m "soak and not lab" -k "$(ONLY)"; \
 	case $$codes$$? in \
 	  555) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(SOAK_PARTS)."; false;; \
 	  [05][05][05]) ;; \

@@ -43,7 +43,8 @@ def test_a_key_waits_while_its_failed_message_cannot_be_stored():
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(900)
+@pytest.mark.background
+@pytest.mark.timeout(3600)  # it may get no CPU time for long
 @pytest.mark.parametrize("setup", SETUPS, ids=str)
 def test_fault_sweep(setup):
     assert sweep(f"--setup={setup}", "--covering").endswith(" 0 failed\n")
