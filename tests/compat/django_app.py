@@ -3,13 +3,16 @@
 python -m tests.compat.django_app RELEASE-FOLDER...    # prints what is incompatible
 """
 
+import asyncio
 import sys
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import django
 from django.conf import settings
+from django.test import RequestFactory
 
-from tests.compat import api
+from tests.compat import api, data, webhooks
 from tests.compat.recordings import load, missing
 
 APP = "postroom.integrations.django"
@@ -41,7 +44,19 @@ def describe():
             for (label, name), migration in migrations
             if label == "postroom"
         },
+        **asyncio.run(_webhook_replies()),
     }
+
+
+async def _webhook_replies():
+    replies = {}
+    with TemporaryDirectory() as folder:
+        async with data.application(Path(folder) / "store.db") as (app, begin):
+            view = webhooks.receiver(app, begin, "standard", [], max_body_bytes=1000).django_view
+            for subject, (method, headers, body) in webhooks.trial_requests().items():
+                reply = view(RequestFactory().generic(method, "/", body, headers=headers))
+                replies[f"webhook {subject}"] = f"status={reply.status_code}"
+    return replies
 
 
 def problems(release):

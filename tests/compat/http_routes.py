@@ -106,15 +106,6 @@ def probes(_folder):
 
 def webhook_receiver(folder):
     """A sender decides by the status whether it sends a webhook again."""
-    signed = webhooks.signed_request("standard", "new")
-    requests = {
-        "POST": ("POST", signed["headers"], signed["body"]),
-        "POST a duplicate": ("POST", signed["headers"], signed["body"]),
-        "POST without a signature": ("POST", {}, signed["body"]),
-        "POST a changed body": ("POST", signed["headers"], "{}"),
-        "POST too much": ("POST", signed["headers"], " " * 1001),
-        "PUT": ("PUT", signed["headers"], signed["body"]),
-    }
 
     async def request():
         responses = {}
@@ -123,7 +114,7 @@ def webhook_receiver(folder):
             flask = Flask("shop")
             flask.add_url_rule("/", view_func=receiver.flask_view, methods=["POST", "PUT"])
             async with visiting(receiver) as visitor:
-                for subject, (method, headers, body) in requests.items():
+                for subject, (method, headers, body) in webhooks.trial_requests().items():
                     reply = await visitor.client.request(method, "/", headers=headers, content=body)
                     responses[f"ASGI {subject}"] = facts(reply)
                     reply = flask.test_client().open("/", method=method, headers=headers, data=body)

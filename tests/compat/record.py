@@ -36,6 +36,7 @@ from tests.compat import (
     data,
     django_app,
     django_queue,
+    erasure,
     flask_app,
     http_routes,
     metrics,
@@ -56,7 +57,8 @@ def output_of(*command, **options):
 
 
 def server(kind):
-    return os.environ[f"POSTROOM_TEST_{kind.upper()}"].split()[0]
+    name = kind.partition("-")[0]
+    return os.environ[f"POSTROOM_TEST_{name.upper()}"].split()[0]
 
 
 def dump_sqlite(path):
@@ -175,6 +177,11 @@ async def archives(tree):
     return {"archive.json": await archive.record(Path(mkdtemp(dir=tree)))}
 
 
+async def erased(tree):
+    path = tree / "erasure.db"
+    return {"erasure.json": await erasure.fill(path), "erasure.sql": dump_sqlite(path)}
+
+
 async def queued(tree):
     """Tasks and webhooks are ordinary rows, so one kind of store is enough."""
     files = {
@@ -219,6 +226,7 @@ PARTS = {
         mysql,
         reserved,
         archives,
+        erased,
         queued,
         mssql,
         embedded,

@@ -105,10 +105,10 @@ async def filled(store, begin, clock):
         yield
 
 
-def read_rows(begin, schema=None):
+def read_rows(begin, schema=None, queries=_QUERIES):
     rows = {}
     with begin() as connection, closing(connection.cursor()) as cursor:
-        for subject, query in _QUERIES.items():
+        for subject, query in queries.items():
             cursor.execute(query.format(f"{schema}." if schema else ""))
             columns = [column[0] for column in cursor.description]
             rows[subject] = [dict(zip(columns, row, strict=True)) for row in cursor.fetchall()]

@@ -54,8 +54,9 @@ def each_recorded_broker(name):
     for release in releases:
         tier = [] if release == releases[-1] else [pytest.mark.soak]
         for kind, recorded in load(release / name).items():
-            for server in SERVERS[kind]:
-                case_id = f"{server.id}-{release.name}"
+            name_of_server, dash, variant = kind.partition("-")
+            for server in SERVERS[name_of_server]:
+                case_id = f"{server.id}{dash}{variant}-{release.name}"
                 marks = [*server.marks, *tier]
                 cases.append(pytest.param(kind, *server.values, recorded, id=case_id, marks=marks))
     return pytest.mark.parametrize(("kind", "server", "recorded"), cases)

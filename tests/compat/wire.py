@@ -17,7 +17,7 @@ from postroom import Message
 from postroom.drivers import open_broker
 from tests.compat import data
 from tests.compat.recordings import plain
-from tests.compat.wire_aws import Sns, Sqs
+from tests.compat.wire_aws import Sns, Sqs, StandardSns, StandardSqs
 from tests.compat.wire_site import GROUP, Site
 from tests.support import kafka, nats, rabbitmq, servicebus
 
@@ -212,6 +212,8 @@ SITES = {
     "servicebus": ServiceBus,
     "sqs": Sqs,
     "sns": Sns,
+    "sqs-standard": StandardSqs,
+    "sns-standard": StandardSns,
 }
 
 

@@ -14,9 +14,14 @@ _QUEUE_SETTINGS = (
     "MessageRetentionPeriod",
     "Policy",
 )
+_FIFO_FIELDS = ("MessageGroupId", "MessageDeduplicationId")
 _TOPIC = "shop.order-placed"
 _TOPIC_IN_AWS = "shop-order-placed-1a511f493a"
 _ACCOUNT = "123456789012"
+
+
+def _subset(mapping, names):
+    return {name: mapping[name] for name in names if name in mapping}
 
 
 class Sqs(Site):
@@ -26,6 +31,7 @@ class Sqs(Site):
     restores_entities = True
     queues = ("*",)
     queue = _TOPIC_IN_AWS
+    suffix = ".fifo"
 
     def __init__(self, url, stack):
         super().__init__(url, stack)
@@ -47,11 +53,12 @@ class Sqs(Site):
             account=_ACCOUNT,
             prefix=f"{self.name}-",
             queues=self.queues,
+            fifo=bool(self.suffix),
             wait_time=timedelta(0),
         )
 
     def queue_url(self, *, dead):
-        name = f"{self.name}-{self.queue}{'-dead' * dead}.fifo"
+        name = f"{self.name}-{self.queue}{'-dead' * dead}{self.suffix}"
         return self.sqs.get_queue_url(QueueName=name)["QueueUrl"]
 
     def queue_urls(self):
@@ -62,11 +69,7 @@ class Sqs(Site):
         for url in self.queue_urls():
             settings = self.sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])
             queues[url.rpartition("/")[2]] = {
-                "Attributes": {
-                    name: value
-                    for name, value in settings["Attributes"].items()
-                    if name in _QUEUE_SETTINGS
-                },
+                "Attributes": _subset(settings["Attributes"], _QUEUE_SETTINGS),
                 "tags": self.sqs.list_queue_tags(QueueUrl=url).get("Tags", {}),
             }
         return {"queues": queues}
@@ -98,8 +101,7 @@ class Sqs(Site):
         attributes["postroom"]["StringValue"] = json.loads(attributes["postroom"]["StringValue"])
         return {
             "dead": dead,
-            "MessageGroupId": message["Attributes"]["MessageGroupId"],
-            "MessageDeduplicationId": message["Attributes"]["MessageDeduplicationId"],
+            **_subset(message["Attributes"], _FIFO_FIELDS),
             "attributes": attributes,
             "payload": body.encode().hex(),
         }
@@ -119,8 +121,7 @@ class Sqs(Site):
             bytes.fromhex(raw["payload"]).decode(),
             dead=raw["dead"],
             MessageAttributes=raw["attributes"] | {"postroom": packed},
-            MessageGroupId=raw["MessageGroupId"],
-            MessageDeduplicationId=raw["MessageDeduplicationId"],
+            **_subset(raw, _FIFO_FIELDS),
         )
 
     def send(self, body, *, dead, **fields):
@@ -141,7 +142,7 @@ class Sns(Sqs):
     def __init__(self, url, stack):
         super().__init__(url, stack)
         self.sns = self.client("sns")
-        self.topic_name = f"{self.name}-{_TOPIC_IN_AWS}.fifo"
+        self.topic_name = f"{self.name}-{_TOPIC_IN_AWS}{self.suffix}"
         self.topic_arn = f"arn:aws:sns:us-east-1:{_ACCOUNT}:{self.topic_name}"
 
     async def entities(self):
@@ -149,7 +150,7 @@ class Sns(Sqs):
         (listed,) = self.sns.list_subscriptions_by_topic(TopicArn=self.topic_arn)["Subscriptions"]
         reply = self.sns.get_subscription_attributes(SubscriptionArn=listed["SubscriptionArn"])
         return await super().entities() | {
-            "topic": {"Name": self.topic_name, "Attributes": {"FifoTopic": topic["FifoTopic"]}},
+            "topic": {"Name": self.topic_name, "Attributes": _subset(topic, ["FifoTopic"])},
             "subscription": {
                 "TopicArn": listed["TopicArn"],
                 "Protocol": listed["Protocol"],
@@ -183,3 +184,13 @@ class Sns(Sqs):
     async def remove(self):
         self.sns.delete_topic(TopicArn=self.topic_arn)
         await super().remove()
+
+
+class StandardSqs(Sqs):
+    default_url = "sqs://us-east-1?queues=*&fifo=false"
+    suffix = ""
+
+
+class StandardSns(Sns):
+    default_url = "sqs://us-east-1?fifo=false"
+    suffix = ""
