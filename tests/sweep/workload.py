@@ -90,6 +90,8 @@ class Workload:
         self._stop = asyncio.Event()
         self._health = []
         self._repaired = False
+        self._poison_was_stale = False
+        """Whether a duplicate of it was skipped as stale, which resolves its dead row."""
         self._calls = []
         """The message id of each successful handler call."""
         self._running_keys = set()
@@ -116,6 +118,8 @@ class Workload:
         subject = getattr(getattr(event, "message", None), "id", "")
         self._trace(" ", type(event).__name__, subject, getattr(event, "error", None) or "")
         self._lease_lost |= isinstance(event, events.LanesLost)
+        if isinstance(event, events.Duplicate) and subject == POISON:
+            self._poison_was_stale |= event.stale
         if isinstance(event, events.DeadLettered) and subject != POISON:
             self.problems.add(f"a healthy message is dead: {subject}")
 
@@ -218,7 +222,7 @@ class Workload:
             elif await self._broker.dead_letters():
                 self._repaired = True
                 await self._broker.replay_dead(NAME)
-            return self._repaired
+            return self._repaired or self._poison_was_stale
 
         sent = Query(ids=[FAILS_ONCE], route=_ORDERS.name, states=[State.SENT])
         for action in (lambda: desk.replay(sent), prune, replay_poison, prune):
