@@ -258,6 +258,10 @@ class TestRabbitmq(ForeignTests):
         )
 
 
+@pytest.mark.soak_cases(
+    ("test_retry_dead_letter_and_replay_keep_the_message", "structured"),
+    ("test_retry_dead_letter_and_replay_keep_the_message", "binary"),
+)
 class TestKafka(ForeignTests):
     """By librdkafka; what has no body is a tombstone."""
 

@@ -205,6 +205,7 @@ async def test_a_timeout_cancels_the_statement(server, kind):
         assert open_transactions(billing) == 0
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize(
     "options", [{}, {"mode": "broker"}, {"mode": "store-first"}, {"batch": 10}], ids=str
 )

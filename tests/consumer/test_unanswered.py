@@ -65,6 +65,7 @@ async def _engine(place: Sandbox, url: str) -> AsyncIterator[Callable[[], Any]]:
 WAYS = {"asyncpg": _pool, "engine": _engine}
 
 
+@pytest.mark.soak_cases("engine")
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("server", SERVERS)
 async def test_a_commit_that_is_not_answered_costs_no_attempt(server: Server, way: str) -> None:

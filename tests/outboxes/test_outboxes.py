@@ -134,6 +134,7 @@ async def test_a_consumer_of_a_module_is_reported_under_that_outbox(tenants):
     assert tenants.bills("stock") == [("ordering", "1")]
 
 
+@pytest.mark.soak_cases("kafka", "rabbitmq")
 @pytest.mark.parametrize("broker", pairs("embedded", "rabbitmq", "kafka", "nats", "redis"))
 def test_each_tenant_has_its_own_queue_and_database(tenants, broker):
     kind, servers = broker

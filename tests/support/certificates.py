@@ -9,6 +9,9 @@ from pathlib import Path
 
 from tests.support.servers import missing
 
+# An RSA key takes far longer to generate.
+_NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
+
 
 @contextmanager
 def certificates() -> Iterator[Path]:
@@ -36,5 +39,5 @@ def certificates() -> Iterator[Path]:
 
 
 def _openssl(folder: Path, command: str) -> None:
-    new = ["-newkey", "rsa:2048", "-nodes"] if command.startswith("req") else []
+    new = _NEW_KEY if command.startswith("req") else ()
     subprocess.run(["openssl", *command.split(), *new], cwd=folder, check=True, capture_output=True)  # noqa: S607

@@ -30,6 +30,7 @@ def put(app, *events, **options):
         return app.put(session, *events, **options)
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize("routes", [[], [Route(consumers=("billing",), publish=True)]])
 def test_committed_events_and_follow_ups_reach_the_handlers(place, engine, routes):
     sessions, seen = scoped_session(sessionmaker(engine)), []

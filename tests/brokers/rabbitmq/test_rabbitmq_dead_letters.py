@@ -71,6 +71,7 @@ async def test_a_delivery_limit_deletes_nothing_that_is_read(dead, broker, rabbi
     assert await count(rabbit.url, dead) == 2
 
 
+@pytest.mark.soak_cases("classic")
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
 async def test_replay_is_oldest_first_after_a_preview(broker):
     ids = await bury(broker, 250)

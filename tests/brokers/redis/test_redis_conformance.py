@@ -12,7 +12,7 @@ from postroom.broker import Broker
 from postroom.brokers.redis import RedisBroker
 from postroom.testing.conformance.broker_suite import BrokerSuite
 from tests.brokers.redis.fixtures import forget
-from tests.brokers.repeated_cases import CORE_TESTS
+from tests.brokers.repeated_cases import CORE_TESTS, LATE_ANSWERS
 
 
 class RedisSuite(BrokerSuite):
@@ -50,6 +50,7 @@ class RedisSuite(BrokerSuite):
             await subscription.freeze()
 
 
+@pytest.mark.soak_cases(*LATE_ANSWERS)
 class TestStreams(RedisSuite):
     """As it comes."""
 

@@ -68,6 +68,14 @@ class TestPostgresqlStore(
             yield
             await drop(self.url, self.schema)
 
+    @pytest.fixture(autouse=True)
+    async def _connections(self):
+        """A new connection costs more than most tests, so their transactions share a few."""
+        self.idle_connections = []
+        yield
+        for connection in self.idle_connections:
+            await connection.close()
+
     def make_store(self, clock: Clock, directory: Path) -> Store:  # noqa: ARG002 - no files
         """Return a store on the schema of this test."""
         store = PostgresqlStore(self.url, schema=self.schema, clock=clock)
@@ -78,9 +86,10 @@ class TestPostgresqlStore(
     async def transaction(self, store: Store) -> AsyncIterator[Run]:
         """Begin on a connection of the caller's own."""
         assert isinstance(store, PostgresqlStore)
-        connection = await asyncpg.connect(store.dsn)
+        idle = self.idle_connections
+        connection = idle.pop() if idle else await asyncpg.connect(store.dsn)
         try:
             async with connection.transaction():
                 yield lambda statement: run(connection, statement)
         finally:
-            await connection.close()
+            idle.append(connection)

@@ -213,6 +213,7 @@ async def test_a_scheduled_insert_is_sent_when_it_is_due(sandbox: StoreFixture) 
     assert ids(await sandbox.look(store, lanes)) == ["a"]
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize(
     ("column", "value"),
     [
@@ -236,6 +237,7 @@ async def test_a_row_that_no_relay_could_handle_is_refused(
         await sandbox.sql(f"update postroom_outbox set {column} = {value}")  # noqa: S608
 
 
+@pytest.mark.soak_two_thirds
 @pytest.mark.parametrize(
     "wrong",
     [
