@@ -199,8 +199,9 @@ class RabbitmqShop:
                         exchanges += [router, f"{router}.fallback", f"{self._queue(group)}.members"]
                 self._delete(queues, exchanges)
             case _:
-                samples = [f"{_DELAY}{level:02}" for level in range(_LEVELS)]
-                self._delete(samples, [*samples, f"{_DELAY}end"])
+                delays = [f"{_DELAY}{level:02}" for level in range(_LEVELS)]
+                delays.append(f"{_DELAY}discard")
+                self._delete(delays, [*delays, f"{_DELAY}end"])
 
     def has_delays(self) -> bool:
         """Return whether the delay queues exist."""
