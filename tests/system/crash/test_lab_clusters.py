@@ -10,7 +10,13 @@ from postroom.lab.servers import kafka, postgresql, rabbitmq
 from tests.support.servers import Server, needed
 from tests.system.crash.running import LONGEST, run_lab
 
-pytestmark = [pytest.mark.soak, pytest.mark.lab, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.lab,
+    pytest.mark.exclusive,  # beside another cluster, a killed node does not restart in time
+    pytest.mark.crash,
+    pytest.mark.timeout(LONGEST),
+]
 
 INSTALLED = {"kafka": kafka.installed(), "rabbitmq": rabbitmq.installed()}
 
