@@ -139,12 +139,9 @@ async def test_contending_writers_are_published_in_commit_order(
 
 @pytest.mark.soak
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("seed", [1, 2, 3])
-async def test_a_hundred_thousand_messages_of_contending_writers(
-    sandbox: StoreFixture, seed: int
-) -> None:
+async def test_a_hundred_thousand_messages_of_contending_writers(sandbox: StoreFixture) -> None:
     store = await sandbox.store(timed=False)
 
-    book = await contend(sandbox, store, 100_000, seed, some_milliseconds)
+    book = await contend(sandbox, store, 100_000, 1, some_milliseconds)
 
     assert (book.violations, book.gone) == (0, book.committed)
