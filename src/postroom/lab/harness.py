@@ -186,7 +186,7 @@ class Harness:
         for process in processes or tuple(self.processes.values()):
             await self.wait_until(f"{process.name} starts", partial(_has_started, process))
 
-    async def wait_exited(self, *processes: Process, seconds: float = MAX_WAIT) -> None:
+    async def wait_exited(self, *processes: Process, seconds: float = 30) -> None:
         """Wait until these processes have exited."""
         for process in processes:
             await self.wait_until(f"{process.name} exits", partial(_has_exited, process), seconds)
