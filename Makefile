@@ -117,7 +117,7 @@ soak: $(DEV) servers $(BUILT) $(PARSER) ## Run the long and random tests; ONLY=k
 
 soak-static: types site
 
-# The lab checks recovery times, so no other test competes with it for CPU time.
+# The lab checks recovery times, so only the low-priority sweep may run beside it.
 SOAK_EXCLUSIVE = $(BIN)/pytest $(RECORD) -m "soak and exclusive" tests/system
 SOAK_LAB       = $(BIN)/pytest $(RECORD) -m "soak and lab and not exclusive" -n 2 --dist loadgroup tests/system
 SOAK_TESTS     = $(BIN)/pytest $(RECORD) -n $(WORKERS) --dist loadgroup

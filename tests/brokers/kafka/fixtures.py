@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import closing
 from datetime import timedelta
 from typing import Any
 from uuid import uuid4
@@ -28,6 +29,7 @@ from confluent_kafka.admin import (
 from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.mapping import REASON, message_of
+from postroom.brokers.kafka.offsets import committed_offsets
 from postroom.errors import BrokerError
 from postroom.message import Message
 from tests.support import waiting
@@ -35,8 +37,6 @@ from tests.support import waiting
 TIMEOUT = timedelta(seconds=10)
 SESSION = timedelta(seconds=5)
 """After that a consumer that does not poll is out; a busy machine must not get there."""
-_MOVING = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE)
-"""What Kafka answers while a group gets another coordinator, or its first."""
 Client = Callable[..., KafkaBroker]
 KIND = "shop.order-placed"
 
@@ -83,22 +83,10 @@ def committed(servers: str, group: str, topic: str) -> int | None:
 
 def offsets(servers: str, group: str, topic: str, *, partitions: int) -> list[int | None]:
     """Return what the group has committed of each partition of the topic."""
-    places = [TopicPartition(topic, number) for number in range(partitions)]
-    look = Consumer({"bootstrap.servers": servers, "group.id": group})
-    until = time.monotonic() + 40
-    try:
-        while True:
-            try:
-                found = look.committed(places, timeout=10)
-            except KafkaException as error:
-                # The library asks the coordinator that it knows, and finds the new one later.
-                if error.args[0].code() not in _MOVING or time.monotonic() > until:
-                    raise
-                time.sleep(0.1)
-            else:
-                return [None if one.offset < 0 else one.offset for one in found]
-    finally:
-        look.close()
+    keys = [(topic, number) for number in range(partitions)]
+    with closing(Consumer({"bootstrap.servers": servers, "group.id": group})) as consumer:
+        by_partition = committed_offsets(consumer, keys, timeout=40)
+    return [None if by_partition[key] < 0 else by_partition[key] for key in keys]
 
 
 def make_topic(

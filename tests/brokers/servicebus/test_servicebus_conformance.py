@@ -18,7 +18,7 @@ SERVERS = needed(servicebus_servers(), "the Service Bus stand-in")
 
 @pytest.fixture(scope="module", params=SERVERS)
 def own_namespace():
-    """`queues` reads every topic, and other tests leave hundreds in the shared namespace."""
+    """`queues` reads every topic, and other tests leave theirs in the shared namespace."""
     server = ServiceBusServer()
     server.start()
     yield server

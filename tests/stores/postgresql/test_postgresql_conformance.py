@@ -70,7 +70,7 @@ class TestPostgresqlStore(
 
     @pytest.fixture(autouse=True)
     async def _connections(self):
-        """A new connection costs more than most tests, so their transactions share a few."""
+        """Connecting is slow, so the transactions of one test reuse their connections."""
         self.idle_connections = []
         yield
         for connection in self.idle_connections:

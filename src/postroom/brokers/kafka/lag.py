@@ -15,7 +15,7 @@ from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaExcepti
 from postroom._internal.clock import nearest_moment
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.brokers.kafka.errors import describe, error_of
-from postroom.brokers.kafka.offsets import PartitionKey, committed_offsets, offsets_at
+from postroom.brokers.kafka.offsets import PartitionId, committed_offsets, offsets_at
 from postroom.errors import BrokerUnavailable
 
 _PEEK_TIMEOUT = 1.5
@@ -86,11 +86,11 @@ class _Reader:
         topics = self._consumer.list_topics(timeout=self._left).topics
         return {name: len(topics[name].partitions) for name in topics if not name.startswith("__")}
 
-    def committed(self, partitions: Mapping[str, int]) -> dict[PartitionKey, int]:
+    def committed(self, partitions: Mapping[str, int]) -> dict[PartitionId, int]:
         keys = [(topic, number) for topic, count in partitions.items() for number in range(count)]
         return committed_offsets(self._consumer, keys, self._left)
 
-    def unread(self, committed: Mapping[PartitionKey, int]) -> dict[PartitionKey, range]:
+    def unread(self, committed: Mapping[PartitionId, int]) -> dict[PartitionId, range]:
         """Return the offsets after the committed ones."""
         # As timestamps, these two constants ask for the first and the next offset.
         first = offsets_at(self._consumer, committed, OFFSET_BEGINNING, self._left)
@@ -98,14 +98,14 @@ class _Reader:
         return {key: range(max(committed[key], first[key]), end[key]) for key in end}
 
     def first_times(
-        self, unread: Mapping[PartitionKey, range]
-    ) -> dict[PartitionKey, datetime | None]:
+        self, unread: Mapping[PartitionId, range]
+    ) -> dict[PartitionId, datetime | None]:
         """Return the time of each partition's first unread record, or None if it is unknown.
 
         A partition with nothing unread but transaction markers is left out.
         """
         waiting = {key for key, offsets in unread.items() if offsets}
-        times: dict[PartitionKey, datetime | None] = dict.fromkeys(waiting)
+        times: dict[PartitionId, datetime | None] = dict.fromkeys(waiting)
         self._consumer.assign([TopicPartition(*key, unread[key].start) for key in waiting])
         until = min(self._until, time.monotonic() + _PEEK_TIMEOUT)
         while waiting and time.monotonic() < until:

@@ -11,7 +11,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
 from postroom.brokers.kafka.errors import error_of
 
-PartitionKey = tuple[str, int]
+PartitionId = tuple[str, int]
 """A topic and a partition number."""
 _Request = Callable[[list[TopicPartition], float], list[TopicPartition]]
 
@@ -31,16 +31,16 @@ _ELECTION_ERRORS = frozenset(
 
 
 def committed_offsets(
-    consumer: Consumer, keys: Iterable[PartitionKey], timeout: float
-) -> dict[PartitionKey, int]:
+    consumer: Consumer, keys: Iterable[PartitionId], timeout: float
+) -> dict[PartitionId, int]:
     """Return the committed offsets of the consumer's group; negative where it has none."""
     partitions = [TopicPartition(*key) for key in keys]
     return _look_up(consumer.committed, partitions, timeout)
 
 
 def offsets_at(
-    consumer: Consumer, keys: Iterable[PartitionKey], timestamp_ms: int, timeout: float
-) -> dict[PartitionKey, int]:
+    consumer: Consumer, keys: Iterable[PartitionId], timestamp_ms: int, timeout: float
+) -> dict[PartitionId, int]:
     """Return each partition's first offset at or after that time; negative where it has none."""
     partitions = [TopicPartition(*key, timestamp_ms) for key in keys]
     return _look_up(consumer.offsets_for_times, partitions, timeout)
@@ -48,7 +48,7 @@ def offsets_at(
 
 def _look_up(
     request: _Request, partitions: list[TopicPartition], timeout: float
-) -> dict[PartitionKey, int]:
+) -> dict[PartitionId, int]:
     if not partitions:
         return {}
     deadline = time.monotonic() + timeout
@@ -62,7 +62,7 @@ def _look_up(
         time.sleep(_RETRY_DELAY)
 
 
-def _offsets_of(replies: list[TopicPartition]) -> dict[PartitionKey, int]:
+def _offsets_of(replies: list[TopicPartition]) -> dict[PartitionId, int]:
     for reply in replies:
         if reply.error is not None:
             raise KafkaException(reply.error)
