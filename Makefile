@@ -37,11 +37,11 @@ PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
 
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
-SOAK_PARTS   := static sweep tests lab
+SOAK_PARTS   := static sweep lab tests
 PYTHONS      := python3.12 python3.13 python3.14
 MATRIX_PARTS := $(PYTHONS) lowest rabbitmq4 fuzz
 SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),$(SOAK_PARTS))
-# The sweep runs on virtual time, so it can use the CPU time that the other parts leave.
+# The sweep runs on virtual time, so it can use the CPU time that the lab leaves.
 SOAK_BESIDE := $(if $(ONLY),,soak-sweep)
 MATRIX := $(or $(patsubst python,$(PYTHONS),$(ONLY)),$(MATRIX_PARTS))
 
@@ -123,7 +123,7 @@ SOAK_LAB       = $(BIN)/pytest $(RECORD) -m "soak and lab and not exclusive" -n 
 SOAK_TESTS     = $(BIN)/pytest $(RECORD) -n $(WORKERS) --dist loadgroup
 
 soak-sweep:
-	@nice -n 19 $(BIN)/pytest $(RECORD) -m background -n 2 tests/sweep
+	@$(BIN)/pytest $(RECORD) -m background -n 2 tests/sweep
 
 soak-lab:
 	@$(SOAK_LAB); shared=$$?; $(SOAK_EXCLUSIVE) && exit $$shared

@@ -4,6 +4,8 @@ import argparse
 import os
 import random
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 from tests.sweep import workload
 from tests.sweep.backends import BACKENDS
@@ -24,7 +26,16 @@ def _arguments():
     )
     parser.add_argument("--match", default="", help="try only faults whose name has this text")
     parser.add_argument("--fault", type=Fault.parse, help="try one, and print every call and event")
+    parser.add_argument("--idle", action="store_true", help="use only CPU time that others leave")
     return parser.parse_args()
+
+
+def _lower_priority():
+    os.nice(19)
+    # Linux shares the CPU equally between sessions, whatever their processes' nice values are.
+    with suppress(OSError):
+        os.setsid()
+        Path("/proc/self/autogroup").write_text("19")
 
 
 def _runs(backend, setup, options):
@@ -40,6 +51,8 @@ def _runs(backend, setup, options):
 
 def main():
     options, runs, failed = _arguments(), 0, 0
+    if options.idle:
+        _lower_priority()
     servers = "python tests/support/servers.py " if options.store in {"postgresql", "mysql"} else ""
     command = f"{servers}python -m tests.sweep.run --store {options.store} --seed {options.seed}"
     with BACKENDS[options.store]() as backend:

@@ -39,15 +39,16 @@ _CHOICES = Setup(
 )
 
 
-def _pairwise(choices):
+def _covering(choices, strength):
+    """Yield setups that contain every valid combination of `strength` values."""
     valid = filter(Setup.is_valid, map(Setup._make, product(*choices)))
-    uncovered = {setup: set(combinations(setup, 2)) for setup in valid}
+    uncovered = {setup: set(combinations(setup, strength)) for setup in valid}
     while any(uncovered.values()):
         yield (best := max(uncovered, key=lambda setup: len(uncovered[setup])))
-        uncovered = {setup: pairs - uncovered[best] for setup, pairs in uncovered.items()}
+        uncovered = {setup: values - uncovered[best] for setup, values in uncovered.items()}
 
 
-SETUPS = [
-    *_pairwise(_CHOICES),
-    *_pairwise(_CHOICES._replace(broker=("queue",), kind=("call", "limited-call"))),
-]
+_CALL_CHOICES = _CHOICES._replace(broker=("queue",), kind=("call", "limited-call"))
+
+SETUPS = [*_covering(_CHOICES, 2), *_covering(_CALL_CHOICES, 2)]
+EACH_OPTION = [*_covering(_CHOICES, 1), *_covering(_CALL_CHOICES, 1)]

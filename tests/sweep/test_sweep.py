@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.sweep.faults import Call, Fault, covering
-from tests.sweep.setups import SETUPS
+from tests.sweep.setups import EACH_OPTION, SETUPS
 from tests.sweep.workload import LINES, ORDERS, Invoice, problems_in
 
 DATABASES = [
@@ -47,16 +47,16 @@ def test_a_key_waits_while_its_failed_message_cannot_be_stored():
 @pytest.mark.timeout(3600)  # it may get no CPU time for long
 @pytest.mark.parametrize("setup", SETUPS, ids=str)
 def test_fault_sweep(setup):
-    assert sweep(f"--setup={setup}", "--covering").endswith(" 0 failed\n")
+    assert sweep(f"--setup={setup}", "--covering", "--idle").endswith(" 0 failed\n")
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("setup", SETUPS, ids=str)
+@pytest.mark.parametrize("setup", EACH_OPTION, ids=str)
 @pytest.mark.parametrize("store", DATABASES)
 def test_fault_sweep_on_a_database(store, setup):
-    """A run takes several times as long as in memory."""
-    assert sweep(f"--store={store}", f"--setup={setup}", "--sample=5") == "6 runs, 0 failed\n"
+    """A run takes several times as long as in memory, where the pairs of options are tried."""
+    assert sweep(f"--store={store}", f"--setup={setup}", "--sample=10") == "11 runs, 0 failed\n"
 
 
 def test_covering_faults_leave_out_only_repeats():
