@@ -4,6 +4,7 @@ import asyncio
 import sqlite3
 import threading
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
+from copy import copy
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -23,7 +24,7 @@ from tests.sweep.faults import KINDS
 
 _EMPTY = [
     f"delete from postroom_{table}"  # noqa: S608
-    for table in ("outbox", "inbox", "lane", "relay", "start", "version", "audit")
+    for table in ("outbox", "inbox", "lane", "relay", "start", "version", "audit", "failure")
 ]
 _POSTGRESQL_ERRORS = {
     kind: partial(psycopg.errors.lookup(code), f"injected {kind}")
@@ -41,6 +42,12 @@ class Memory(ExitStack):
         self.store = MemoryStore(clock=clock)
         self.begin = self.begin_async = self.store.begin
         return self.store
+
+    def back_up(self):
+        """Return a function that restores the current contents."""
+        tables = vars(self.store._tables)
+        copies = {name: copy(table) for name, table in tables.items()}
+        return partial(tables.update, copies, locked=set())
 
     def finish(self):
         pass

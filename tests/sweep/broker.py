@@ -7,7 +7,7 @@ from functools import partial
 from sqlalchemy.util import OrderedSet
 
 from postroom.brokers.memory import MemoryBroker
-from postroom.brokers.memory.group import Group
+from postroom.brokers.memory.group import Group, State
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -16,6 +16,8 @@ from postroom.errors import (
     OutcomeUnknown,
     RefusedForNow,
 )
+from tests.sweep.faults import process
+from tests.sweep.loop import ProcessLock
 
 _ERRORS = {kind: partial(BrokerUnavailable, f"injected {kind}") for kind in ("outage", "timeout")}
 _REFUSED = {"refusal": partial(RefusedForNow, "injected refusal")}
@@ -37,12 +39,32 @@ class _Queue(Group):
 class FaultyBroker(MemoryBroker):
     """Without `holds_keys`, it works like a RabbitMQ queue with a single active consumer."""
 
-    def __init__(self, clock, injector, group, *, holds_keys):
+    def __init__(self, clock, injector, groups, *, holds_keys):
         super().__init__(clock=clock)
         self._call = injector.call
-        self._active = asyncio.Semaphore(2 if holds_keys else 1)
+        self._active = {} if holds_keys else {group: ProcessLock() for group in groups}
         self._subscriptions = OrderedSet()
-        self._groups[group] = (Group if holds_keys else _Queue)(group)
+        self._groups = {group: (Group if holds_keys else _Queue)(group) for group in groups}
+
+    async def close(self):
+        """Stay open for the other processes."""
+
+    def disconnect(self, name):
+        """End the subscriptions of a process, and requeue its deliveries."""
+        for subscription in list(self._subscriptions):
+            if subscription.process == name:
+                subscription.fail(BrokerUnavailable("the connection was closed"))
+                self._subscriptions.discard(subscription)
+        for lock in self._active.values():
+            lock.release(name)
+
+    def purge(self, group):
+        """Delete and return the group's messages, except those that a consumer holds."""
+        queue = self._groups[group]
+        lost = [pending for pending in queue._pending.values() if pending.state is not State.OUT]
+        for pending in lost:
+            queue.finish(pending)
+        return [pending.message for pending in lost]
 
     async def ping(self):
         await self._call("broker.ping", super().ping, _ERRORS, lasting_effect=False)
@@ -56,16 +78,19 @@ class FaultyBroker(MemoryBroker):
         except BrokerError as error:
             return [error] * len(messages)
 
-    async def replay_dead(self, *args):
-        return await self._call("broker.replay", partial(super().replay_dead, *args), _ERRORS)
+    async def replay_dead(self, *args, **options):
+        work = partial(super().replay_dead, *args, **options)
+        return await self._call("broker.replay", work, _ERRORS)
 
     @asynccontextmanager
     async def subscribe(self, topics, **options):
         async with AsyncExitStack() as active, super().subscribe(topics, **options) as subscription:
+            subscription.process = process.get()
             yield self._deliveries(subscription, active)
 
     async def _deliveries(self, subscription, active):
-        await active.enter_async_context(self._active)
+        if self._active:
+            await active.enter_async_context(self._active[subscription.group.name])
         async for delivery in subscription:
             # A failure here loses a delivery that the broker has sent.
             await self._call(

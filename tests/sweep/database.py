@@ -17,6 +17,8 @@ from postroom.connections.at_once import Awaited
 from postroom.connections.transaction import _awaited
 from postroom.errors import StoreError, StoreUnavailable
 from tests.sweep.backends import Memory
+from tests.sweep.faults import process
+from tests.sweep.loop import ProcessLock
 
 # The store contract reports a deadlock as an outage.
 _STORE_ERRORS = {
@@ -39,7 +41,11 @@ class FaultyDatabase:
         self._store = store
         self._injector = injector
         self._is_async = is_async
-        self._lock = asyncio.Lock()
+        self.lock = ProcessLock()
+        self.transactions = 0
+        """How many have begun."""
+        self._open_blocks = {}
+        """By process: the context manager of its open transaction."""
         self._waiters = []
         self._subjects = {}
         """The first message id of each statement, and the statement, to keep its `id` in use."""
@@ -58,7 +64,17 @@ class FaultyDatabase:
             members[name] = partial(self._build, name)
         self._waiters.append(committed := asyncio.Event())
         members["wait"] = partial(self._wait, committed)
+        members["open"] = members["close"] = partial(asyncio.sleep, 0)
         return SimpleNamespace(**members)
+
+    async def disconnect(self, name):
+        """Roll back the transaction of a killed process."""
+        await self._roll_back(name, ConnectionResetError())
+        self.lock.release(name)
+
+    async def _roll_back(self, name, error):
+        if (block := self._open_blocks.pop(name, None)) is not None:
+            await self._perform(block.__aexit__(type(error), error, error.__traceback__))
 
     def _build(self, name, *args, **options):
         statement = getattr(self._store, name)(*args, **options)
@@ -68,7 +84,7 @@ class FaultyDatabase:
 
     async def _call_store(self, name, *args, **options):
         async def work():
-            async with nullcontext() if isinstance(self._backend, Memory) else self._lock:
+            async with nullcontext() if isinstance(self._backend, Memory) else self.lock:
                 result = await self._backend.perform(getattr(self._store, name)(*args, **options))
             if name in _WAKING and result != 0:
                 self._wake()
@@ -101,27 +117,26 @@ class FaultyDatabase:
         backend, call = self._backend, self._injector.call
 
         async def enter():
-            nonlocal block
             block = backend.begin_async() if self._is_async else Awaited(backend.begin())
+            self._open_blocks[process.get()] = block
+            self.transactions += 1
             return await self._perform(block.__aenter__())
 
         async def commit():
-            nonlocal block
-            committing, block = block, None
-            await self._perform(committing.__aexit__(None, None, None))
-            if any(name == "keep" for name, _ in self._statements):
+            block = self._open_blocks.pop(process.get())
+            await self._perform(block.__aexit__(None, None, None))
+            if process.get() is None or any(name == "keep" for name, _ in self._statements):
                 self._wake()
 
-        async with self._lock:
-            block, previous, self._statements = None, self._subject(), []
+        async with self.lock:
+            previous, self._statements = self._subject(), []
             try:
                 yield await call(
                     "begin", enter, backend.errors, subject=previous, lasting_effect=False
                 )
                 await call("commit", commit, backend.errors, subject=self._subject())
             except BaseException as error:
-                if block is not None:
-                    await self._perform(block.__aexit__(type(error), error, error.__traceback__))
+                await self._roll_back(process.get(), error)
                 raise
 
     @contextmanager

@@ -1,4 +1,4 @@
-"""Record the calls of a run, and fail one of them."""
+"""Record the calls of a run, and fail chosen ones."""
 
 import asyncio
 import random
@@ -76,32 +76,74 @@ class Injector:
         identity = process.get(), name, subject
         self._counts[identity] += 1
         call = Call(*identity, self._counts[identity])
+        self._record(call, errors, lasting_effect)
+        await asyncio.sleep(random.uniform(0, 0.004))
+        if (fault := self._fault_of(call, errors)) is None:
+            self.trace(name, subject)
+            return await work()
+        self.trace(name, subject, "FAILS")
+        if fault.when == "after":
+            await work()
+        return await self._fail(fault, errors)
+
+    async def _fail(self, fault, errors):
+        if fault.kind == "timeout":
+            await asyncio.sleep(1)
+        error = errors[fault.kind]()
+        raise error
+
+    def _record(self, call, errors, lasting_effect):
         if self.fault is None and call.number <= _REPEATS:
             self.possible += [Fault(call, k, when) for k in errors for when in ("once", "while")]
             if lasting_effect:
                 self.possible += [Fault(call, k, "after") for k in KINDS[:2] if k in errors]
-        await asyncio.sleep(random.uniform(0, 0.004))
-        if not self._fails(call):
-            self.trace(name, subject)
-            return await work()
-        self.trace(name, subject, "FAILS")
-        if self.fault.when == "after":
-            await work()
-        if self.fault.kind == "timeout":
-            await asyncio.sleep(1)
-        error = errors[self.fault.kind]()
-        raise error
 
-    def _fails(self, call):
+    def _fault_of(self, call, _errors):
         if self.fault is None:
-            return False
+            return None
         if call == self.fault.call:
             self.began = self._clock.elapsed()
-            return True
-        return self.active and call[:2] == self.fault.call[:2]
+            return self.fault
+        return self.fault if self.active and call[:2] == self.fault.call[:2] else None
 
     @property
     def active(self):
         """Whether a lasting fault is in progress."""
         lasting = self.began is not None and self.fault.when == "while"
         return lasting and self._clock.elapsed() < self.began + WHILE
+
+
+class PlannedInjector(Injector):
+    """Fails the calls that a history names; the kind `kill` ends the calling process instead."""
+
+    def __init__(self, clock, trace, on_fault):
+        super().__init__(clock, None, trace)
+        self.closed = False
+        """Whether the run is over, so that no remaining task may do I/O."""
+        self._on_fault = on_fault
+        self._planned = {}
+        """By the name of a call: the kind, `when` and end of its fault."""
+
+    def plan(self, name, kind, when, seconds):
+        self._planned[name] = kind, when, self._clock.elapsed() + seconds
+
+    def _record(self, *_):
+        pass
+
+    def _fault_of(self, call, errors):
+        if self.closed:
+            raise asyncio.CancelledError
+        if call.name not in self._planned:
+            return None
+        kind, when, end = self._planned[call.name]
+        if self._clock.elapsed() > end or kind not in {*errors, "kill"}:
+            return None
+        if kind == "kill" and call.process == "operator":
+            return None
+        if when != "while" or kind == "kill":
+            del self._planned[call.name]
+        return Fault(call, kind, when)
+
+    async def _fail(self, fault, errors):
+        await self._on_fault(fault)
+        await super()._fail(fault, errors)

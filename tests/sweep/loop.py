@@ -5,14 +5,32 @@ import random
 import selectors
 import sys
 import time
+from collections import deque
 from contextlib import ExitStack, contextmanager
+from datetime import datetime
+from secrets import token_hex
 from types import SimpleNamespace
 from unittest.mock import patch
 
 from sqlalchemy.util import greenlet_spawn
 
 from postroom.testing.clock import ManualClock
+from tests.sweep.faults import process
 
+_PATCHED = tuple(
+    f"postroom.{name}"
+    for name in (
+        "_internal.clock",
+        "app",
+        "checks",
+        "consumer",
+        "desk",
+        "message",
+        "observe",
+        "operations",
+        "relay",
+    )
+)
 _TICK = 0.00001
 """Each turn of the loop takes this long, so that a busy loop cannot stop the clock."""
 
@@ -20,6 +38,56 @@ _TICK = 0.00001
 class LoopClock(ManualClock):
     async def sleep(self, seconds):
         await asyncio.sleep(seconds)
+
+
+class ProcessLock:
+    """A server's lock: it is released when its process dies, and a frozen waiter never gets it."""
+
+    def __init__(self):
+        self._owners = []
+        self._released = asyncio.Event()
+
+    async def __aenter__(self):
+        while self._owners:
+            await self._released.wait()
+        self._owners.append(process.get())
+        self._released.clear()
+
+    async def __aexit__(self, *_):
+        self.release(process.get())
+
+    def release(self, name):
+        if name in self._owners:
+            self._owners.clear()
+            self._released.set()
+
+
+class _Task(asyncio.Task):
+    """Hashes by number instead of by address, so that the order of a set of tasks repeats."""
+
+    def __init__(self, loop, coroutine, **options):
+        loop.tasks.append(self)  # the garbage collector must not close a killed process's tasks
+        self._number = len(loop.tasks)
+        super().__init__(coroutine, loop=loop, **options)
+
+    def __hash__(self):
+        return self._number
+
+
+class _Callbacks(deque):
+    """The loop's ready queue; it sets the callbacks of suspended processes aside."""
+
+    _SKIPPED = SimpleNamespace(_cancelled=True)
+
+    def __init__(self):
+        self.suspended = {}
+
+    def popleft(self):
+        handle = super().popleft()
+        if (deferred := self.suspended.get(handle._context.get(process))) is None:
+            return handle
+        deferred.append(handle)
+        return self._SKIPPED
 
 
 class _Selector(selectors.SelectSelector):
@@ -40,6 +108,26 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
         super().__init__(_Selector(clock))
         self.time = clock.elapsed
         self.call_soon_threadsafe = self.call_soon
+        self.tasks = []
+        self._ready = _Callbacks()
+        self.set_task_factory(_Task)
+
+    def suspend(self, name):
+        """Run no more code of this process, not even its `finally` blocks."""
+        self._ready.suspended.setdefault(name, [])
+
+    def resume(self, name):
+        self._ready.extend(self._ready.suspended.pop(name))
+
+    async def cancel_other_tasks(self):
+        """End the run, including the tasks of suspended processes."""
+        self.set_exception_handler(lambda *_: None)
+        for name in list(self._ready.suspended):
+            self.resume(name)
+        while tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+            for task in tasks:
+                task.cancel()
+            await asyncio.sleep(1)
 
     def run_in_executor(self, _executor, function, *args):
         future = self.create_future()
@@ -52,15 +140,51 @@ def _submit_to_greenlet(_pool, job):
     job.task = asyncio.ensure_future(greenlet_spawn(job.run))
 
 
+def _time_on(clock):
+    def time_ns():
+        return int(clock.now().timestamp() * 1e9)
+
+    return SimpleNamespace(
+        monotonic=clock.elapsed,
+        clock_gettime=lambda _: clock.elapsed(),
+        time=lambda: time_ns() / 1e9,
+        time_ns=time_ns,
+    )
+
+
+def _datetime_on(clock):
+    class DatetimeType(type):
+        def __instancecheck__(cls, instance):
+            return isinstance(instance, datetime)
+
+    class Datetime(datetime, metaclass=DatetimeType):
+        def __new__(cls, *args, **options):
+            return datetime(*args, **options)  # noqa: DTZ001
+
+        @staticmethod
+        def now(_zone):
+            return clock.now()
+
+    return Datetime
+
+
 @contextmanager
 def virtual_time(clock, seed):
     """Yield an `asyncio.Runner` on the clock."""
     random.seed(seed)
+    replacements = [
+        ("time", time, _time_on(clock)),
+        ("datetime", datetime, _datetime_on(clock)),
+        ("token_hex", token_hex, lambda size: random.randbytes(size).hex()),
+    ]
     with ExitStack() as stack:
         enter = stack.enter_context
         enter(patch("postroom.consumer.threads.ThreadPool._submit", _submit_to_greenlet))
-        enter(patch("postroom.relay.relay.token_hex", lambda size: random.randbytes(size).hex()))
+        enter(patch("postroom.consumer.ordering.Job.__hash__", lambda job: hash(job.task)))
+        seeded_os = SimpleNamespace(urandom=random.randbytes)
+        enter(patch.object(sys.modules["postroom.message"], "os", seeded_os))
         for name, module in list(sys.modules.items()):
-            if name.startswith("postroom.consumer.") and getattr(module, "time", None) is time:
-                enter(patch.object(module, "time", SimpleNamespace(monotonic=clock.elapsed)))
+            for attribute, real, simulated in replacements if name.startswith(_PATCHED) else ():
+                if vars(module).get(attribute) is real:
+                    enter(patch.object(module, attribute, simulated))
         yield enter(asyncio.Runner(loop_factory=lambda: _VirtualLoop(clock)))

@@ -30,12 +30,17 @@ def _arguments():
     return parser.parse_args()
 
 
-def _lower_priority():
+def lower_priority():
     os.nice(19)
     # Linux shares the CPU equally between sessions, whatever their processes' nice values are.
     with suppress(OSError):
         os.setsid()
         Path("/proc/self/autogroup").write_text("19")
+
+
+def command_for(module, store, seed):
+    servers = "python tests/support/servers.py " if store in {"postgresql", "mysql"} else ""
+    return f"{servers}python -m tests.sweep.{module} --store {store} --seed {seed}"
 
 
 def _runs(backend, setup, options):
@@ -52,9 +57,8 @@ def _runs(backend, setup, options):
 def main():
     options, runs, failed = _arguments(), 0, 0
     if options.idle:
-        _lower_priority()
-    servers = "python tests/support/servers.py " if options.store in {"postgresql", "mysql"} else ""
-    command = f"{servers}python -m tests.sweep.run --store {options.store} --seed {options.seed}"
+        lower_priority()
+    command = command_for("run", options.store, options.seed)
     with BACKENDS[options.store]() as backend:
         for setup in [options.setup] if options.setup else SETUPS:
             for result in _runs(backend, setup, options):
@@ -68,7 +72,11 @@ def main():
     return bool(failed)
 
 
-if __name__ == "__main__":
+def run_repeatably(main):
     if sys.flags.hash_randomization:  # the order of sets must repeat too
         os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})  # noqa: S606
     sys.exit(main())
+
+
+if __name__ == "__main__":
+    run_repeatably(main)

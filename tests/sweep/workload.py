@@ -83,7 +83,9 @@ class Workload:
             backend, backend.open(clock), self.injector, is_async=self._is_async
         )
         self._store = self.database.store()
-        self._broker = FaultyBroker(clock, self.injector, NAME, holds_keys=setup.broker == "keyed")
+        self._broker = FaultyBroker(
+            clock, self.injector, [NAME], holds_keys=setup.broker == "keyed"
+        )
         self._clock = clock
         self._setup = setup
         self._verbose = verbose

@@ -1,0 +1,196 @@
+"""The simulated operator, who works through `Operations` and never forces a command."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
+
+from postroom.errors import BrokerError, DuplicateRisk, MessageNotFound, StoreError
+from postroom.message import State
+from postroom.operations import Operations, Selection
+from tests.sweep.application import create_app
+from tests.sweep.faults import process
+from tests.sweep.journal import Pause
+
+_ACTOR = "operator"
+_ORDER_WARNINGS = {"out_of_order", "overtakes_dead", "unordered_mode"}
+
+
+class Operator:
+    def __init__(self, world, archive):
+        self._world = world
+        self._journal = world.journal
+        self._archive = None if world.in_memory else archive
+        self._operations = Operations(create_app(world))
+        self._plans = {consumer.name: consumer for consumer in world.plan.consumers}
+        self.lock = asyncio.Lock()
+        """Held during each command."""
+
+    @asynccontextmanager
+    async def _command(self):
+        """A command may be refused, or fail halfway."""
+        async with self.lock:
+            token = process.set(_ACTOR)
+            try:
+                yield self._operations
+            except (StoreError, BrokerError, DuplicateRisk, MessageNotFound) as error:
+                self._world.trace("REFUSED", repr(error))
+            finally:
+                process.reset(token)
+
+    async def _apply(self, change, pairs):
+        """Apply the change to these messages, and note a warning about their order."""
+        self._read_warnings(await change.preview(), pairs)
+        self._read_warnings(await change.apply(actor=_ACTOR), pairs)
+
+    def _read_warnings(self, result, pairs):
+        codes = {notice.code for notice in result.warnings}
+        self._world.trace("RESULT", sorted(pairs), sorted(codes))
+        if codes & _ORDER_WARNINGS:
+            self._journal.unordered |= pairs
+
+    async def pause(self, consumer, seconds, whole_route):
+        world = self._world
+        route = self._plans[consumer].route
+        if whole_route and world.plan.routes[route] != "local":
+            target = {"route": route}
+        else:
+            target = {"consumer": consumer}
+        async with self._command() as operations:
+            await operations.pause(**target, actor=_ACTOR)
+            if "consumer" in target:
+                self._journal.pauses.append(Pause(consumer, None, world.clock.elapsed()))
+        await asyncio.sleep(seconds)
+        await self._resume(**target)
+
+    async def resume_all(self):
+        for pause in await self._world.store.pauses():
+            consumer = pause.route.partition("inbox:")[2]
+            await (self._resume(consumer) if consumer else self._resume(route=pause.route))
+
+    async def _resume(self, consumer=None, route=None):
+        async with self._command() as operations:
+            self._world.end_pauses(consumer, None)
+            await operations.resume(consumer, route=route, actor=_ACTOR)
+
+    async def retry_waiting(self, consumer):
+        async with self._command() as operations:
+            await operations.retry_waiting(Selection(consumer=consumer)).apply(actor=_ACTOR)
+
+    async def replay_dead(self, consumer, *, by_token=False):
+        """Fix the handler for the dead letters, and replay them."""
+        async with self._command() as operations:
+            if not (ids := await self._world.dead_ids(consumer)):
+                return
+            pairs = self._world.pairs(ids, consumer)
+            for put in map(self._journal.puts.get, ids):
+                if put.consumer == consumer:
+                    self._world.fixed.add(put.label)
+            selection = Selection(consumer=consumer, ids=ids)
+            try:
+                if by_token:
+                    preview = await operations.preview("replay", selection)
+                    self._read_warnings(preview, pairs)
+                    await operations.apply(preview.token, actor=_ACTOR)
+                    await operations.outcome(preview.token)
+                else:
+                    await self._apply(operations.replay_dead(selection), pairs)
+            except DuplicateRisk:
+                self._journal.given_up |= pairs
+
+    async def discard_dead(self, consumer):
+        async with self._command() as operations:
+            if ids := (await self._world.dead_ids(consumer))[:1]:
+                self._give_up(self._world.pairs(ids, consumer))
+                selection = Selection(consumer=consumer, ids=ids)
+                await operations.discard_dead(selection).apply(actor=_ACTOR)
+
+    async def discard_waiting(self, consumer):
+        async with self._command() as operations:
+            if ids := (await self._world.stored_ids(consumer, State.WAITING, State.HELD))[:1]:
+                self._give_up(self._world.pairs(ids, consumer))
+                selection = Selection(consumer=consumer, ids=ids)
+                await operations.discard_waiting(selection).apply(actor=_ACTOR)
+
+    def _give_up(self, pairs):
+        self._journal.given_up |= pairs
+        self._journal.unordered |= pairs  # a copy may still arrive
+
+    async def release(self, consumer):
+        async with self._command() as operations:
+            if ids := await self._world.stored_ids(consumer, State.DEAD):
+                self._journal.unordered |= self._world.pairs(ids, consumer)
+                await operations.release(Selection(consumer=consumer, ids=ids)).apply(actor=_ACTOR)
+
+    async def replay_sent(self, position, count):
+        async with self._command() as operations:
+            published = dict.fromkeys(message.id for message in self._world.broker.published)
+            if not (ids := from_position(list(published), position)[:count]):
+                return
+            self._world.note_resent(ids)
+            selection = Selection(ids=ids)
+            try:
+                await operations.replay_sent(selection).apply(actor=_ACTOR)
+            except MessageNotFound:
+                await operations.replay_sent(selection, archive=self._archive).apply(actor=_ACTOR)
+
+    async def reprocess(self, consumer, position):
+        async with self._command() as operations:
+            handled = await self._world.stored_ids(consumer, State.SENT)
+            if ids := from_position(handled, position)[:1]:
+                self._journal.reprocessed.update(self._world.pairs(ids, consumer))
+                selection = Selection(consumer=consumer, ids=ids)
+                await operations.reprocess(selection).apply(actor=_ACTOR)
+
+    async def prune(self, seconds):
+        """Prune by the retention; then by this age, if no duplicate can be on its way."""
+        async with self._command() as operations:
+            await operations.prune().apply(actor=_ACTOR)
+            if not await self._world.is_quiet_for(3):
+                return
+            self._world.note_pruned()
+            age = timedelta(seconds=seconds)
+            prune = operations.prune(
+                sent_older_than=age, inbox_older_than=age, archive=self._archive
+            )
+            await prune.apply(actor=_ACTOR)
+
+    async def erase(self, key, unsent):
+        async with self._command() as operations:
+            try:
+                await operations.erase(f"key-{key}", unsent=unsent).apply(actor=_ACTOR)
+            finally:
+                puts = self._journal.puts
+                self._give_up(self._world.pairs(i for i in puts if puts[i].key == f"key-{key}"))
+
+    async def reconcile(self):
+        journal = self._journal
+        async with self._command() as operations:
+            report = await operations.reconcile()
+            checked = sum(report.sent - b.unknown - b.not_subscribed for b in report.consumers)
+            warned = any(notice.level != "note" for notice in report.warnings)
+            journal.comparisons.append((checked, warned))
+            unknown = {balance.consumer for balance in report.consumers if balance.unknown}
+            self._give_up({pair for pair in journal.purged if pair[0] in unknown})
+            missing = {(m.consumer, journal.puts[m.id].label) for m in report.messages()}
+            await self._apply(operations.repair(report), missing)
+
+    async def inspect(self, position):
+        """Run every query; none may raise, or disturb the work."""
+        async with self._command() as operations:
+            await operations.status()
+            await operations.checks()
+            await operations.find()
+            await operations.dead_letters()
+            await operations.dead_groups()
+            await operations.blocked_keys()
+            await operations.audit()
+            await operations.rehearse()
+            for message_id in from_position(list(self._journal.puts), position)[:1]:
+                with suppress(MessageNotFound):
+                    await operations.message(message_id)
+                await operations.timeline(message_id)
+
+
+def from_position(items, position):
+    """Return the items from this fraction of the list on."""
+    return items[int(position * len(items)) :]

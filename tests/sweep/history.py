@@ -1,0 +1,165 @@
+"""Choose a deployment and a history from a seed.
+
+Each seed enables only some actions and handler behaviours, so that rare combinations get dense.
+"""
+
+import random
+from dataclasses import dataclass
+from typing import NamedTuple
+
+CONSUMER_OPTIONS = {
+    "mode": ("direct", "store-first", "broker"),
+    "timeout": (None, 9),
+    "on_dead": ("continue", "park"),
+    "versions": (None, "ignore-stale", "park-gaps"),
+    "concurrency": (8, 1, 2),
+    "batch": (1, 4),
+    "prefetch": (None, 2, 6),
+    "starts": (3, 2, 4),
+    "keep_handled": (False, True),
+    "retention": (None, "90d"),
+    "confirm_commits": (None, True, False),
+    "rate_limit": (None, 2, 5),
+}
+HANDLER_OPTIONS = {"transaction": (True, False), "inbox": (True, False), "timeout": (None, 8)}
+"""The first value of each option is its default, and is chosen more often."""
+BEHAVIOURS = ("fails-once", "fails", "retry-after", "ignored", "hangs-once", "kills-once", "kills")
+FAULTS = ("kill", "freeze", "restart", "fail", "duplicate", "purge", "restore")
+COMMANDS = (
+    *("pause", "retry_waiting", "replay_dead", "discard_dead", "discard_waiting", "release"),
+    *("replay_sent", "reprocess", "prune", "erase", "reconcile", "inspect"),
+)
+_CALLS = (
+    *("begin", "commit", "commit", "sql.mark", "sql.keep", "sql.start", "sql.insert"),
+    *("store.lease", "store.read", "store.settle", "store.settle", "store.hold", "store.sweep"),
+    *("store.take_tokens", "store.replay", "store.prune", "store.redeliver"),
+    *("broker.publish", "broker.publish", "broker.receive", "broker.ack", "broker.reject"),
+)
+
+
+@dataclass(frozen=True)
+class ConsumerPlan:
+    name: str
+    route: str
+    options: dict
+    handler: dict
+    takes_batches: bool
+
+
+@dataclass(frozen=True)
+class Plan:
+    processes: int
+    is_async: bool
+    holds_keys: bool
+    """Whether the broker delivers a key's next message only after the previous one has ended."""
+    tenant: str | None
+    routes: dict
+    """By name: `broker`, `local` or `both`."""
+    consumers: list
+
+
+class Step(NamedTuple):
+    at: float
+    action: str
+    arguments: dict
+
+
+def generate(seed):
+    """Return a plan and its steps."""
+    rng = random.Random(seed)
+    plan = _plan(rng)
+    actions = [*rng.sample(FAULTS, rng.randint(0, 3)), *rng.sample(COMMANDS, rng.randint(0, 4))]
+    behaviours = ["works", "works", *rng.sample(BEHAVIOURS, rng.randint(0, 3))]
+    length = rng.choice((3, 10, 30))
+    steps = [
+        Step(round(rng.uniform(0, length), 2), "put", _put(rng, plan, behaviours))
+        for _ in range(rng.randint(2, 7))
+    ]
+    for action in actions:
+        for _ in range(rng.randint(1, 6 if action == "fail" else 3)):
+            at = rng.choice(steps).at + rng.choice((0.05, 1, 10)) * rng.uniform(-0.3, 1.5)
+            steps.append(Step(round(max(at, 0), 2), action, _arguments(rng, plan, action)))
+    return plan, sorted(steps, key=lambda step: step.at)
+
+
+def _plan(rng):
+    holds_keys = rng.random() < 0.5
+    routes = {name: rng.choice(("broker", "broker", "local", "both")) for name in ("r0", "r1")}
+    consumers = []
+    for number in range(rng.choice((1, 1, 2, 2, 3))):
+        route = rng.choice(list(routes))
+        may_use_broker_mode = holds_keys and routes[route] == "broker"
+        consumers.append(_consumer(rng, f"c{number}", route, may_use_broker_mode))
+    return Plan(
+        processes=rng.choice((1, 1, 2, 2, 3)),
+        is_async=rng.random() < 0.5,
+        holds_keys=holds_keys,
+        tenant=rng.choice((None, None, "acme")),
+        routes={consumer.route: routes[consumer.route] for consumer in consumers},
+        consumers=consumers,
+    )
+
+
+def _consumer(rng, name, route, may_use_broker_mode):
+    options = _choose(rng, CONSUMER_OPTIONS)
+    handler = _choose(rng, HANDLER_OPTIONS)
+    if options["mode"] == "broker" and not may_use_broker_mode:
+        options["mode"] = "direct"
+    # `Consumer` refuses the other combinations.
+    if options["mode"] == "broker":
+        options["rate_limit"] = None
+        options["versions"] = options["versions"] and "ignore-stale"
+        handler["transaction"] = True
+    if options["rate_limit"]:
+        options["batch"] = 1
+    takes_batches = handler["transaction"] and rng.random() < 0.3
+    return ConsumerPlan(name, route, options, handler, takes_batches)
+
+
+def _choose(rng, options):
+    return {
+        name: values[0] if rng.random() < 0.3 else rng.choice(values)
+        for name, values in options.items()
+    }
+
+
+def _put(rng, plan, behaviours):
+    """The behaviour applies to one of the messages, and the duration to all, in one consumer."""
+    count = rng.choice((1, 1, 3, 3, 3, 6, 6, 30))
+    return {
+        "consumer": rng.choice(plan.consumers).name,
+        "count": count,
+        "interval": 0.2 if count == 30 else rng.choice((0, 0, 0.2)),
+        "keys": rng.choice(("a", "a", "b", "ab", "abcdef", "")),
+        "behaviour": (rng.randrange(count), rng.choice(behaviours)),
+        "seconds": 0.01 if count == 30 else rng.choice((0.01, 0.01, 0.01, 0.4, 3, 7)),
+        "variant": rng.choice(("plain",) * 6 + ("expiring", "expiring", "scheduled", "rollback")),
+    }
+
+
+def _arguments(rng, plan, action):
+    process = {"number": rng.randrange(plan.processes), "seconds": rng.choice((0.5, 4, 14))}
+    consumer = {"consumer": rng.choice(plan.consumers).name}
+    seconds = {"seconds": rng.choice((3, 12))}
+    message = {"position": round(rng.random(), 2)}
+    return {
+        "kill": process,
+        "freeze": process,
+        "restart": process,
+        "fail": {
+            "name": rng.choice(_CALLS),
+            "kind": rng.choice(("outage", "timeout", "deadlock", "refusal", "kill", "kill")),
+            "when": rng.choice(("once", "while", "after")),
+            **seconds,
+        },
+        "duplicate": message,
+        "restore": seconds,
+        "pause": {**consumer, **seconds, "whole_route": rng.random() < 0.2},
+        "replay_dead": {**consumer, "by_token": rng.random() < 0.5},
+        "replay_sent": {**message, "count": rng.choice((1, 1, 3))},
+        "reprocess": {**consumer, **message},
+        "prune": seconds,
+        "erase": {"key": rng.choice("ab"), "unsent": rng.choice(("keep", "discard"))},
+        "reconcile": {},
+        "inspect": message,
+    }.get(action, consumer)

@@ -1,0 +1,77 @@
+"""What happened in one history, as plain data for the checker. Times are seconds from its start."""
+
+import math
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+
+class Put(NamedTuple):
+    label: str
+    route: str
+    key: str | None
+    consumer: str
+    """The consumer in which it has the behaviour and the duration."""
+    behaviour: str
+    seconds: float
+    due_at: float = 0
+    expires_at: float = math.inf
+
+
+@dataclass
+class Run:
+    """One start of a handler."""
+
+    consumer: str
+    label: str
+    process: str
+    began: float
+    continues_batch: bool = False
+    ended: float = math.inf
+
+
+@dataclass
+class Pause:
+    consumer: str
+    process: str | None
+    """The process that reported it; None for the operator's command."""
+    began: float
+    ended: float = math.inf
+
+
+class Sample(NamedTuple):
+    at: float
+    unfinished: frozenset
+    is_healthy: bool
+    has_ready_rows: frozenset
+    """The names of those consumers."""
+
+
+@dataclass
+class Journal:
+    """Unless stated otherwise, a set holds pairs of a consumer and a message's label."""
+
+    puts: dict = field(default_factory=dict)
+    """By message id, in commit order."""
+    runs: list = field(default_factory=list)
+    effects: list = field(default_factory=list)
+    """Pairs in commit order, as the database has them at the end."""
+    dead: dict = field(default_factory=dict)
+    """By pair: the first reason."""
+    pauses: list = field(default_factory=list)
+    samples: list = field(default_factory=list)
+    faults: list = field(default_factory=list)
+    """The kind, start and end of each fault that no handler caused."""
+    crashes: list = field(default_factory=list)
+    """The pair and the time of each kill by a handler."""
+    purged: set = field(default_factory=set)
+    """Lost by the broker or by a restore."""
+    given_up: set = field(default_factory=set)
+    """Deleted by an operator, or lost and reported as beyond repair."""
+    unordered: set = field(default_factory=set)
+    """An operator was warned of their order, or chose to break it."""
+    reprocessed: Counter = field(default_factory=Counter)
+    comparisons: list = field(default_factory=list)
+    """For each `reconcile`: how many messages it checked, and whether it warned."""
+    errors: list = field(default_factory=list)
+    """Unexpected exceptions."""

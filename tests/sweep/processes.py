@@ -1,0 +1,128 @@
+"""Run, kill, freeze and restart the simulated processes; each has a relay and all consumers."""
+
+import asyncio
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from itertools import count
+
+from postroom import Postroom, events
+from tests.sweep.application import create_app
+from tests.sweep.faults import process
+from tests.sweep.journal import Pause
+
+_HEARTBEAT_TIMEOUT = 5
+"""Seconds after which the broker disconnects a frozen process."""
+
+
+@dataclass
+class _Process:
+    name: str
+    app: Postroom
+    stop: asyncio.Event = field(default_factory=asyncio.Event)
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    is_frozen: bool = False
+    downtime: float = 0.5
+
+    @property
+    def is_running(self):
+        return not (self.is_frozen or self.ended.is_set())
+
+
+class Processes:
+    def __init__(self, world):
+        self._world = world
+        self._journal = world.journal
+        self._current = {}
+        """By number; each restart gets a new name."""
+
+    async def supervise(self, number):
+        for generation in count():
+            app = create_app(self._world, [self._observe])
+            started = self._current[number] = _Process(f"p{number}.{generation}", app)
+            self._world.start(self._serve(started))
+            await started.ended.wait()
+            await asyncio.sleep(started.downtime)
+
+    def are_running(self):
+        return all(current.is_running for current in self._current.values())
+
+    def are_healthy(self):
+        reports = (current.app.health.report() for current in self._current.values())
+        return self.are_running() and all(r.ready and not r.warnings for r in reports)
+
+    async def kill(self, number, seconds):
+        self._world.note_fault("kill", seconds)
+        self._current[number].downtime = seconds
+        await self._end(self._current[number])
+
+    async def kill_current(self):
+        """Kill the calling process; never returns."""
+        for current in self._current.values():
+            if current.name == process.get():
+                await self._end(current)
+        await asyncio.Future()
+
+    async def freeze(self, number, seconds):
+        world = self._world
+        loop = asyncio.get_running_loop()
+        # On a database, a frozen statement would be interrupted, which needs a real thread.
+        async with nullcontext() if world.in_memory else world.database.lock:
+            target = self._current[number]
+        if not target.is_running:
+            return
+        world.note_fault("freeze", seconds)
+        target.is_frozen = True
+        loop.suspend(target.name)
+        if seconds > _HEARTBEAT_TIMEOUT:
+            loop.call_later(_HEARTBEAT_TIMEOUT, world.broker.disconnect, target.name)
+        await asyncio.sleep(seconds)
+        target.is_frozen = False
+        if target.is_running:
+            loop.resume(target.name)
+
+    async def restart(self, number, seconds):
+        target = self._current[number]
+        target.downtime = seconds
+        target.stop.set()
+        began = self._world.clock.elapsed()
+        await target.ended.wait()
+        self._journal.faults.append(("restart", began, self._world.clock.elapsed() + seconds))
+
+    async def _serve(self, started):
+        process.set(started.name)
+        app = started.app
+        try:
+            async with app, asyncio.TaskGroup() as group:
+                group.create_task(app.run_relay(started.stop))
+                for consumer in app.consumers:
+                    group.create_task(app.run_consumer(consumer, started.stop))
+        except* Exception as errors:
+            # A refusal at the start means a wrong setup, which ends the process.
+            if "injected refusal" not in repr(errors):
+                raise
+            self._world.note_fault("kill")
+        finally:
+            await self._end(started)
+
+    async def _end(self, target):
+        if self._world.injector.closed:
+            return
+        self._world.trace("ENDS", target.name)
+        asyncio.get_running_loop().suspend(target.name)
+        target.ended.set()
+        self._world.broker.disconnect(target.name)
+        await self._world.database.disconnect(target.name)
+        for period in (*self._journal.runs, *self._journal.pauses):
+            if period.process == target.name:
+                period.ended = min(period.ended, self._world.clock.elapsed())
+
+    def _observe(self, event):
+        world = self._world
+        world.trace_event(event)
+        if isinstance(event, events.DeadLettered):
+            world.note_dead(event.consumer, event.message, event.error)
+        if isinstance(event, events.OperatorPaused | events.OperatorResumed):
+            consumer = event.route.removeprefix("inbox:")
+            world.end_pauses(consumer, process.get())
+            if isinstance(event, events.OperatorPaused):
+                self._journal.pauses.append(Pause(consumer, process.get(), world.clock.elapsed()))

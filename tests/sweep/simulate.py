@@ -1,0 +1,76 @@
+"""The simulation: play random histories of whole deployments, and check the guarantees."""
+
+import argparse
+import time
+
+from tests.sweep import history, world
+from tests.sweep.backends import BACKENDS
+from tests.sweep.run import command_for, lower_priority, run_repeatably
+
+
+def _arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--store", choices=BACKENDS, default="memory")
+    parser.add_argument("--seed", type=int, default=1, help="the first seed")
+    parser.add_argument("--count", type=int, default=1, help="the number of histories")
+    parser.add_argument("--steps", type=int, nargs="+", help="play only these steps")
+    parser.add_argument("--trace", action="store_true", help="print every call and event")
+    parser.add_argument("--keep-going", action="store_true", help="list all failures, unshrunk")
+    parser.add_argument("--idle", action="store_true", help="use only CPU time that others leave")
+    return parser.parse_args()
+
+
+def shrink(numbers, fails):
+    """Remove steps for as long as the history `fails`: large parts first, then single steps."""
+    size = len(numbers)
+    while True:
+        size = max(size // 2, 1)
+        before = numbers
+        for start in reversed(range(0, len(numbers), size)):
+            rest = numbers[:start] + numbers[start + size :]
+            if rest and fails(rest):
+                numbers = rest
+        if size == 1 and numbers == before:
+            return numbers
+
+
+def _check(backend, seed, options):
+    """Return whether the seed's history passes; otherwise print how to repeat it."""
+    plan, steps = history.generate(seed)
+
+    def problems_of(numbers, *, verbose=False):
+        chosen = [steps[number] for number in numbers]
+        problems = world.play(backend, seed, plan, chosen, verbose=verbose)
+        return {problem.partition(":")[0]: problem for problem in reversed(problems)}
+
+    numbers = options.steps or list(range(len(steps)))
+    if not (problems := problems_of(numbers, verbose=options.trace)):
+        return True
+    if not (options.keep_going or options.trace):
+        kind = min(problems)
+        numbers = shrink(numbers, lambda rest: kind in problems_of(rest))
+        problems = problems_of(numbers)
+    print(f"seed {seed}: {'; '.join(problems.values())}", flush=True)
+    if not options.keep_going:
+        print(plan, *(steps[number] for number in numbers), sep="\n")
+        print("   ", command_for("simulate", options.store, seed), "--trace --steps", *numbers)
+    return False
+
+
+def main():
+    options = _arguments()
+    if options.idle:
+        lower_priority()
+    played = failed = 0
+    with BACKENDS[options.store]() as backend:
+        began = time.monotonic()
+        while played < options.count and (options.keep_going or not failed):
+            failed += not _check(backend, options.seed + played, options)
+            played += 1
+        rate = played / (time.monotonic() - began)
+    print(f"{played} histories, {failed} failed, {rate:.2f} per second")
+    return bool(failed) or not played
+
+
+if __name__ == "__main__":
+    run_repeatably(main)

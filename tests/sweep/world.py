@@ -1,0 +1,331 @@
+"""Play one history: puts, faults and commands, then the recovery; record it in a journal."""
+
+import asyncio
+import json
+import math
+import traceback
+from collections import Counter
+from contextlib import suppress
+from datetime import timedelta
+from itertools import count as counter
+from itertools import cycle, islice
+from tempfile import TemporaryDirectory
+
+from sqlalchemy.util import greenlet_spawn
+
+from postroom.message import Message, State
+from postroom.store import Query, consumer_of, inbox_route
+from tests.sweep import checker
+from tests.sweep.application import LEDGER, create_app
+from tests.sweep.backends import Memory
+from tests.sweep.broker import FaultyBroker
+from tests.sweep.commands import Operator, from_position
+from tests.sweep.database import FaultyDatabase
+from tests.sweep.faults import PlannedInjector, process
+from tests.sweep.history import COMMANDS
+from tests.sweep.journal import Journal, Put, Sample
+from tests.sweep.loop import LoopClock, virtual_time
+from tests.sweep.processes import Processes
+
+_ALL = 10_000
+_NO_PROGRESS = 150
+"""Seconds after which work counts as stuck."""
+_DEADLINE = 2000
+_UNSENT = [state for state in State if state is not State.SENT]
+
+
+class _RollBack(Exception):
+    pass
+
+
+def play(backend, seed, plan, steps, *, verbose=False):
+    """Return the problems of a history."""
+    world = World(backend, plan, verbose)
+    try:
+        with (
+            TemporaryDirectory() as archive,
+            world.database.intercepting(),
+            virtual_time(world.clock, seed) as runner,
+        ):
+            return runner.run(world.run(steps, archive))
+    finally:
+        backend.finish()
+
+
+class World:
+    def __init__(self, backend, plan, verbose):
+        self.plan = plan
+        self.clock = LoopClock()
+        self.journal = Journal()
+        self.in_memory = isinstance(backend, Memory)
+        self.injector = PlannedInjector(self.clock, self.trace, self._on_fault)
+        store = backend.open(self.clock)
+        self.database = FaultyDatabase(backend, store, self.injector, is_async=plan.is_async)
+        self.store = self.database.store()
+        suffix = f"@{plan.tenant}" if plan.tenant else ""
+        self._groups = {consumer.name: consumer.name + suffix for consumer in plan.consumers}
+        self.broker = FaultyBroker(
+            self.clock, self.injector, self._groups.values(), holds_keys=plan.holds_keys
+        )
+        self.processes = Processes(self)
+        self.fixed = set()
+        """The labels of the messages whose handler works from now on."""
+        self._backend = backend
+        self._verbose = verbose
+        self._labels = (f"m{number}" for number in counter(1))
+        self._versions = Counter()
+        self._pruned_publishes = 0
+
+    async def run(self, steps, archive):
+        self._producer = create_app(self)
+        self._operator = Operator(self, archive)
+        try:
+            for number in range(self.plan.processes):
+                self.start(self.processes.supervise(number))
+            self.start(self._watch())
+            try:
+                async with asyncio.timeout(_DEADLINE):
+                    await asyncio.gather(*(self.start(self._perform(step)) for step in steps))
+                    await self._recover()
+            except TimeoutError:
+                self.journal.errors.append("the history did not end")
+            rows = await self.store.find(Query(route=inbox_route(LEDGER)), limit=_ALL)
+            self.journal.effects = [tuple(json.loads(row.message.payload).values()) for row in rows]
+            return list(checker.problems_in(self.plan, self.journal))
+        finally:
+            self._verbose = False
+            self.injector.closed = True
+            await asyncio.get_running_loop().cancel_other_tasks()
+
+    def start(self, work):
+        """Run the work in a task; an exception is a problem of the history."""
+
+        async def run():
+            try:
+                await work
+            except Exception as error:  # noqa: BLE001
+                self.trace(traceback.format_exc())
+                self.journal.errors.append(repr(error)[:200])
+
+        return asyncio.create_task(run())
+
+    async def _perform(self, step):
+        await asyncio.sleep(step.at)
+        self.trace("STEP", step.action, step.arguments)
+        if step.action in COMMANDS:
+            action = getattr(self._operator, step.action)
+        elif step.action in {"kill", "freeze", "restart"}:
+            action = getattr(self.processes, step.action)
+        else:
+            action = getattr(self, f"_{step.action}")
+        await action(**step.arguments)
+
+    async def _recover(self):
+        """Do what the manual asks after an incident, until only expired messages are dead."""
+        await self._operator.resume_all()
+        if self.journal.purged and await self._drain():
+            await self._operator.reconcile()
+        replayed = {}
+        while await self._drain():
+            dead = {name: await self.dead_ids(name) for name in self._groups}
+            if dead == replayed or not any(dead.values()):
+                break
+            for name in dead:
+                await self._operator.replay_dead(name)
+            replayed = dead
+
+    # Steps
+
+    async def _put(self, *, consumer, count, interval, keys, behaviour, seconds, variant):
+        route = next(plan.route for plan in self.plan.consumers if plan.name == consumer)
+        special, behaviour = behaviour
+        puts = []
+        for index, key in enumerate(islice(cycle(keys or [None]), count)):
+            own = behaviour if index == special else "works"
+            puts.append(
+                Put(next(self._labels), route, key and f"key-{key}", consumer, own, seconds)
+            )
+        for together in [[put] for put in puts] if interval else [puts]:
+            with suppress(_RollBack):
+                await self._commit(together, variant)
+            await asyncio.sleep(interval)
+
+    async def _commit(self, puts, variant):
+        async with self.database.transaction() as connection:
+            versions = self._versions.copy()
+            times, options = self._timing(variant)
+            messages = []
+            for put in puts:
+                versions[put.route, put.key] += 1
+                version = put.key and versions[put.route, put.key]
+                payload = json.dumps({"label": put.label}).encode()
+                messages.append(
+                    Message(
+                        type=put.route, payload=payload, key=put.key, version=version, **options
+                    )
+                )
+            if self.plan.is_async:
+                await self._producer.outbox.put(connection, *messages)
+            else:
+                await greenlet_spawn(self._producer.sync_outbox.put, connection, *messages)
+            if variant == "rollback":
+                raise _RollBack
+            self._versions = versions
+            for put, message in zip(puts, messages, strict=True):
+                self.journal.puts[message.id] = put._replace(**times)
+                self.trace("PUT", put.label, put.key, put.behaviour)
+
+    def _timing(self, variant):
+        """Return the times of a put, for the journal and for the message."""
+        elapsed, now = self.clock.elapsed(), self.clock.now()
+        if variant == "scheduled":
+            return {"due_at": elapsed + 5}, {"deliver_at": now + timedelta(seconds=5)}
+        if variant == "expiring":
+            return {"expires_at": elapsed + 1}, {"expires_at": now + timedelta(seconds=1)}
+        return {}, {}
+
+    async def _fail(self, name, kind, when, seconds):
+        self.injector.plan(name, kind, when, seconds)
+        await asyncio.sleep(seconds)
+
+    async def _on_fault(self, fault):
+        self.note_fault(fault.kind, 1)
+        if fault.kind == "kill":
+            await self.processes.kill_current()
+
+    async def _duplicate(self, position):
+        # A duplicate that arrives after its id was pruned may repeat its effect.
+        pruned = {message.id for message in self.broker.published[: self._pruned_publishes]}
+        recent = [message for message in self.broker.published if message.id not in pruned]
+        if messages := from_position(recent, position)[:3]:
+            self.note_resent(message.id for message in messages)
+            await self.broker.publish(messages, timeout=None)
+
+    async def _purge(self, consumer):
+        lost = self.broker.purge(self._groups[consumer])
+        self.journal.purged |= self.pairs((message.id for message in lost), consumer)
+
+    async def _restore(self, seconds):
+        """Take a backup; later stop all processes, and restore it."""
+        if not self.in_memory:
+            return
+        journal = self.journal
+        async with self._operator.lock:
+            restore = self._backend.back_up()
+            saved = set(journal.puts)
+            await asyncio.sleep(seconds)
+            for number in range(self.plan.processes):
+                await self.processes.kill(number, 1)
+            async with self.database.lock:
+                restore()
+        journal.given_up |= self.pairs(journal.puts.keys() - saved)
+        journal.purged |= self.pairs(saved)
+        journal.unordered |= self.pairs(journal.puts)  # the broker is ahead of the database
+
+    # Observation
+
+    async def _watch(self):
+        while True:
+            self.journal.samples.append(await self._sample())
+            await asyncio.sleep(1)
+
+    async def _sample(self):
+        unfinished, has_ready_rows, parked = set(), set(), set()
+        for row in await self.store.find(Query(states=_UNSENT), limit=_ALL):
+            consumer = consumer_of(row.route)
+            key = row.route, row.message.key
+            if row.state is State.DEAD:
+                self.note_dead(consumer, row.message, row.error)
+                if row.blocks and row.message.key:
+                    parked.add(key)
+            elif consumer != LEDGER and key not in parked:
+                unfinished.add(f"{self.journal.puts[row.message.id].label} in {row.route}")
+                if row.state is State.READY:
+                    has_ready_rows.add(consumer)
+        for letter in await self.broker.dead_letters(limit=_ALL):
+            self.note_dead(letter.group.partition("@")[0], letter.message, letter.reason)
+        for queue in await self.broker.queues():
+            if size := queue.ready + queue.out + queue.delayed:
+                unfinished.add(f"{size} in the queue of {queue.group}")
+        is_healthy = bool(unfinished) and self.processes.are_healthy()
+        now = self.clock.elapsed()
+        return Sample(now, frozenset(unfinished), is_healthy, frozenset(has_ready_rows))
+
+    async def _drain(self):
+        """Wait until only dead letters and their parked keys are left; False if work is stuck."""
+        samples = self.journal.samples
+        while True:
+            await asyncio.sleep(1.01)
+            if not samples[-1].unfinished:
+                return True
+            if self.journal.errors:
+                return False
+            if len(samples) > _NO_PROGRESS and all(
+                sample.unfinished == samples[-1].unfinished for sample in samples[-_NO_PROGRESS:]
+            ):
+                return False
+
+    async def is_quiet_for(self, seconds):
+        published = len(self.broker.published)
+        for _ in range(seconds):
+            await asyncio.sleep(1)
+            is_handling = any(run.ended == math.inf for run in self.journal.runs)
+            if is_handling or (await self._sample()).unfinished or not self.processes.are_running():
+                return False
+        return published == len(self.broker.published)
+
+    async def stored_ids(self, consumer, *states):
+        rows = await self.store.find(Query(route=inbox_route(consumer), states=states), limit=_ALL)
+        return [row.message.id for row in rows]
+
+    async def dead_ids(self, consumer):
+        """Return the consumer's dead letters, except those that expired."""
+        query = Query(route=inbox_route(consumer), states=[State.DEAD])
+        rows = await self.store.find(query, limit=_ALL)
+        letters = await self.broker.dead_letters(self._groups[consumer], limit=_ALL)
+        messages = [dead.message for dead in (*rows, *letters)]
+        return sorted({message.id for message in messages if message.expires_at is None})
+
+    # The journal
+
+    def pairs(self, ids, consumer=None):
+        """Return the journal's names for these messages in one consumer, or in all of theirs."""
+        return {
+            (plan.name, put.label)
+            for put in map(self.journal.puts.get, ids)
+            for plan in self.plan.consumers
+            if plan.route == put.route and consumer in {None, plan.name}
+        }
+
+    def note_dead(self, consumer, message, reason):
+        for pair in self.pairs([message.id], consumer):
+            self.journal.dead.setdefault(pair, reason)
+
+    def note_fault(self, kind, seconds=0):
+        self.journal.faults.append((kind, self.clock.elapsed(), self.clock.elapsed() + seconds))
+
+    def note_resent(self, ids):
+        """A copy of a lost message arrives at the end of its queue."""
+        self.journal.unordered |= self.pairs(ids) & self.journal.purged
+
+    def note_pruned(self):
+        self._pruned_publishes = len(self.broker.published)
+        self.journal.given_up |= self.journal.purged
+
+    def end_pauses(self, consumer, process_name):
+        for pause in self.journal.pauses:
+            if (pause.consumer, pause.process) == (consumer, process_name):
+                pause.ended = min(pause.ended, self.clock.elapsed())
+
+    def trace(self, *words):
+        if self._verbose:
+            line = " ".join(map(str, words))
+            for message_id, put in self.journal.puts.items():
+                line = line.replace(message_id, put.label)
+            print(f"{self.clock.elapsed():7.3f} {process.get() or '-'} {line}")
+
+    def trace_event(self, event):
+        message = getattr(getattr(event, "entry", event), "message", None)
+        owner = getattr(event, "consumer", None) or getattr(event, "route", "")
+        detail = getattr(event, "error", None) or getattr(event, "problem", "")
+        self.trace(" ", type(event).__name__, owner, getattr(message, "id", ""), detail)
