@@ -11,7 +11,7 @@ from typing import Any, cast
 import pytest
 
 from postroom.connections import run
-from postroom.consumer import crash_loops
+from postroom.consumer import turns
 from postroom.consumer.crash_loops import CrashLoopGuard
 from postroom.consumer.result import AttemptOutcome, Failed, Result
 from postroom.statement import Statement
@@ -23,7 +23,7 @@ Work = Callable[[], Awaitable[AttemptOutcome]]
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next one begins as soon as the first has not ended at once."""
-    monkeypatch.setattr(crash_loops, "_MAX_HOLD", 0.02)
+    monkeypatch.setattr(turns, "_MAX_HOLD", 0.02)
 
 
 @pytest.fixture
@@ -98,7 +98,7 @@ async def test_who_takes_long_is_not_given_up_for_a_killer_beside_it(
 
 
 async def test_no_first_delivery_runs_beside_a_message_that_a_crash_ended(life, monkeypatch):
-    monkeypatch.setattr(crash_loops, "_MAX_HOLD", 3600)
+    monkeypatch.setattr(turns, "_MAX_HOLD", 3600)
     await life().run("crashed", 1, done, marked=True)  # leaves its count
     guard, log = life(), []
 

@@ -96,7 +96,7 @@ class Gate:
 @pytest.mark.soak_cases("fresh")
 @pytest.mark.parametrize("history", ["fresh", "crashed", "redelivered"])
 async def test_a_new_process_fills_every_slot(billing, history, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.crash_loops._MAX_HOLD", 3600)
+    monkeypatch.setattr("postroom.consumer.turns._MAX_HOLD", 3600)
     gate = Gate(billing)
     if history == "redelivered":
         (first, *_) = await billing.publish(*orders(24, keys=24))

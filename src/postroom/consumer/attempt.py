@@ -12,6 +12,7 @@ from postroom.connections.outages import (
     caused_by_server,
     conflict,
 )
+from postroom.consumer.admission import NOT_ADMITTED, Admission, NotAdmittedError
 from postroom.consumer.calls import CallFailedError, CallRunner, Claim
 from postroom.consumer.crash_loops import CrashLoopGuard
 from postroom.consumer.database import ConsumerDatabase
@@ -45,6 +46,8 @@ def _record(span: ProcessSpan, outcome: AttemptOutcome) -> str:
     """Record a failure on the span, and return the outcome's name."""
     if isinstance(outcome, Result):
         return outcome.value
+    if outcome is NOT_ADMITTED:
+        return "waiting"
     if isinstance(outcome, Unavailable):
         return "unavailable"
     if isinstance(outcome, Locked) or isinstance(outcome.error, VersionGapError):
@@ -89,6 +92,7 @@ class AttemptRunner:
         message: Message,
         attempt: int,
         *,
+        admission: Admission,
         suspect: bool,
         name: str | None = None,
         is_head: bool = True,
@@ -108,16 +112,31 @@ class AttemptRunner:
         ended = "interrupted"
         try:
             work = partial(
-                self._attempt, message, attempt, is_head, span, suspect=suspect, claim=claim
+                self._attempt,
+                message,
+                attempt,
+                is_head,
+                span,
+                admission=admission,
+                suspect=suspect,
+                claim=claim,
             )
             if suspect:
                 marked = name is None and self._handlers.uses_inbox(message)
                 outcome = await self._crash_loops.run(
-                    name or message.id, attempt, work, marked=marked, after_crash=after_crash
+                    name or message.id,
+                    attempt,
+                    work,
+                    marked=marked,
+                    after_crash=after_crash,
+                    admission=admission,
                 )
             else:
                 outcome = await self._crash_loops.run_uncounted(work)
             ended = _record(span, outcome)
+        except NotAdmittedError:
+            ended = _record(span, NOT_ADMITTED)
+            return NOT_ADMITTED
         except BaseException as error:
             span.fail(error)
             raise
@@ -126,7 +145,12 @@ class AttemptRunner:
         return outcome
 
     async def attempt_batch(
-        self, messages: Sequence[Message | None], suspects: Mapping[int, str], *, is_head: bool
+        self,
+        messages: Sequence[Message | None],
+        suspects: Mapping[int, str],
+        *,
+        admission: Admission,
+        is_head: bool,
     ) -> int | None:
         """Apply all the messages in one transaction, as their first attempt, and return None.
 
@@ -142,9 +166,12 @@ class AttemptRunner:
             if call is None or call.message.id in calls:
                 return index
             calls[call.message.id] = call
-        work = partial(self._apply_batch, [*calls.values()], is_head, bool(suspects))
+        work = partial(self._apply_batch, [*calls.values()], is_head, bool(suspects), admission)
         guard = self._crash_loops
-        alone = await (guard.run_batch(suspects, work) if suspects else guard.run_uncounted(work))
+        if suspects:
+            alone = await guard.run_batch(suspects, work, admission)
+        else:
+            alone = await guard.run_uncounted(work)
         if alone is None:
             seconds, consumer = self._clock.elapsed() - began, self._consumer
             done = [call.message for call in calls.values()]
@@ -175,17 +202,20 @@ class AttemptRunner:
         is_head: bool,
         span: ProcessSpan,
         *,
+        admission: Admission,
         suspect: bool,
         claim: Claim | None,
     ) -> AttemptOutcome:
         if self.delayed and (request := self.delayed.pop(message.id, None)) is not None:
             return Failed(request)
         began = self._clock.elapsed()
-        outcome = await self._apply(message, attempt, is_head, span, suspect=suspect, claim=claim)
+        outcome = await self._apply(
+            message, attempt, is_head, span, admission=admission, suspect=suspect, claim=claim
+        )
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
         if isinstance(outcome, Failed) and self._failures.action(outcome.error) == "ignore":
             outcome = await self._apply(
-                message, attempt, is_head, span, suspect=suspect, ignored=True
+                message, attempt, is_head, span, admission=admission, suspect=suspect, ignored=True
             )
         if outcome is Result.DUPLICATE and message.id in self._active.stored:
             outcome = Result.STORED  # stored while it waited for its transaction
@@ -200,6 +230,7 @@ class AttemptRunner:
         is_head: bool,
         span: ProcessSpan,
         *,
+        admission: Admission,
         suspect: bool,
         ignored: bool = False,
         claim: Claim | None = None,
@@ -210,15 +241,30 @@ class AttemptRunner:
                 (None, None) if ignored else self._handlers.of(message, self._max_bytes)
             )
             return self._deduplicator.apply(
-                handler, event, message, attempt, is_head=is_head, suspect=suspect, span=span
+                handler,
+                event,
+                message,
+                attempt,
+                admission=admission,
+                is_head=is_head,
+                suspect=suspect,
+                span=span,
             )
 
         try:
             if self._handlers.is_call(message) and not ignored:
                 return await self.calls.apply(
-                    message, attempt, claim=claim, is_head=is_head, suspect=suspect, span=span
+                    message,
+                    attempt,
+                    admission=admission,
+                    claim=claim,
+                    is_head=is_head,
+                    suspect=suspect,
+                    span=span,
                 )
             return await persistently_async(decode_and_apply, self._clock)
+        except NotAdmittedError:
+            return NOT_ADMITTED
         except CallFailedError as failure:
             raised = failure.__cause__ or failure
             raised.__traceback__ = from_handler(raised)
@@ -246,7 +292,9 @@ class AttemptRunner:
             return None
         return Call(handler, event, message, 1)
 
-    async def _apply_batch(self, calls: Sequence[Call], is_head: bool, suspect: bool) -> int | None:
+    async def _apply_batch(
+        self, calls: Sequence[Call], is_head: bool, suspect: bool, admission: Admission
+    ) -> int | None:
         messages = [call.message for call in calls]
         span, spans = tracer().process_batch(messages, self._consumer, self._driver)
         is_retry = False
@@ -260,7 +308,7 @@ class AttemptRunner:
                     raise BatchFailedError(index) from error
             is_retry = True
             return self._deduplicator.apply_batch(
-                calls, is_head=is_head, suspect=suspect, span=span, spans=spans
+                calls, admission=admission, is_head=is_head, suspect=suspect, span=span, spans=spans
             )
 
         ended = "interrupted"

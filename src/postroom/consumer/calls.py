@@ -18,6 +18,7 @@ from postroom._internal.observers import Observers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import call_scope_of
+from postroom.consumer.admission import Admission
 from postroom.consumer.deduplication import Deduplicator
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
@@ -89,6 +90,7 @@ class CallRunner:
         message: Message,
         attempt: int,
         *,
+        admission: Admission,
         claim: Claim | None,
         is_head: bool,
         suspect: bool,
@@ -112,6 +114,7 @@ class CallRunner:
                 check = partial(record, None, is_head=is_head)
                 if (checked := await persistently_async(check, options.clock)) is not Result.DONE:
                     return checked
+            admission.start()
         try:
             if puts is None:
                 puts = await self._call(handler, event, message, attempt, claim=claim, span=span)

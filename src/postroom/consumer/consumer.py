@@ -9,6 +9,7 @@ from postroom._internal.observers import Observers
 from postroom._internal.tasks import task_group
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.ack import Acknowledger
+from postroom.consumer.admission import Admission
 from postroom.consumer.attempt import AttemptRunner
 from postroom.consumer.backlog import Backlog, wait_for_stored_messages
 from postroom.consumer.catch_up import CatchUp
@@ -108,7 +109,11 @@ class _Runtime:
             self._versions,
             acks=self._acks,
             active=self._active,
+            admission=Admission() if stepping else Admission(self._may_start, self._capacity),
         )
+
+    def _may_start(self) -> bool:
+        return not self._database.stopping and self._pause.current is None
 
     async def step(self, delivery: Delivery) -> Result:
         """Handle one delivery, and report the result to the broker."""

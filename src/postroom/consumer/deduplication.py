@@ -17,6 +17,7 @@ from postroom._internal.tasks import to_its_end
 from postroom.chain import caused_by
 from postroom.connections.commit_guard import CommitGuard, check_and_guard, commits_blocked
 from postroom.connections.transaction import JoinedTransaction
+from postroom.consumer.admission import Admission
 from postroom.consumer.database import ConsumerDatabase, checks_of
 from postroom.consumer.executor import HandlerTransaction, Work
 from postroom.consumer.failures import LeaseLostError, reason_of, warning
@@ -176,6 +177,7 @@ class Deduplicator:
         message: Message,
         attempt: int | None,
         *,
+        admission: Admission,
         is_head: bool,
         suspect: bool,
         span: ProcessSpan,
@@ -200,6 +202,7 @@ class Deduplicator:
                 return guard
             if handler is not None:
                 progress.marked = True
+                admission.start()
                 context = transaction.context(message, attempt, span)
                 invocation = Invocation(0, [message], handler, event, context)
                 await self._call(transaction, invocation, guard, progress)
@@ -298,6 +301,7 @@ class Deduplicator:
         self,
         calls: Sequence[Call],
         *,
+        admission: Admission,
         is_head: bool,
         suspect: bool,
         span: ProcessSpan,
@@ -335,6 +339,8 @@ class Deduplicator:
                     if not blocked:
                         # A handler that commits must not commit other messages' inbox rows.
                         guard = await mark(transaction, invocation.messages)
+                    if not progress.started:  # a batch that has begun finishes
+                        admission.start()
                     progress.index = invocation.index
                     # A run for several messages stays in the batch's span.
                     own = spans[invocation.index] if len(invocation.messages) == 1 else NO_SPAN

@@ -12,6 +12,7 @@ from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.connections import outage
 from postroom.consumer.ack import Acknowledger
+from postroom.consumer.admission import Admission
 from postroom.consumer.attempt import AttemptRunner
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import (
@@ -49,6 +50,7 @@ class DeliveryProcessor:
         *,
         acks: Acknowledger,
         active: ActiveTasks,
+        admission: Admission,
     ) -> None:
         self._consumer = options.name
         self._failures = options.failures
@@ -60,6 +62,7 @@ class DeliveryProcessor:
         self._versions = versions
         self._acks = acks
         self._active = active
+        self._admission = admission
         self._emit = acks.observers.emit
         self._failed_attempts = BoundedCache[str, int]()
         """By message id, for brokers that do not count attempts."""
@@ -86,7 +89,7 @@ class DeliveryProcessor:
         with self._acks.subscription.ending_on_error():
             try:
                 alone = await self._attempts.attempt_batch(
-                    messages, suspects, is_head=self._broker_retries
+                    messages, suspects, admission=self._admission, is_head=self._broker_retries
                 )
             except LockTimeoutError:
                 alone = None if await self._store_batch(deliveries) else 0
@@ -115,6 +118,7 @@ class DeliveryProcessor:
         outcome = await self._attempts.attempt(
             message,
             attempt,
+            admission=self._admission,
             suspect=delivery.redelivered,
             name=stable_name(delivery),
             is_head=self._broker_retries,

@@ -9,11 +9,14 @@ import asyncio
 import math
 import time
 from collections import Counter, deque
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import timedelta
 from functools import partial
 
 from postroom import events
 from postroom._internal.observers import Observers
+from postroom.consumer.admission import NOT_ADMITTED, Admission, StoredAdmission
 from postroom.consumer.calls import Claim
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import LeaseLostError, reason_of, warning
@@ -31,7 +34,7 @@ from postroom.outcome import Outcome, Retry, Sent, Settled, sent
 from postroom.relay import RelayOptions, Step
 from postroom.relay.in_flight import assumed_busy
 from postroom.relay.leases import LaneLeases
-from postroom.relay.plan import plan
+from postroom.relay.plan import EXPIRED, plan
 from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
 from postroom.store import Store, TokenBuckets, inbox_route
@@ -51,6 +54,8 @@ _HOLD_INTERVAL = 1.0
 """The least number of seconds between two holds of rows behind slow keys."""
 _CROWDED_INTERVAL = 60.0
 """Seconds until a key that makes progress is held again; its released rows may fill the lane."""
+_EXPIRY_GRACE = timedelta(seconds=1)
+"""How late a handler may start. In a backlog, each message that is taken is about to expire."""
 _RECORD_LEASES = 4
 """For how many leases a process keeps a lane while it cannot record a call."""
 _SLOW_KEY = "the key of message {} has a large backlog, which is held so that other keys can pass"
@@ -315,25 +320,41 @@ class InboxWorker(RouteWorker):
 
     async def _run(self) -> None:
         ahead = self._ahead
+        admission = StoredAdmission(
+            slots=self._capacity,
+            limiter=self._limiter,
+            acquire_token=self._take_token,
+            slot_is_free=self._extra_runner,
+        )
         try:
             while ahead.ready and self._may_start():
                 async with self._capacity:
                     if not self._may_start():
                         break
-                    if self._limiter is not None and not await self._take_token(self._limiter):
+                    if not await admission.take_token():
                         break
                     rows = ahead.take(self._consumer.batch, self._may_share_batch)
                     if self._wake_when_low and self.wants_commits:
                         self._wake_when_low = False
                         self.wakeup.set()
-                    await self._handle(rows)
+                    await self._handle(rows, admission)
+                    admission.return_token()
         finally:
             self._runners.discard(asyncio.current_task())
 
-    async def _take_token(self, limiter: RateLimiter) -> bool:
+    @contextmanager
+    def _extra_runner(self) -> Iterator[None]:
+        self._max_runners += 1
+        self._start_runners()
+        try:
+            yield
+        finally:
+            self._max_runners -= 1
+
+    async def _take_token(self, limiter: RateLimiter, has_message: bool) -> bool:
         def demand() -> int:
             free = max(self._consumer.concurrency - len(self._ahead.running), 1)
-            return min(len(self._ahead.ready), free) if self._may_start() else 0
+            return min(len(self._ahead.ready) + has_message, free) if self._may_start() else 0
 
         try:
             return await limiter.acquire(demand)
@@ -342,15 +363,30 @@ class InboxWorker(RouteWorker):
                 self._pause(f"cannot apply its rate limit: {reason_of(error)}")
             return False
 
-    def _attempt(self, row: Row) -> Awaitable[Outcome | Unavailable]:
-        is_call = self._consumer.handlers.is_call(row.entry.message)
-        return self._call(row) if is_call else self._attempts.attempt(row)
+    def _attempt(
+        self, rows: list[Row], admission: Admission
+    ) -> Awaitable[Outcome | Unavailable | int]:
+        admission.is_open = partial(self._may_still_start, rows)
+        if len(rows) > 1:
+            return self._attempts.attempt_batch(rows, admission)
+        if self._consumer.handlers.is_call(rows[0].entry.message):
+            return self._call(rows[0], admission)
+        return self._attempts.attempt(rows[0], admission)
 
-    async def _call(self, row: Row) -> Outcome | Unavailable:
+    def _may_still_start(self, rows: Sequence[Row]) -> bool:
+        for row in rows:
+            expiry = row.entry.message.expires_at
+            if expiry and expiry <= self.sweeper.now() - _EXPIRY_GRACE:
+                return False
+            if not self._leases.is_current(row.lane):
+                return False
+        return not self._paused
+
+    async def _call(self, row: Row, admission: Admission) -> Outcome | Unavailable:
         """Keep the lane for a while if the result cannot be recorded: a peer would call again."""
         consumer = self._consumer
         claim = Claim(row.entry.seq, row.lane, partial(self._leases.granted_for, row.lane))
-        result = await self._attempts.attempt(row, claim)
+        result = await self._attempts.attempt(row, admission, claim)
         failed_at, failures = time.monotonic(), 0
         while self._attempts.is_unrecorded(row.entry) and self._leases.is_current(row.lane):
             if isinstance(result, Retry) and result.error == LeaseLostError().reason:
@@ -363,29 +399,27 @@ class InboxWorker(RouteWorker):
             failures += 1
             delay = consumer.probe.delay(failures).total_seconds()
             await asyncio.sleep(min(delay, consumer.stalled_after))
-            result = await self._attempts.attempt(row, claim)
+            result = await self._attempts.attempt(row, admission, claim)
         return result
 
     def _may_share_batch(self, row: Row) -> bool:
         entry = row.entry
         return self._attempts.may_share_batch(entry) and entry.message.id not in self._active.stored
 
-    async def _handle(self, rows: list[Row]) -> None:
+    async def _handle(self, rows: list[Row], admission: Admission) -> None:
         """Handle the rows in one transaction; if it fails, split them around the one at fault."""
         parts = deque((rows,))
         while parts:
             if not (part := self._runnable(parts.popleft())):
                 continue
             try:
-                result = await (
-                    self._attempt(part[0]) if len(part) == 1 else self._attempts.attempt_batch(part)
-                )
+                result = await self._attempt(part, admission)
             except Exception as error:
                 result = Unavailable(reason_of(error))
             if isinstance(result, int):
                 parts.extendleft((part[result + 1 :], [part[result]], part[:result]))
             elif isinstance(result, Unavailable):
-                if not self._paused:
+                if result is not NOT_ADMITTED and not self._paused:
                     self._pause(result.reason)
                 for row in part:
                     self._abort(row)
@@ -398,12 +432,10 @@ class InboxWorker(RouteWorker):
         """Return the rows that may start now; the next read decides about the others."""
         for row in rows:
             expiry = row.entry.message.expires_at
-            if (
-                self._paused
-                or not self._leases.owns(row.lane)
-                or (expiry and expiry <= self.sweeper.now())
-            ):
+            if self._paused or not self._leases.owns(row.lane):
                 self._abort(row)
+            elif expiry and expiry <= self.sweeper.now():
+                self._finish([row], EXPIRED)
         rows = [row for row in rows if self._ahead.is_running(row)]
         if len(rows) == 1 and (direct := self._active.stored.get(rows[0].entry.message.id)):
             # It was stored while its delivery was being handled; waiting for that needs no slot.

@@ -4,9 +4,11 @@ import asyncio
 import math
 import random
 import re
+import threading
 import time
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING, Self
@@ -72,6 +74,10 @@ class RateLimiter:
         self._due: deque[float] = deque()
         self._ask_at = -math.inf
         self._lock = asyncio.Lock()
+        self._returned = asyncio.Event()
+        self._next_start = -math.inf
+        """When the next handler would start if all starts were evenly spaced."""
+        self._starting = threading.Lock()
 
     async def acquire(self, demand: Callable[[], int]) -> bool:
         """Wait for a token; return False once `demand`, the number that could start now, is 0."""
@@ -79,7 +85,10 @@ class RateLimiter:
             while wanted := demand():
                 wait = (self._due[0] if self._due else self._ask_at) - time.monotonic()
                 if wait > 0:
-                    await asyncio.sleep(min(wait, _POLL))
+                    self._returned.clear()
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(min(wait, _POLL)):
+                            await self._returned.wait()
                 elif not self._due:
                     await self.reserve(wanted)
                 else:
@@ -87,6 +96,24 @@ class RateLimiter:
                     if -wait <= self._lifetime:  # old tokens would add up to a burst
                         return True
             return False
+
+    def give_back(self) -> None:
+        """Offer a token that started no handler to the next message, unless that has one."""
+        now = time.monotonic()
+        if not self._due or self._due[0] > now:
+            self._due.appendleft(now)
+            self._returned.set()
+
+    def count_start(self) -> bool:
+        """Return False if delayed tokens would now start more handlers at once than a burst."""
+        interval = self._interval.total_seconds()
+        tolerance = (self._burst - 1) * interval + self._lifetime
+        with self._starting:
+            now = time.monotonic()
+            if now < self._next_start - tolerance:
+                return False
+            self._next_start = max(self._next_start, now) + interval
+            return True
 
     async def reserve(self, wanted: int) -> None:
         """Ask the store for tokens; raises StoreError."""

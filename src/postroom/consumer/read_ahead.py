@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Dead, Outcome, Retry
+from postroom.relay.plan import EXPIRED
 
 Key = str | int
 """A message's key; without one, its seq."""
@@ -31,7 +32,9 @@ class Row:
 
 def stops_key(outcome: Outcome) -> bool:
     """Return whether the later rows of the key must wait until this outcome is settled."""
-    return isinstance(outcome, Dead) or (isinstance(outcome, Retry) and outcome.blocks)
+    if isinstance(outcome, Dead):
+        return outcome is not EXPIRED
+    return isinstance(outcome, Retry) and outcome.blocks
 
 
 class ReadAhead:
@@ -100,10 +103,10 @@ class ReadAhead:
         return self.rows.get(row.entry.seq) is row and row not in self.finished
 
     def finish(self, row: Row, outcome: Outcome) -> None:
-        """Record the outcome of a key's first running row."""
+        """Record the outcome of a key's first running row, or of one that has expired."""
         key = row.key
         _, rows = self.running[key]
-        rows.popleft()
+        rows.remove(row)
         self.finished[row] = outcome
         if stops_key(outcome):
             self.abort(key)

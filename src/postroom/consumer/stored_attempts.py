@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
+from postroom.consumer.admission import Admission
 from postroom.consumer.attempt import AttemptRunner
 from postroom.consumer.calls import Claim
 from postroom.consumer.database import ConsumerDatabase
@@ -39,6 +40,7 @@ class StoredAttempts:
         self._gaps = gaps
         self._observers = observers
         self._batch = options.batch
+        self._handlers = options.handlers
         self._applied = BoundedCache[tuple[Lane, Key], int]()
         """How many suspects of each key this process has applied since it took the lane over."""
 
@@ -47,11 +49,18 @@ class StoredAttempts:
         untried = not entry.attempts and entry.error is None
         return untried and self._attempts.may_share_batch(entry.message)
 
-    async def attempt(self, row: Row, claim: Claim | None = None) -> Outcome | Unavailable:
+    async def attempt(
+        self, row: Row, admission: Admission, claim: Claim | None = None
+    ) -> Outcome | Unavailable:
         """Handle the message in a transaction of its own."""
         entry, suspect = row.entry, row.suspect and self._is_suspect(row)
         result = await self._attempts.attempt(
-            entry.message, entry.attempts + 1, suspect=suspect, after_crash=suspect, claim=claim
+            entry.message,
+            entry.attempts + 1,
+            admission=admission,
+            suspect=suspect,
+            after_crash=suspect,
+            claim=claim,
         )
         if claim is not None and _ends_call(result):
             self._attempts.calls.unrecorded.pop((entry.seq, entry.message.id), None)
@@ -69,14 +78,18 @@ class StoredAttempts:
         """Return whether its handler succeeded without a transaction, and no commit followed."""
         return (entry.seq, entry.message.id) in self._attempts.calls.unrecorded
 
-    async def attempt_batch(self, rows: Sequence[Row]) -> Outcome | Unavailable | int:
+    async def attempt_batch(
+        self, rows: Sequence[Row], admission: Admission
+    ) -> Outcome | Unavailable | int:
         """Return the outcome of all rows, or else the index of a row to attempt alone."""
         if (reason := await self._database.verify_begin()) is not None:
             return Unavailable(reason)
         messages = [row.entry.message for row in rows]
         suspects = {i: row.entry.message.id for i, row in enumerate(rows) if self._is_suspect(row)}
         try:
-            alone = await self._attempts.attempt_batch(messages, suspects, is_head=True)
+            alone = await self._attempts.attempt_batch(
+                messages, suspects, admission=admission, is_head=True
+            )
         except LockTimeoutError:
             # Splitting the batch would cost a lock timeout for each part.
             delay = self._database.locks.postpone(messages[0])
@@ -92,7 +105,9 @@ class StoredAttempts:
         return row.suspect and self._applied.get((row.lane, row.key), 0) < self._batch
 
     def _note_applied(self, row: Row) -> None:
-        self._applied[row.lane, row.key] = self._applied.get((row.lane, row.key), 0) + 1
+        # Without an inbox row, a message also runs if the dead owner had finished it.
+        if self._handlers.uses_inbox(row.entry.message):
+            self._applied[row.lane, row.key] = self._applied.get((row.lane, row.key), 0) + 1
 
     async def _failed(self, entry: Entry, error: BaseException) -> Outcome | Unavailable:
         if isinstance(error, VersionGapError):

@@ -8,6 +8,8 @@ from postroom.lane import lane_of
 from postroom.message import Entry
 from postroom.outcome import Dead, Settled
 
+EXPIRED = Dead(error="expired while it waited", blocks=False, attempted=False)
+
 
 @dataclass(slots=True)
 class Plan:
@@ -43,8 +45,7 @@ def plan(entries: Sequence[Entry], *, suspects: Container[int], now: datetime, p
         elif message.key in stopped:
             continue
         elif message.expires_at is not None and message.expires_at <= now:
-            expired = Dead(error="expired while it waited", blocks=False, attempted=False)
-            result.give_up.append(Settled(entry=entry, outcome=expired))
+            result.give_up.append(Settled(entry=entry, outcome=EXPIRED))
             continue
         elif entry.unreadable is not None:
             unreadable = Dead(error=entry.unreadable, blocks=park, attempted=False)

@@ -1,0 +1,88 @@
+"""Decide whether a handler may start: a slot and a token first, and a last check just before it.
+
+A message may wait for a turn, a connection or a lock in between. So what allowed it to start is
+checked again after all waits, and a refusal counts no attempt.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+
+from postroom.consumer.rate_limit import RateLimiter
+from postroom.consumer.result import Unavailable
+
+NOT_ADMITTED = Unavailable("its handler may not start now")
+
+
+class NotAdmittedError(Exception):
+    """The handler has not run; the message goes back to where it waited."""
+
+
+@dataclass(slots=True)
+class Admission:
+    """The permission of a task to run a handler."""
+
+    is_open: Callable[[], bool] = lambda: True
+    """Whether the handler may still start; handler threads call it too."""
+    slots: asyncio.Semaphore | None = None
+    """The consumer's concurrency limit, of which the task holds one slot."""
+
+    def require_open(self) -> None:
+        """Raise NotAdmittedError after a pause or a stop."""
+        if not self.is_open():
+            raise NotAdmittedError(NOT_ADMITTED.reason)
+
+    def start(self) -> None:
+        """Raise NotAdmittedError, unless the handler may start at this moment."""
+        self.require_open()
+
+    async def wait_without_slot(self, wait: Callable[[], Awaitable[None]]) -> None:
+        """Let other messages use the slot during the wait, which only a shutdown cancels."""
+        if self.slots is None:
+            await wait()
+            return
+        self.slots.release()
+        await wait()
+        await self.slots.acquire()
+
+
+@dataclass(slots=True, kw_only=True)
+class StoredAdmission(Admission):
+    """The permission of one runner of stored messages, which may also need a token."""
+
+    limiter: RateLimiter | None
+    acquire_token: Callable[[RateLimiter, bool], Awaitable[bool]]
+    """Also takes whether the runner has a message already."""
+    slot_is_free: Callable[[], AbstractContextManager[None]]
+    """Starts another runner for the duration of the block."""
+    _has_token: bool = False
+
+    async def take_token(self, *, has_message: bool = False) -> bool:
+        """Wait for the rate limit; return False if no handler can start any more."""
+        if self.limiter is None:
+            return True
+        self._has_token = await self.acquire_token(self.limiter, has_message)
+        return self._has_token
+
+    def return_token(self) -> None:
+        """Pass the token on if its message did not run, as an expired one or a duplicate."""
+        if self.limiter is not None and self._has_token:
+            self._has_token = False
+            self.limiter.give_back()
+
+    def start(self) -> None:
+        """Also spend the token; a repeat of the transaction, after a deadlock, needs no other."""
+        self.require_open()
+        if self.limiter is not None and self._has_token:
+            self._has_token = False
+            if not self.limiter.count_start():
+                raise NotAdmittedError(NOT_ADMITTED.reason)
+
+    async def wait_without_slot(self, wait: Callable[[], Awaitable[None]]) -> None:
+        """Also pass the token on, and take a new one afterwards."""
+        self.return_token()
+        with self.slot_is_free():
+            await Admission.wait_without_slot(self, wait)
+        if not await self.take_token(has_message=True):
+            raise NotAdmittedError(NOT_ADMITTED.reason)
