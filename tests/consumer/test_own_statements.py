@@ -93,6 +93,30 @@ async def check_frozen_peer(billing, peer, mode, batch):
     assert billing.count(events.HandlerFailed) == billing.count(events.DeadLettered) == 0
 
 
+@pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.parametrize(("kind", "concurrency"), [("psycopg", 1), ("asyncpg", 4)])
+async def test_locked_first_deliveries_do_not_take_every_slot(
+    server, kind, concurrency, monkeypatch
+):
+    monkeypatch.setattr("postroom.consumer.locks._LOCK_TIMEOUT", 0.3)
+    async with postgresql_billing(kind, server) as billing:
+        with psycopg.connect(server.url) as peer:
+            locked = await billing.publish(*(OrderPlaced(f"k{n}", 1) for n in range(concurrency)))
+            for message in locked:
+                run(peer, billing.store.mark("billing", message.id))
+            await billing.publish(OrderPlaced("free", 1))
+
+            async with running(billing, concurrency=concurrency):
+                try:
+                    await until(billing.effects)
+                    assert billing.effects() == [("free", 1)]
+                finally:
+                    peer.rollback()
+                await until(lambda: billing.count(events.Committed) == concurrency + 1)
+
+        assert billing.count(events.HandlerFailed) == 0
+
+
 def frozen_peer_cases(kinds, in_make_test):
     modes = [("direct", 1), ("store-first", 1), ("broker", 1), ("direct", 4), ("broker", 4)]
     return [

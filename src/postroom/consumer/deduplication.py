@@ -192,12 +192,14 @@ class Deduplicator:
         progress = _Progress()
         # A peer may have stored it because its row is locked.
         from_inbox = is_head and self._options.mode == "direct" and self._options.broker is not None
-        timeout = self._database.locks.timeout(message, suspect=suspect or from_inbox)
+        likely_locked = self._database.locks.is_likely_locked(
+            message, suspect=suspect or from_inbox
+        )
         mark = partial(self._admit, message, is_head)
 
         async def work(transaction: HandlerTransaction) -> Result:
             self._require_running()
-            guard = await self._mark(transaction, mark, timeout)
+            guard = await self._mark(transaction, mark, likely_locked)
             if isinstance(guard, Result):
                 return guard
             if handler is not None:
@@ -235,11 +237,11 @@ class Deduplicator:
         follows the inbox row, for which a new owner waits.
         """
         progress, mark = _Progress(), partial(self._admit, message, is_head)
-        timeout = self._database.locks.timeout(message, suspect=suspect)
+        likely_locked = self._database.locks.is_likely_locked(message, suspect=suspect)
 
         async def work(transaction: HandlerTransaction) -> Result:
             joined = transaction.joined
-            if isinstance(result := await self._mark(transaction, mark, timeout), Result):
+            if isinstance(result := await self._mark(transaction, mark, likely_locked), Result):
                 return result
             if puts is None:
                 self._require_running()
@@ -315,13 +317,15 @@ class Deduplicator:
         """
         progress = _Progress()
         stored = is_head and self._options.mode != "broker"
-        timeout = self._database.locks.timeout(calls[0].message, suspect=suspect or stored)
+        likely_locked = self._database.locks.is_likely_locked(
+            calls[0].message, suspect=suspect or stored
+        )
 
         async def mark(
             transaction: HandlerTransaction, messages: Sequence[Message]
         ) -> CommitGuard | None:
             write = partial(self._admit_all, messages, is_head)
-            return await self._mark(transaction, write, timeout)
+            return await self._mark(transaction, write, likely_locked)
 
         async def work(transaction: HandlerTransaction) -> None:
             self._require_running()
@@ -385,22 +389,23 @@ class Deduplicator:
             )
         self._exposed.pop(message.id, None)
 
-    def _mark(
+    async def _mark(
         self,
         transaction: HandlerTransaction,
         write: Callable[[JoinedTransaction], Awaitable[T]],
-        timeout: Timeout | None,
-    ) -> Awaitable[T]:
+        likely_locked: bool,
+    ) -> T:
         """Run the writes before a handler, which wait for any transaction that has a duplicate."""
-        track = self._database.locks.track
-        if timeout is None:
-            return track(write(transaction.joined))
-
-        async def limited() -> T:
-            async with transaction.interruptible(timeout):
-                return await track(write(transaction.joined))
-
-        return limited()
+        locks = self._database.locks
+        if not locks.has_row_locks:
+            return await write(transaction.joined)
+        if not likely_locked and locks.unlimited_waits.acquire(blocking=False):
+            try:
+                return await locks.track(write(transaction.joined))
+            finally:
+                locks.unlimited_waits.release()
+        async with transaction.interruptible(locks.limit()):
+            return await locks.track(write(transaction.joined))
 
     async def _run(
         self, work: Work[T], progress: _Progress, span: ProcessSpan, cause: Message | None = None

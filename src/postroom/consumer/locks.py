@@ -1,6 +1,7 @@
 """Limit and report the waits of a consumer's own statements for other transactions' locks."""
 
 import asyncio
+import threading
 import time
 from collections.abc import Awaitable
 from datetime import timedelta
@@ -48,13 +49,16 @@ class LockWaits:
         """The ids of stored messages that another process may still handle."""
         self._running: dict[object, float] = {}
         """The start times of the consumer's own statements; handler threads change it too."""
+        self.unlimited_waits = threading.Semaphore(options.concurrency // 2)
+        """A first delivery's row can be locked too, so only half the slots may skip the limit."""
 
-    def timeout(self, message: Message, *, suspect: bool) -> Timeout | None:
-        """Return the limit for writing an inbox row; first deliveries are spared its cost."""
-        limited = self.has_row_locks and (
-            suspect or message.id in self._since or message.id in self.contested
-        )
-        return _LockTimeout("", _LOCK_TIMEOUT) if limited else None
+    def is_likely_locked(self, message: Message, *, suspect: bool) -> bool:
+        """Return whether its write always needs the limit, which costs a timer."""
+        return suspect or message.id in self._since or message.id in self.contested
+
+    def limit(self) -> Timeout:
+        """Return how long the write of an inbox row may wait for a lock."""
+        return _LockTimeout("", _LOCK_TIMEOUT)
 
     def postpone(self, message: Message) -> timedelta:
         """Report that the message's row is locked; return the delay before its next try."""
