@@ -5,11 +5,14 @@ store, and an `InboxWorker` takes the place of the dispatcher.
 """
 
 import asyncio
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from typing import cast
 
 from postroom import events
+from postroom._internal.load import LOAD_AWARE_DRIVERS
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import task_group
 from postroom.consumer.attempt import AttemptRunner
@@ -33,7 +36,7 @@ from postroom.events import Event, Observer
 from postroom.message import State
 from postroom.outcome import Retry
 from postroom.relay import Relay, RelayOptions
-from postroom.store import Query, Store, inbox_route
+from postroom.store import Query, Store, driver_of, inbox_route
 
 _CANCEL_SECONDS = 0.1
 STILL_RUNNING = Retry(
@@ -99,6 +102,13 @@ class Backlog(Relay):
             await stop.wait()
             await self._worker.finish_calls()
             calls_ended.set()
+
+    def _reachable(self) -> Mapping[str, bool]:
+        """Also report the load, so that waiting lanes move to a process with a free slot."""
+        worker = self._worker
+        if worker.reachable and driver_of(self._store) in LOAD_AWARE_DRIVERS:
+            return {worker.route.name: cast("bool", worker.load)}
+        return super()._reachable()
 
     async def _leave(self, *, silently: bool) -> None:
         """Let the lease expire if a cancelled call continues, so that the process exits first."""

@@ -15,6 +15,7 @@ from datetime import timedelta
 from functools import partial
 
 from postroom import events
+from postroom._internal.load import Load
 from postroom._internal.observers import Observers
 from postroom.consumer.admission import NOT_ADMITTED, Admission, StoredAdmission
 from postroom.consumer.calls import Claim
@@ -154,6 +155,18 @@ class InboxWorker(RouteWorker):
         """False also while it stops, so that its idle lanes move while its last calls run."""
         return super().reachable and not self._finishing
 
+    @property
+    def load(self) -> Load:
+        """Whether another stored message could start here soon."""
+        if not self._capacity.locked():
+            return Load.AVAILABLE
+        starts = [since for since, _ in self._ahead.running.values()]
+        starts += [job.started for job in self._active.jobs if not job.postponed]
+        slow_before = time.monotonic() - self._options.renewal.total_seconds()
+        # A slot without a start waits for a token, as it would in any other process.
+        is_stalled = len(starts) >= self._consumer.concurrency and max(starts) < slow_before
+        return Load.STALLED if is_stalled else Load.BUSY
+
     async def finish_calls(self) -> None:
         """Start no more handlers, and wait for the running ones."""
         self._database.stopping = self._finishing = True
@@ -192,6 +205,11 @@ class InboxWorker(RouteWorker):
         lanes = self._leases.lanes(self.route.name)
         if self._paused:
             lanes = ()
+        elif self._leases.reported.get(self.route.name) == Load.STALLED:
+            # Its surplus includes the running lanes, and ends with the stall.
+            if self._leases.surplus and self.load is Load.STALLED:
+                running = {rows[0].lane for _, rows in self._ahead.running.values()}
+                lanes = [lane for lane in lanes if lane in running]
         elif surplus := self._leases.surplus:
             stalled = {row.lane for row in self._ahead.stalled(self._consumer.stalled_after)}
             if self._ahead.ready and self._consumer.handlers.has_calls:

@@ -44,7 +44,8 @@ class LaneLeases:
         self._valid_until = 0.0
         self._granted_until = 0.0
         self._renew_at: float | None = None
-        self._reported: Mapping[str, bool] = {}
+        self.reported: Mapping[str, bool] = {}
+        """By route: what the last renewal told the store."""
         self._lock = asyncio.Lock()
         self._closing = False
         self._busy: Counter[Lane] = Counter()
@@ -68,7 +69,7 @@ class LaneLeases:
         if self._closing:
             return False
         late = self._renew_at is None or self._clock.elapsed() >= self._renew_at
-        return late or self._reported != self._reachable()
+        return late or self.reported != self._reachable()
 
     @property
     def due_in(self) -> float:
@@ -136,7 +137,7 @@ class LaneLeases:
             self._valid_until = sent_at + self._options.lease.total_seconds()
             self._granted_until = self._valid_until
             self._renew_at = sent_at + self._intervals.renewal.total_seconds()
-            self._reported = reachable
+            self.reported = reachable
             remaining = timedelta(seconds=max(self.remaining, 0))
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
             acquired = self._replace(lanes, lapsed=lapsed)

@@ -1,8 +1,10 @@
 """Divide lanes among relays. Pure functions, shared by all stores."""
 
+import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
+from postroom._internal.load import Load
 from postroom.lane import LANES
 
 LaneId = tuple[str, int]
@@ -31,7 +33,8 @@ def share(
 
     `live` maps each live relay, including this one, to the routes it serves and whether it can
     reach their brokers. `owners` covers every lane. A lane is free if no live relay owns it. A lane
-    does not move while its owner is within its share.
+    does not move while its owner is within its share. A stalled consumer process has no share
+    while a peer has a free slot.
     """
     give: list[LaneId] = []
     take: list[LaneId] = []
@@ -55,4 +58,10 @@ def _limit(relay: str, route: str, live: Mapping[str, Mapping[str, int]]) -> int
     """Return how many lanes of the route this relay may keep."""
     able = [name for name, routes in live.items() if routes.get(route)]
     serving: Sequence[str] = able or [name for name, routes in live.items() if route in routes]
-    return -(-LANES // len(serving)) if relay in serving else 0
+    if relay not in serving:
+        return 0
+    loads = [live[name][route] for name in serving]
+    if live[relay][route] != Load.STALLED:
+        # It gives no lanes to a stalled peer, and takes those that such a peer gives up.
+        return math.ceil(LANES / (len(loads) - loads.count(Load.STALLED)))
+    return 0 if Load.AVAILABLE in loads else math.ceil(LANES / len(loads))

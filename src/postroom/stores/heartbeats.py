@@ -20,7 +20,7 @@ class Heartbeat:
     suspected_at: int | None
     """When another relay first found the lease expired; a renewal clears it."""
     routes: Mapping[str, int]
-    """Whether it can reach each route: 1 or 0, but a bool from a release before 0.3."""
+    """By route: its `Load`, or 0 if it cannot reach it; a bool from a release before 0.3."""
 
     def expired(self, now: int) -> bool:
         """Whether the lease has expired, or the clock was set back to before the heartbeat."""
