@@ -145,7 +145,7 @@ class Operator:
         """Prune by the retention; then by this age, if no duplicate can be on its way."""
         async with self._command() as operations:
             await operations.prune().apply(actor=_ACTOR)
-            if not await self._world.is_quiet_for(3):
+            if not await self._world.wait_until_quiet():
                 return
             self._world.note_pruned()
             age = timedelta(seconds=seconds)

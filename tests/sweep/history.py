@@ -29,6 +29,13 @@ COMMANDS = (
     *("pause", "retry_waiting", "replay_dead", "discard_dead", "discard_waiting", "release"),
     *("replay_sent", "reprocess", "prune", "erase", "reconcile", "inspect"),
 )
+_THEMES = (
+    ("kill", "freeze", "restart", "fail", "pause"),
+    ("kills", "kills-once", "pause"),
+    ("pause", "purge", "replay_sent", "duplicate", "prune", "reconcile"),
+    ("fails", "fails-once", "retry-after", "fail", "replay_dead", "retry_waiting", "duplicate"),
+)
+"""Actions and behaviours that affect each other; a seed takes most of one group."""
 _CALLS = (
     *("begin", "commit", "commit", "sql.mark", "sql.keep", "sql.start", "sql.insert"),
     *("store.lease", "store.read", "store.settle", "store.settle", "store.hold", "store.sweep"),
@@ -68,8 +75,10 @@ def generate(seed):
     """Return a plan and its steps."""
     rng = random.Random(seed)
     plan = _plan(rng)
-    actions = [*rng.sample(FAULTS, rng.randint(0, 3)), *rng.sample(COMMANDS, rng.randint(0, 4))]
-    behaviours = ["works", "works", *rng.sample(BEHAVIOURS, rng.randint(0, 3))]
+    theme = [name for name in rng.choice(_THEMES) if rng.random() < 0.7]
+    actions = [name for name in (*FAULTS, *COMMANDS) if name in theme or rng.random() < 0.08]
+    behaviours = [name for name in BEHAVIOURS if name in theme or rng.random() < 0.1]
+    behaviours += ["works"] * rng.randint(1, 3)
     length = rng.choice((3, 10, 30))
     steps = [
         Step(round(rng.uniform(0, length), 2), "put", _put(rng, plan, behaviours))
@@ -138,7 +147,7 @@ def _put(rng, plan, behaviours):
 
 
 def _arguments(rng, plan, action):
-    process = {"number": rng.randrange(plan.processes), "seconds": rng.choice((0.5, 4, 14))}
+    process = {"number": rng.randrange(plan.processes), "seconds": rng.choice((1.1, 4, 14))}
     consumer = {"consumer": rng.choice(plan.consumers).name}
     seconds = {"seconds": rng.choice((3, 12))}
     message = {"position": round(rng.random(), 2)}

@@ -21,7 +21,8 @@ class _Process:
     stop: asyncio.Event = field(default_factory=asyncio.Event)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     is_frozen: bool = False
-    downtime: float = 0.5
+    downtime: float = 1.1
+    """Longer than the interval of the health samples."""
 
     @property
     def is_running(self):

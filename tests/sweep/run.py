@@ -30,7 +30,7 @@ def _arguments():
     return parser.parse_args()
 
 
-def lower_priority():
+def _lower_priority():
     os.nice(19)
     # Linux shares the CPU equally between sessions, whatever their processes' nice values are.
     with suppress(OSError):
@@ -57,7 +57,7 @@ def _runs(backend, setup, options):
 def main():
     options, runs, failed = _arguments(), 0, 0
     if options.idle:
-        lower_priority()
+        _lower_priority()
     command = command_for("run", options.store, options.seed)
     with BACKENDS[options.store]() as backend:
         for setup in [options.setup] if options.setup else SETUPS:

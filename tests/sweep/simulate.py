@@ -3,9 +3,9 @@
 import argparse
 import time
 
-from tests.sweep import history, world
+from tests.sweep import checker, history, world
 from tests.sweep.backends import BACKENDS
-from tests.sweep.run import command_for, lower_priority, run_repeatably
+from tests.sweep.run import command_for, run_repeatably
 
 
 def _arguments():
@@ -16,7 +16,6 @@ def _arguments():
     parser.add_argument("--steps", type=int, nargs="+", help="play only these steps")
     parser.add_argument("--trace", action="store_true", help="print every call and event")
     parser.add_argument("--keep-going", action="store_true", help="list all failures, unshrunk")
-    parser.add_argument("--idle", action="store_true", help="use only CPU time that others leave")
     return parser.parse_args()
 
 
@@ -40,7 +39,8 @@ def _check(backend, seed, options):
 
     def problems_of(numbers, *, verbose=False):
         chosen = [steps[number] for number in numbers]
-        problems = world.play(backend, seed, plan, chosen, verbose=verbose)
+        journal = world.play(backend, seed, plan, chosen, verbose=verbose)
+        problems = list(checker.problems_in(plan, journal))
         return {problem.partition(":")[0]: problem for problem in reversed(problems)}
 
     numbers = options.steps or list(range(len(steps)))
@@ -59,8 +59,6 @@ def _check(backend, seed, options):
 
 def main():
     options = _arguments()
-    if options.idle:
-        lower_priority()
     played = failed = 0
     with BACKENDS[options.store]() as backend:
         began = time.monotonic()

@@ -6,6 +6,7 @@ import math
 import traceback
 from collections import Counter
 from contextlib import suppress
+from copy import deepcopy
 from datetime import timedelta
 from itertools import count as counter
 from itertools import cycle, islice
@@ -15,7 +16,6 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom.message import Message, State
 from postroom.store import Query, consumer_of, inbox_route
-from tests.sweep import checker
 from tests.sweep.application import LEDGER, create_app
 from tests.sweep.backends import Memory
 from tests.sweep.broker import FaultyBroker
@@ -39,7 +39,7 @@ class _RollBack(Exception):
 
 
 def play(backend, seed, plan, steps, *, verbose=False):
-    """Return the problems of a history."""
+    """Return the journal of a history."""
     world = World(backend, plan, verbose)
     try:
         with (
@@ -91,7 +91,7 @@ class World:
                 self.journal.errors.append("the history did not end")
             rows = await self.store.find(Query(route=inbox_route(LEDGER)), limit=_ALL)
             self.journal.effects = [tuple(json.loads(row.message.payload).values()) for row in rows]
-            return list(checker.problems_in(self.plan, self.journal))
+            return deepcopy(self.journal)  # the cancelled tasks still change it
         finally:
             self._verbose = False
             self.injector.closed = True
@@ -265,14 +265,19 @@ class World:
             ):
                 return False
 
-    async def is_quiet_for(self, seconds):
-        published = len(self.broker.published)
-        for _ in range(seconds):
+    async def wait_until_quiet(self):
+        """Return whether no message has moved for a few seconds; gives up after a while."""
+        quiet_seconds = 0
+        for _ in range(20):
+            published = len(self.broker.published)
             await asyncio.sleep(1)
             is_handling = any(run.ended == math.inf for run in self.journal.runs)
-            if is_handling or (await self._sample()).unfinished or not self.processes.are_running():
-                return False
-        return published == len(self.broker.published)
+            has_work = (await self._sample()).unfinished or published < len(self.broker.published)
+            is_quiet = not (is_handling or has_work) and self.processes.are_running()
+            quiet_seconds = quiet_seconds + 1 if is_quiet else 0
+            if quiet_seconds == 4:
+                return True
+        return False
 
     async def stored_ids(self, consumer, *states):
         rows = await self.store.find(Query(route=inbox_route(consumer), states=states), limit=_ALL)

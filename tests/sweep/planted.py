@@ -1,0 +1,68 @@
+"""Bugs that the simulation must find, each as one replacement in a copy of the source."""
+
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+import postroom
+
+SOURCE = Path(postroom.__file__).parent
+
+
+class Bug(NamedTuple):
+    file: str
+    right: str
+    wrong: str
+    problem: str
+    """What the checker reports."""
+    seed: int = 1
+    """Where the search starts, which saves time; another generator needs other seeds."""
+
+    def plant(self, folder):
+        """Write the package with this bug into the folder."""
+        path = shutil.copytree(SOURCE, folder / "postroom") / self.file
+        path.write_text(path.read_text().replace(self.right, self.wrong))
+
+
+BUGS = {
+    "relay-deletes-before-publishing": Bug(
+        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost"
+    ),
+    "relay-publishes-newest-first": Bug(
+        "relay/dispatcher.py",
+        "send(todo.send, batch.lanes)",
+        "send(todo.send[::-1], batch.lanes)",
+        "reordered",
+    ),
+    "rows-pass-a-waiting-head": Bug("relay/plan.py", "if entry.behind or (", "if (", "reordered"),
+    "delivery-passes-a-stored-message": Bug(
+        "consumer/deduplication.py",
+        "key = None if is_head else message.key",
+        "key = None",
+        "reordered",
+    ),
+    "no-inbox-row": Bug(
+        "consumer/deduplication.py",
+        "if self._options.handlers.uses_inbox(message):",
+        "if False:",
+        "repeated",
+    ),
+    "acknowledge-in-an-outage": Bug(
+        "consumer/ack.py", "delivery.release()", "delivery.ack()", "lost"
+    ),
+    "no-suspects-after-a-takeover": Bug(
+        "consumer/takeovers.py", "seq <= takeover.last_seq", "False", "stuck"
+    ),
+    "no-check-before-the-handler": Bug(
+        "consumer/admission.py", "if not self.is_open():", "if False:", "started in a pause"
+    ),
+    "repair-skips-a-message": Bug(
+        "operations/reconcile/repair.py",
+        "redeliver(consumer.name, messages,",
+        "redeliver(consumer.name, messages[1:],",
+        "lost",
+    ),
+    "repair-does-not-warn": Bug(
+        "operations/reconcile/repair.py", 'code="out_of_order"', 'code="skipped"', "reordered"
+    ),
+}

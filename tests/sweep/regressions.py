@@ -1,0 +1,146 @@
+"""Fixed histories for faults that were once in the product; the checker applies to each too."""
+
+import sys
+import traceback
+
+from tests.sweep import checker, world
+from tests.sweep.backends import Memory
+from tests.sweep.history import CONSUMER_OPTIONS, HANDLER_OPTIONS, ConsumerPlan, Plan, Step
+from tests.sweep.run import run_repeatably
+
+CASES = []
+
+
+def case(function):
+    CASES.append(function)
+    return function
+
+
+def consumer(name="mail", *, transaction=False, inbox=True, **options):
+    defaults = {option: values[0] for option, values in CONSUMER_OPTIONS.items()}
+    handler = dict.fromkeys(HANDLER_OPTIONS) | {"transaction": transaction, "inbox": inbox}
+    return ConsumerPlan(name, name, defaults | options, handler, takes_batches=False)
+
+
+def put(at, count=1, **arguments):
+    defaults = {
+        "consumer": "mail",
+        "interval": 0,
+        "keys": "",
+        "behaviour": (0, "works"),
+        "seconds": 0.01,
+        "variant": "plain",
+    }
+    return Step(at, "put", {**defaults, "count": count, **arguments})
+
+
+def kill(at):
+    return Step(at, "kill", {"number": 0, "seconds": 1.1})
+
+
+def pause(at, seconds=20):
+    return Step(at, "pause", {"consumer": "mail", "seconds": seconds, "whole_route": False})
+
+
+def play(consumers, steps, *, route="local", processes=1):
+    routes = {plan.route: route for plan in consumers}
+    plan = Plan(
+        processes, is_async=True, holds_keys=True, tenant=None, routes=routes, consumers=consumers
+    )
+    journal = world.play(Memory(), 1, plan, steps, verbose="--trace" in sys.argv)
+    problems = list(checker.problems_in(plan, journal))
+    assert not problems, problems[:3]
+    return journal
+
+
+def first_start(journal, label):
+    return next(run.began for run in journal.runs if run.label == label)
+
+
+@case
+def a_poison_message_is_found_behind_one_without_an_inbox_row():
+    for options in ({}, {"transaction": True, "batch": 2}):
+        steps = [put(1, 4, keys="a", behaviour=(2, "kills"))]
+        journal = play([consumer(inbox=False, **options)], steps)
+        assert list(journal.dead) == [("mail", "m3")], journal.dead
+        assert len(journal.crashes) == 3, journal.crashes
+
+
+@case
+def a_crash_does_not_dead_letter_the_slow_message_of_another_consumer():
+    for seconds in (7, 25):
+        poison = put(1, consumer="images", behaviour=(0, "kills"), seconds=3)
+        journal = play([consumer(), consumer("images")], [poison, put(1.1, seconds=seconds)])
+        assert list(journal.dead) == [("images", "m1")], journal.dead
+
+
+_TWO_KILLS = [put(1, 8, seconds=7), kill(4), kill(15)]
+"""From about 24 s on, the eight calls take turns."""
+
+
+@case
+def calls_that_wait_for_a_turn_obey_a_pause():
+    journal = play([consumer()], [*_TWO_KILLS, pause(27)])
+    assert any(run.began > 47 for run in journal.runs)
+
+
+@case
+def a_new_key_waits_for_one_turn_at_most():
+    journal = play([consumer()], [*_TWO_KILLS, put(27)])
+    assert first_start(journal, "m9") < 27 + 8, first_start(journal, "m9")
+
+
+@case
+def calls_that_wait_for_a_turn_obey_the_rate_limit():
+    play([consumer(rate_limit=2)], [put(1, seconds=7), kill(4), kill(15), put(25, 12)])
+
+
+@case
+def handlers_that_wait_for_a_connection_obey_a_pause():
+    for route in ("local", "broker"):
+        play([consumer(transaction=True)], [put(1, 4, seconds=4), pause(2)], route=route)
+
+
+@case
+def handlers_that_wait_for_a_connection_obey_the_rate_limit():
+    play([consumer(transaction=True, rate_limit=2)], [put(1, seconds=7), put(1, 8)])
+
+
+@case
+def expired_messages_use_no_tokens():
+    for keys in ("", "a"):
+        steps = [put(1, 120, interval=0.05, keys=keys, variant="expiring")]
+        journal = play([consumer(rate_limit=5)], steps)
+        assert len(journal.effects) >= 6 * 5, len(journal.effects)
+
+
+@case
+def a_stalled_process_gives_its_waiting_lanes_to_an_idle_one():
+    steps = [put(6, seconds=40), put(7, 40)]
+    journal = play([consumer(concurrency=1)], steps, processes=2)
+    late = [run.label for run in journal.runs if run.began > 7 + 2 * checker.LEASE]
+    assert len(late) <= 3, late  # those that share the slow message's lane
+
+
+@case
+def equally_slow_messages_keep_both_processes_busy():
+    journal = play([consumer(concurrency=1)], [put(6, 24, seconds=5)], processes=2)
+    assert journal.runs[-1].ended < 6 + 15 * 5, journal.runs[-1]
+
+
+def main():
+    names = [name for name in sys.argv[1:] if name != "--trace"]
+    chosen = [function for function in CASES if not names or function.__name__ in names]
+    failed = 0
+    for function in chosen:
+        try:
+            function()
+        except AssertionError as error:
+            failed += 1
+            print(function.__name__, *traceback.format_exception_only(error), end="")
+    print(f"{len(chosen)} cases, {failed} failed")
+    return bool(failed) or not chosen
+
+
+if __name__ == "__main__":
+    run_repeatably(main)

@@ -1,0 +1,133 @@
+"""Run the simulation, and test that it covers every option and can fail."""
+
+import inspect
+import os
+import random
+import re
+import subprocess
+import sys
+from dataclasses import fields
+from pathlib import Path
+
+import pytest
+
+from postroom.consumer import Consumer
+from postroom.operations import Operations
+from tests.sweep import application, checker, commands, history, journal
+from tests.sweep.planted import BUGS, SOURCE
+from tests.sweep.simulate import shrink
+from tests.sweep.test_sweep import DATABASES
+
+FIXED_SEEDS = range(1, 21)
+NOT_VARIED = {
+    "ids": "needs the messages of another system",
+    "idle_poll": "applies only to a shared pool",
+    "limits": "is set by the application",
+    "observers": "is set by the application",
+    "topic": "is set by the route",
+}
+
+
+def run(module, *arguments, code=0, **environment):
+    result = subprocess.run(
+        [sys.executable, "-m", f"tests.sweep.{module}", *arguments],
+        cwd=Path(__file__).parents[2],
+        env=os.environ | {"PYTHONHASHSEED": "0"} | environment,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert result.returncode == code, result.stdout + result.stderr
+    return result.stdout
+
+
+@pytest.mark.slow
+def test_fixed_seeds():
+    count = len(FIXED_SEEDS)
+
+    assert run("simulate", f"--count={count}").startswith(f"{count} histories, 0 failed")
+
+
+@pytest.mark.slow
+def test_regressions():
+    assert run("regressions").endswith(" cases, 0 failed\n")
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("store", ["memory", *DATABASES])
+def test_fresh_seeds(store):
+    count = 100 if store == "memory" else 5
+    seed = random.SystemRandom().randrange(10**9)
+
+    output = run("simulate", f"--store={store}", f"--seed={seed}", f"--count={count}")
+
+    assert output.startswith(f"{count} histories, 0 failed")
+
+
+@pytest.mark.soak
+def test_a_seed_repeats_whatever_ran_before_it():
+    alone = run("simulate", "--seed=4", "--trace").splitlines()[:-1]
+    after_others = run("simulate", "--count=4", "--trace").splitlines()[:-1]
+
+    assert len(alone) > 100
+    assert after_others[-len(alone) :] == alone
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+def test_a_planted_bug_is_found_and_repeated(bug, tmp_path):
+    bug.plant(tmp_path)
+
+    output = run("simulate", f"--seed={bug.seed}", "--count=500", code=1, PYTHONPATH=str(tmp_path))
+    command = re.search(r"-m tests\.sweep\.(.+)", output)[1]
+    repeated = run(*command.split(), code=1, PYTHONPATH=str(tmp_path))
+
+    problem = output.splitlines()[0]
+    assert f"{bug.problem}:" in problem
+    assert problem in repeated
+
+
+def test_each_bug_can_be_planted():
+    stale = [name for name, bug in BUGS.items() if bug.right not in (SOURCE / bug.file).read_text()]
+
+    assert stale == []
+
+
+def test_every_option_is_simulated():
+    options = {field.name for field in fields(Consumer)} - {"name"}
+    options |= {*Consumer.on.__kwdefaults__, *Consumer.on_batch.__kwdefaults__}
+    given = set(re.findall(r"(\w+)=", inspect.getsource(application._consumer)))
+
+    assert options - {*history.CONSUMER_OPTIONS, *history.HANDLER_OPTIONS, *given} == set(
+        NOT_VARIED
+    )
+
+
+def test_every_command_is_simulated():
+    called = set(re.findall(r"operations\.(\w+)\(", inspect.getsource(commands)))
+
+    assert called == {name for name in vars(Operations) if not name.startswith("_")}
+
+
+def test_the_generator_uses_every_action_and_value():
+    plans, histories = zip(*map(history.generate, range(200)), strict=True)
+    steps = [step for steps in histories for step in steps]
+    consumers = [consumer for plan in plans for consumer in plan.consumers]
+
+    assert {step.action for step in steps} == {"put", *history.FAULTS, *history.COMMANDS}
+    for name, values in history.CONSUMER_OPTIONS.items():
+        assert {consumer.options[name] for consumer in consumers} == set(values)
+
+
+@pytest.mark.parametrize("module", [checker, journal])
+def test_the_checker_imports_only_the_standard_library(module):
+    imported = set(re.findall(r"(?m)^\s*(?:from|import) (\w+)", inspect.getsource(module)))
+
+    assert imported
+    assert imported <= sys.stdlib_module_names
+
+
+def test_shrinking_keeps_only_the_steps_that_the_failure_needs():
+    assert shrink(list(range(20)), lambda steps: {3, 4, 17} <= set(steps)) == [3, 4, 17]
