@@ -189,7 +189,13 @@ class Harness:
     async def wait_exited(self, *processes: Process, seconds: float = 30) -> None:
         """Wait until these processes have exited."""
         for process in processes:
-            await self.wait_until(f"{process.name} exits", partial(_has_exited, process), seconds)
+            what = f"{process.name} exits"
+            try:
+                await self.wait_until(what, partial(_has_exited, process), seconds)
+            except WaitTimeout:
+                last_records = [record["event"] for record in process.logged()[-5:]]
+                detail = process.last_error() or f"last events: {', '.join(last_records)}"
+                raise WaitTimeout(f"{what} ({detail})") from None
 
     async def stop(self, *processes: Process) -> None:
         """Send SIGTERM to these processes, and wait until they have exited."""

@@ -2,6 +2,8 @@
 
 import asyncio
 import signal
+import sys
+from collections.abc import Iterator
 from datetime import timedelta
 
 from postroom.broker import Broker
@@ -13,6 +15,7 @@ from postroom.store import Store
 PROBE = Backoff(initial=timedelta(milliseconds=100), maximum=timedelta(seconds=0.5))
 """Backoff for probing an unavailable broker or database; short, to keep scenarios fast."""
 _PAUSE = 0.1
+_SLOW_STOP = 20.0
 
 
 def make_broker(config: ProcessConfig) -> Broker:
@@ -35,5 +38,23 @@ async def open_store(store: Store, stop: asyncio.Event) -> bool:
 def stop_on_sigterm() -> asyncio.Event:
     """Return an event of the running loop that SIGTERM sets."""
     stop = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+    loop = asyncio.get_running_loop()
+
+    def on_sigterm() -> None:
+        stop.set()
+        loop.call_later(_SLOW_STOP, _report_tasks)
+
+    loop.add_signal_handler(signal.SIGTERM, on_sigterm)
     return stop
+
+
+def _report_tasks() -> None:
+    """Write one line with what each task awaits, which the lab shows if the process never exits."""
+    waits = {" > ".join(_awaited_by(task.get_coro())) for task in asyncio.all_tasks()}
+    sys.stderr.write(f"still stopping: {'; '.join(sorted(waits))}\n")
+
+
+def _awaited_by(coroutine: object) -> Iterator[str]:
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        yield f"{frame.f_code.co_qualname}:{frame.f_lineno}"
+        coroutine = getattr(coroutine, "cr_await", None)
