@@ -33,7 +33,7 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.external import unsupported
 from postroom._internal.observers import Observers, Subscribers, naming
 from postroom._internal.signals import stopped_by_signals
-from postroom._internal.tasks import task_group, unless_stopped
+from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
 from postroom.broker import Broker, Introduced, TopicsIntroduced
 from postroom.checks.broker import implicit_broker
 from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
@@ -465,7 +465,7 @@ class Postroom:
             pruning = group.create_task(self._prune(), name="prune")
             await relay.run(stopping)
             draining.cancel()
-            pruning.cancel()
+            cancel_until_done(pruning)
 
     async def _drain(self, drain: Callable[[], Awaitable[bool]]) -> None:
         """Wait for `drain` if this process has put messages: no other relay may follow."""
@@ -518,7 +518,7 @@ class Postroom:
             warnings.append(group.create_task(report_stalls(consumer.store, consumer.name, stall)))
             await self._consume(consumer, broker, stop)
             for warning in warnings:
-                warning.cancel()
+                cancel_until_done(warning)
 
     async def _consume(
         self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event

@@ -3,12 +3,14 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 _CONCURRENCY = 8
+_CANCEL_INTERVAL = 10.0
+"""Long enough for the cleanup that a cancellation starts, such as the end of a transaction."""
 
 
 @asynccontextmanager
@@ -43,6 +45,24 @@ async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> lis
     return [task.result() for task in tasks]
 
 
+def cancel_until_done(task: asyncio.Future[Any], spare: Callable[[], bool] = lambda: False) -> None:
+    """Cancel the task, and again at intervals while it runs, except while `spare` is true.
+
+    A client whose cleanup fails on a dead connection raises that error in place of the
+    CancelledError. A loop that survives errors would then keep a shutdown waiting for ever.
+    """
+
+    def repeat() -> None:
+        nonlocal timer
+        if not spare():
+            task.cancel()
+        timer = task.get_loop().call_later(_CANCEL_INTERVAL, repeat)
+
+    if task.cancel():
+        timer = task.get_loop().call_later(_CANCEL_INTERVAL, repeat)
+        task.add_done_callback(lambda _: timer.cancel())
+
+
 async def to_its_end(work: Awaitable[T]) -> T:
     """Await the work to completion even if cancelled, then propagate the cancellation."""
     task = asyncio.ensure_future(work)
@@ -59,7 +79,7 @@ async def unless_stopped(work: Awaitable[T], stop: asyncio.Event) -> T | None:
     try:
         await asyncio.wait((working, stopping), return_when=asyncio.FIRST_COMPLETED)
     finally:
-        working.cancel()
+        cancel_until_done(working)
         stopping.cancel()
         await asyncio.wait((working, stopping))
     return None if working.cancelled() else working.result()

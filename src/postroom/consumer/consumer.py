@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from postroom import events
 from postroom._internal.observers import Observers
-from postroom._internal.tasks import task_group
+from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.ack import Acknowledger
 from postroom.consumer.admission import Admission
@@ -153,7 +153,7 @@ class _Runtime:
                     with self._catch_up.receiving() if broker is None else nullcontext():
                         await self._stop.wait()
                 finally:
-                    watching.cancel()
+                    cancel_until_done(watching)
                     # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
                     self._database.stopping = True
         except Exception as error:

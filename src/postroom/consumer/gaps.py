@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 from postroom import events
 from postroom._internal.observers import Observers
-from postroom._internal.tasks import task_group
+from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.consumer.catch_up import CatchUp
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.versions import (
@@ -68,7 +68,7 @@ class GapScheduler:
         async with task_group() as group:
             rechecking = group.create_task(self._recheck_stored())
             await work
-            rechecking.cancel()
+            cancel_until_done(rechecking)
 
     async def _recheck_stored(self) -> None:
         while True:

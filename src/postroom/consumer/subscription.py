@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 
 from postroom import events
-from postroom._internal.tasks import unless_stopped
+from postroom._internal.tasks import cancel_until_done, unless_stopped
 from postroom.broker import Delivery, GroupPreparer, Subscriber
 from postroom.consumer.ack import Acknowledger
 from postroom.consumer.catch_up import CatchUp
@@ -65,6 +65,8 @@ class Subscription:
         self._operator_pause = pause
         self._has_subscribed = False
         self._paused = False
+        self._ending = False
+        """Whether the subscription has stopped receiving, and waits for its handlers."""
 
     async def run(self, broker: Subscriber, stop: asyncio.Event) -> None:
         """Consume until `stop` is set; running handlers finish, and the rest is requeued."""
@@ -92,7 +94,7 @@ class Subscription:
             return probing.result() if probing.done() else None
         finally:
             for task in (probing, stopping):
-                task.cancel()
+                cancel_until_done(task)
             await asyncio.wait((probing, stopping))
 
     async def _probe(self) -> str | None:
@@ -104,6 +106,7 @@ class Subscription:
         """Consume until `stop` or an outage; return the reason for an outage."""
         state = self._state
         state.reset()
+        self._ending = False
         receiving = asyncio.ensure_future(self._receive(broker, checks, stop))
         stopping = asyncio.ensure_future(stop.wait())
         try:
@@ -112,7 +115,7 @@ class Subscription:
             )
         finally:
             stopping.cancel()
-            receiving.cancel()
+            cancel_until_done(receiving, spare=lambda: self._ending)
             await asyncio.wait((receiving,))
         reason = state.ended.result() if state.ended.done() else None
         error = None if receiving.cancelled() else receiving.exception()
@@ -147,7 +150,8 @@ class Subscription:
                         checks.received(delivery.message)
                         worker.add(self._identify(delivery))
             finally:
-                watching.cancel()
+                self._ending = True
+                cancel_until_done(watching)
                 pausing.cancel()
                 if self._operator_pause.current:
                     await unless_stopped(worker.end(), self._operator_pause.resumed)

@@ -13,7 +13,7 @@ from postroom import events
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import Clock, SystemClock
 from postroom._internal.observers import Observers
-from postroom._internal.tasks import task_group
+from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.errors import PostroomError, SettingsError, StoreError, printable
 from postroom.events import Observer
 from postroom.message import State
@@ -173,7 +173,7 @@ class Relay:
                 if loops:
                     await asyncio.wait(loops)
                 for task in background:
-                    task.cancel()
+                    cancel_until_done(task)
         except Exception as error:
             failure = error.reason if isinstance(error, PostroomError) else printable(repr(error))
             raise
