@@ -107,6 +107,12 @@ def handlers_that_wait_for_a_connection_obey_the_rate_limit():
 
 
 @case
+def repeats_after_a_deadlock_obey_the_rate_limit():
+    deadlocks = {"name": "commit", "kind": "deadlock", "when": "while", "seconds": 3}
+    play([consumer(transaction=True, rate_limit=2)], [put(1, 4), Step(1.2, "fail", deadlocks)])
+
+
+@case
 def expired_messages_use_no_tokens():
     for keys in ("", "a"):
         steps = [put(1, 120, interval=0.05, keys=keys, variant="expiring")]

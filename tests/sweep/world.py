@@ -231,7 +231,9 @@ class World:
 
     async def _sample(self):
         unfinished, has_ready_rows, parked = set(), set(), set()
-        for row in await self.store.find(Query(states=_UNSENT), limit=_ALL):
+        rows = await self.store.find(Query(states=_UNSENT), limit=_ALL)
+        # A row that waits for a parked version may have arrived before it.
+        for row in sorted(rows, key=lambda row: "waits for version" in (row.error or "")):
             consumer = consumer_of(row.route)
             key = row.route, row.message.key
             if row.state is State.DEAD:

@@ -33,6 +33,9 @@ class Admission:
         if not self.is_open():
             raise NotAdmittedError(NOT_ADMITTED.reason)
 
+    async def require_token(self) -> None:
+        """Wait for the rate limit unless the task has an unused token; deliveries have no limit."""
+
     def start(self) -> None:
         """Raise NotAdmittedError, unless the handler may start at this moment."""
         self.require_open()
@@ -65,6 +68,11 @@ class StoredAdmission(Admission):
         self._has_token = await self.acquire_token(self.limiter, has_message)
         return self._has_token
 
+    async def require_token(self) -> None:
+        """Raise NotAdmittedError after a pause or a stop during the wait."""
+        if not (self._has_token or await self.take_token(has_message=True)):
+            raise NotAdmittedError(NOT_ADMITTED.reason)
+
     def return_token(self) -> None:
         """Pass the token on if its message did not run, as an expired one or a duplicate."""
         if self.limiter is not None and self._has_token:
@@ -72,17 +80,15 @@ class StoredAdmission(Admission):
             self.limiter.give_back()
 
     def start(self) -> None:
-        """Also spend the token; a repeat of the transaction, after a deadlock, needs no other."""
+        """Also spend the token."""
         self.require_open()
-        if self.limiter is not None and self._has_token:
-            self._has_token = False
-            if not self.limiter.count_start():
-                raise NotAdmittedError(NOT_ADMITTED.reason)
+        self._has_token = False
+        if self.limiter is not None and not self.limiter.count_start():
+            raise NotAdmittedError(NOT_ADMITTED.reason)
 
     async def wait_without_slot(self, wait: Callable[[], Awaitable[None]]) -> None:
         """Also pass the token on, and take a new one afterwards."""
         self.return_token()
         with self.slot_is_free():
             await Admission.wait_without_slot(self, wait)
-        if not await self.take_token(has_message=True):
-            raise NotAdmittedError(NOT_ADMITTED.reason)
+        await self.require_token()

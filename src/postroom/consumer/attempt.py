@@ -235,12 +235,14 @@ class AttemptRunner:
         ignored: bool = False,
         claim: Claim | None = None,
     ) -> AttemptOutcome:
-        def decode_and_apply() -> "Awaitable[Result]":
+        async def decode_and_apply() -> Result:
+            if not ignored:
+                await admission.require_token()  # a try after a deadlock is another start
             # For each try, because a handler may change its event.
             handler, event = (
                 (None, None) if ignored else self._handlers.of(message, self._max_bytes)
             )
-            return self._deduplicator.apply(
+            return await self._deduplicator.apply(
                 handler,
                 event,
                 message,
