@@ -94,7 +94,7 @@ async def check_frozen_peer(billing, peer, mode, batch):
 
 
 @pytest.mark.parametrize("server", SERVERS)
-@pytest.mark.parametrize(("kind", "concurrency"), [("psycopg", 1), ("asyncpg", 4)])
+@pytest.mark.parametrize(("kind", "concurrency"), [("psycopg", 1), ("async asyncpg", 4)])
 async def test_locked_first_deliveries_do_not_take_every_slot(
     server, kind, concurrency, monkeypatch
 ):

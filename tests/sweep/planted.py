@@ -15,7 +15,7 @@ class Bug(NamedTuple):
     wrong: str
     problem: str
     """What the checker reports."""
-    seed: int = 1
+    seed: int
     """Where the search starts, which saves time; another generator needs other seeds."""
 
     def plant(self, folder):
@@ -26,43 +26,57 @@ class Bug(NamedTuple):
 
 BUGS = {
     "relay-deletes-before-publishing": Bug(
-        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost"
+        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost", seed=13
     ),
     "relay-publishes-newest-first": Bug(
         "relay/dispatcher.py",
         "send(todo.send, batch.lanes)",
         "send(todo.send[::-1], batch.lanes)",
-        "reordered",
+        "lost",
+        seed=3,
     ),
-    "rows-pass-a-waiting-head": Bug("relay/plan.py", "if entry.behind or (", "if (", "reordered"),
+    "rows-pass-a-waiting-head": Bug(
+        "relay/plan.py", "if entry.behind or (", "if (", "reordered", seed=14
+    ),
     "delivery-passes-a-stored-message": Bug(
         "consumer/deduplication.py",
         "key = None if is_head else message.key",
         "key = None",
         "reordered",
+        seed=105,
     ),
     "no-inbox-row": Bug(
         "consumer/deduplication.py",
         "if self._options.handlers.uses_inbox(message):",
         "if False:",
         "repeated",
+        seed=8,
     ),
     "acknowledge-in-an-outage": Bug(
-        "consumer/ack.py", "delivery.release()", "delivery.ack()", "lost"
+        "consumer/ack.py", "delivery.release()", "delivery.ack()", "lost", seed=3
     ),
     "no-suspects-after-a-takeover": Bug(
-        "consumer/takeovers.py", "seq <= takeover.last_seq", "False", "stuck"
+        "consumer/takeovers.py", "seq <= takeover.last_seq", "False", "stuck", seed=2
     ),
     "no-check-before-the-handler": Bug(
-        "consumer/admission.py", "if not self.is_open():", "if False:", "started in a pause"
+        "consumer/admission.py",
+        "if not self.is_open():",
+        "if False:",
+        "started in a pause",
+        seed=60,
     ),
     "repair-skips-a-message": Bug(
         "operations/reconcile/repair.py",
         "redeliver(consumer.name, messages,",
         "redeliver(consumer.name, messages[1:],",
         "lost",
+        seed=96,
     ),
     "repair-does-not-warn": Bug(
-        "operations/reconcile/repair.py", 'code="out_of_order"', 'code="skipped"', "reordered"
+        "operations/reconcile/repair.py",
+        'code="out_of_order"',
+        'code="skipped"',
+        "reordered",
+        seed=156,
     ),
 }

@@ -1,6 +1,7 @@
 """Run, kill, freeze and restart the simulated processes; each has a relay and all consumers."""
 
 import asyncio
+import re
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from itertools import count
@@ -99,7 +100,7 @@ class Processes:
                     group.create_task(app.run_consumer(consumer, started.stop))
         except* Exception as errors:
             # A refusal at the start means a wrong setup, which ends the process.
-            if "injected refusal" not in repr(errors):
+            if not re.search("injected (refusal|AUTH)", repr(errors)):
                 raise
             self._world.note_fault("kill")
         finally:
