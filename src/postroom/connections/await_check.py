@@ -1,30 +1,107 @@
-"""Log an error for a write that was called without `await`; Python only issues a warning."""
+"""Notice a write that was called without `await`; Python only issues a warning.
 
+In a handler, such a write fails the attempt. Elsewhere it is logged.
+"""
+
+import asyncio
 import logging
 import sys
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import suppress
+from contextvars import ContextVar, Token
 from functools import update_wrapper
 from types import FunctionType, MethodType
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 _log = logging.getLogger("postroom.outbox")
+_current = ContextVar["AwaitCheck | None"]("postroom_await_check", default=None)
+_NOT_AWAITED = "%s() at %s:%d was never awaited and wrote nothing; add `await`"
+_FORWARDING_MODULES = frozenset({"postroom.app", "postroom.consumer.handlers"})
+"""Their callers are the ones that must await."""
 
 
 def must_await(method: F) -> F:
-    """Log the call site if a coroutine of this method is dropped before it starts."""
+    """Report the call site if a coroutine of this method never starts."""
     return cast("F", _Method(method))
 
 
 class _Call:
-    __slots__ = ("site",)
+    __slots__ = ("arguments", "site")
 
-    def __init__(self, name: str, file: str, line: int) -> None:
-        self.site: tuple[str, str, int] | None = name, file, line
+    def __init__(self, site: tuple[str, str, int], arguments: tuple[object, ...]) -> None:
+        self.site: tuple[str, str, int] | None = site
+        """The method, file and line; None once the call has started or was reported."""
+        self.arguments = arguments
 
     def __del__(self) -> None:
         if self.site is not None:
-            _log.error("%s() at %s:%d was never awaited and wrote nothing; add `await`", *self.site)
+            _log.error(_NOT_AWAITED, *self.site)
+
+
+class _Failure(NamedTuple):
+    call: _Call
+    error: Exception
+    task: asyncio.Task[Any] | None
+
+
+class AwaitCheck:
+    """Collects the `must_await` calls of a handler, which runs in its `with` block."""
+
+    __slots__ = ("failures", "token", "unfinished")
+
+    def __init__(self) -> None:
+        self.unfinished: dict[_Call, Coroutine[Any, Any, Any]] = {}
+        self.failures: list[_Failure] = []
+        self.token: Token[AwaitCheck | None] | None = None
+        """None outside the block: a task that outlives the handler still sees this object."""
+
+    def __enter__(self) -> None:
+        """Start collecting."""
+        self.token = _current.set(self)
+
+    def __exit__(self, *_: object) -> None:
+        """Stop collecting."""
+        token, self.token = self.token, None
+        self.unfinished.clear()
+        self.failures.clear()
+        if token is not None:
+            _current.reset(token)
+
+    def require_started(self, calls: Iterable[_Call] | None = None) -> None:
+        """Raise TypeError if one of the calls, by default of all, has not started."""
+        sites = []
+        for call in list(self.unfinished) if calls is None else calls:
+            if call.site is not None:
+                sites.append(call.site)
+                call.site = None
+                self.unfinished.pop(call).close()
+        if sites:
+            raise TypeError(_NOT_AWAITED % sites[0])
+
+    async def finish(self, target: object) -> None:
+        """Wait for other tasks' calls on this connection or context; raise if a call is lost.
+
+        Calls on other connections are not waited for, because they may need the handler's locks.
+        """
+        if not (self.unfinished or self.failures):
+            return
+
+        def started_on_target(call: _Call) -> bool:
+            return call.site is None and any(argument is target for argument in call.arguments)
+
+        calls = list(self.unfinished)
+        failed_before_return = len(self.failures)
+        await asyncio.sleep(0)  # a call that was given to a task starts now
+        while any(map(started_on_target, list(self.unfinished))):  # noqa: ASYNC110 - rare
+            await asyncio.sleep(0.001)
+        self.require_started(calls)
+        for index, (call, error, task) in enumerate(self.failures):
+            # asyncio has no public way to tell that nobody has read a task's exception.
+            if task is not None and getattr(task, "_log_traceback", False):
+                task.result()
+            if index >= failed_before_return and started_on_target(call):
+                raise error
 
 
 class _Method:
@@ -34,6 +111,7 @@ class _Method:
 
     def __init__(self, method: Callable[..., Coroutine[Any, Any, Any]]) -> None:
         self._method = method
+        self._public_name = method.__qualname__.replace("._", ".")
         update_wrapper(self, method)
 
     def __getattr__(self, name: str) -> Any:
@@ -43,13 +121,27 @@ class _Method:
         return self if instance is None else MethodType(self, instance)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
-        name, caller = self._method.__qualname__, sys._getframe(1)  # noqa: SLF001
-        if caller.f_globals.get("__name__") == "postroom.app":  # it only chooses the outbox
+        name, caller = self._public_name, sys._getframe(1)  # noqa: SLF001
+        if caller.f_globals.get("__name__") in _FORWARDING_MODULES:
             caller = caller.f_back or caller
-        coroutine = self._run(_Call(name, caller.f_code.co_filename, caller.f_lineno), args, kwargs)
+        call = _Call((name, caller.f_code.co_filename, caller.f_lineno), args)
+        # A handler's context names its check, because a thread may lack the context variable.
+        check = getattr(args[0], "_await_check", None) or _current.get()
+        coroutine = self._run(call, kwargs, check)
         cast("Any", coroutine).__qualname__ = name
+        if check is not None and check.token is not None:
+            check.unfinished[call] = coroutine
         return coroutine
 
-    async def _run(self, call: _Call, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    async def _run(self, call: _Call, kwargs: dict[str, Any], check: AwaitCheck | None) -> Any:
         call.site = None
-        return await self._method(*args, **kwargs)
+        try:
+            return await self._method(*call.arguments, **kwargs)
+        except Exception as error:
+            if check is not None and call in check.unfinished:
+                with suppress(RuntimeError):  # no asyncio loop runs this coroutine
+                    check.failures.append(_Failure(call, error, asyncio.current_task()))
+            raise
+        finally:
+            if check is not None:
+                check.unfinished.pop(call, None)

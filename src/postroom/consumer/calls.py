@@ -170,13 +170,14 @@ class CallRunner:
         def blocking() -> None:
             with self._running(message, span, scope):
                 require_run(call())
+                scope.await_check.require_started()
 
         async def run() -> BaseException | None:
             try:
                 if awaited:
                     with self._running(message, span, scope):
                         require_run(await call())
-                    state.require_awaited()
+                        await scope.await_check.finish(context)
                 else:
                     await self._in_thread(blocking)
             except BaseException as error:  # a task that raises SystemExit would stop the loop
@@ -236,7 +237,7 @@ class CallRunner:
     def _running(self, message: Message, span: ProcessSpan, scope: ContextScope) -> Iterator[None]:
         self.running.add(scope)
         try:
-            with caused_by(message), span.current():
+            with caused_by(message), span.current(), scope.await_check:
                 yield
         finally:
             scope.ended = True

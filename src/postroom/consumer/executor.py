@@ -339,9 +339,13 @@ class _TaskTransaction:
         return cancellable if timeout is None else self._limited(cancellable, timeout)
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
-        await _in_copied_context(_call_async(handler, event, context))
-        if self._scope.puts:
-            await self.finish_puts()  # most async clients refuse two statements at the same time
+        await _in_copied_context(self._call(handler, event, context))
+
+    async def _call(self, handler: Handler, event: object, context: object) -> None:
+        await_check = self._scope.await_check
+        with await_check:
+            require_run(await handler(event, context))
+            await await_check.finish(self._connection)
 
     @asynccontextmanager
     async def _limited(self, cancellable: "_Cancellable", timeout: Timeout) -> AsyncIterator[None]:
@@ -373,10 +377,6 @@ class _Cancellable:
         task = asyncio.current_task()
         while task is not None and task.cancelling():
             task.uncancel()  # left over from the handler
-
-
-async def _call_async(handler: Handler, event: object, context: object) -> None:
-    require_run(await handler(event, context))
 
 
 @types.coroutine
@@ -488,11 +488,14 @@ class _ThreadTransaction:
         return Awaited(self._job.guard(self._connection, timeout, on_mysql=on_mysql))
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
+        await_check = self._scope.await_check
         try:
-            if self._options.batch > 1:
-                require_run(copy_context().run(handler, event, context))
-            else:  # the transaction has its own copy, which commit hooks share with the handler
-                require_run(handler(event, context))
+            with await_check:
+                if self._options.batch > 1:
+                    require_run(copy_context().run(handler, event, context))
+                else:  # the transaction has its own copy, which commit hooks share with the handler
+                    require_run(handler(event, context))
+                await_check.require_started()
         except StopIteration as error:
             # Python would report "coroutine raised StopIteration", but the handler is sync.
             raise RuntimeError("the handler raised StopIteration") from error

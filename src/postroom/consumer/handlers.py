@@ -18,7 +18,7 @@ from postroom.chain import OUTBOX, caused_by
 from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
 from postroom.connections import AsyncConnection, SyncConnection
-from postroom.connections.await_check import must_await
+from postroom.connections.await_check import AwaitCheck, must_await
 from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
@@ -51,6 +51,11 @@ class _BaseContext:
         None if that outbox has no name.
         """
         return self._tenant or self.message.headers.get(OUTBOX)
+
+    @property
+    def _await_check(self) -> AwaitCheck:
+        """Read by `must_await`."""
+        return self._scope.await_check
 
     def idempotency_key(self, step: str) -> str:
         """Return an idempotency key for an external call, which the inbox cannot deduplicate.
@@ -109,19 +114,8 @@ class CallState:
     in_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     puts: list[tuple[Message, ...]] = field(default_factory=list)
     interruption: Exception | None = None
-    steps: list[Coroutine[Any, Any, Any]] = field(default_factory=list)
     threads: list[asyncio.Future[Any]] = field(default_factory=list)
     """The calls of `run_sync`, which outlast a cancelled handler."""
-
-    def require_awaited(self) -> None:
-        """Raise TypeError if the handler has returned without awaiting one of its steps."""
-        unfinished = [s for s in self.steps if inspect.getcoroutinestate(s) != inspect.CORO_CLOSED]
-        for step in unfinished:
-            if inspect.getcoroutinestate(step) == inspect.CORO_CREATED:
-                step.close()
-        if unfinished:
-            method = getattr(unfinished[0], "__name__", "put")
-            raise TypeError(f"the handler did not await context.{method}(...)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -137,7 +131,7 @@ class _BaseCallContext(_BaseContext):
         if self._call.interruption is not None:
             raise self._call.interruption
 
-    def _put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
+    def _add_put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
         with self._scope, caused_by(self.message), self._span.for_put():
             messages = self._call.outbox.prepare(*events, **options)
             self._call.puts.append(messages)
@@ -159,7 +153,7 @@ class CallContext(_BaseCallContext):
 
     def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Put follow-up messages; they commit with the inbox row, after the handler returns."""
-        return self._put(events, options)
+        return self._add_put(events, options)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -170,26 +164,22 @@ class AsyncCallContext(_BaseCallContext):
         self, *events: object, **options: Unpack[PutOptions]
     ) -> Coroutine[Any, Any, tuple[Message, ...]]:
         """Put follow-up messages; they commit with the inbox row, after the handler returns."""
-
-        async def put() -> tuple[Message, ...]:
-            return self._put(events, options)
-
-        return self._tracked(put())
+        return self._put(events, options)
 
     def run_sync(self, function: Callable[..., T], *arguments: object) -> Coroutine[Any, Any, T]:
         """Call a blocking function in a handler thread, where Django's and Flask's ORMs work."""
+        return self._run_sync(partial(function, *arguments))
 
-        async def run_sync() -> T:
-            thread = asyncio.ensure_future(self._call.in_thread(partial(function, *arguments)))
-            self._call.threads.append(thread)
-            result: T = await asyncio.shield(thread)
-            return result
+    @must_await
+    async def _put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
+        return self._add_put(events, options)
 
-        return self._tracked(run_sync())
-
-    def _tracked(self, step: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
-        self._call.steps.append(step)
-        return step
+    @must_await
+    async def _run_sync(self, function: Callable[[], T]) -> T:
+        thread = asyncio.ensure_future(self._call.in_thread(function))
+        self._call.threads.append(thread)
+        result: T = await asyncio.shield(thread)
+        return result
 
 
 Handler = Callable[[Any, Any], Any]

@@ -8,6 +8,7 @@ from contextlib import nullcontext
 from typing import Any
 
 from postroom.connections import AsyncConnection, SyncConnection
+from postroom.connections.await_check import AwaitCheck
 from postroom.errors import NoTransaction
 from postroom.outbox import Outbox, SyncOutbox
 
@@ -23,9 +24,10 @@ connections_in_use: set[int] = set()
 class ContextScope:
     """Ends the contexts of a transaction, before a pool lends its connection to another one."""
 
-    __slots__ = ("ended", "owner", "puts")
+    __slots__ = ("await_check", "ended", "owner", "puts")
 
     def __init__(self) -> None:
+        self.await_check = AwaitCheck()
         self.ended = False
         """Whether the handlers have returned."""
         self.owner: object = None
@@ -95,6 +97,7 @@ class ScopedOutbox(Outbox):
         self._encoder = outbox._encoder  # noqa: SLF001 - a copy of that object
         self._connection = connection
         self._scope = scope
+        self._await_check = scope.await_check
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
         with self._scope if connection is self._connection else nullcontext():
