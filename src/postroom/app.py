@@ -42,6 +42,7 @@ from postroom.checks.published import Verifier, VerifyingDesk
 from postroom.checks.store import file_of
 from postroom.codecs import PutOptions
 from postroom.connections import AwaitedConnection, SqlalchemySession, SyncConnection
+from postroom.connections.call_scope import CallSessions, no_call_sessions
 from postroom.connections.clients import is_awaited
 from postroom.connections.detect import unwrapped
 from postroom.connections.sqlstates import is_transient
@@ -277,6 +278,9 @@ class Postroom:
         """Open a session in a transaction, for `with`, or `async with` if the engine is async."""
         return self._require_database().begin()
 
+    def _call_sessions(self) -> CallSessions:
+        return no_call_sessions() if self._database is None else self._database.call_sessions()
+
     def _require_database(self) -> "Database":
         if self._database is None:
             raise SettingsError(
@@ -359,6 +363,7 @@ class Postroom:
         check_arguments(Postroom.add_consumer, SettingsError, consumer=consumer)
         require_unique_names([*self._consumers, consumer])
         consumer.handlers.app_middleware = self._middleware
+        consumer.handlers.app_sessions = self._call_sessions
         self._consumers.append(consumer)
         return consumer
 

@@ -17,7 +17,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
-from postroom.connections.call_scope import call_scope_of
+from postroom.connections.call_scope import CallScope, call_scope_of, call_sessions_of
 from postroom.consumer.admission import Admission
 from postroom.consumer.deduplication import Deduplicator
 from postroom.consumer.failures import LeaseLostError, warning
@@ -73,6 +73,7 @@ class CallRunner:
         self._emit = observers.emit
         self._middleware = MiddlewareStack(options.name, options.handlers)
         self._outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
+        self._sessions = call_sessions_of(options.begin) or options.handlers.app_sessions
         self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")
         self._inbox = options.store if isinstance(options.store, InboxLookup) else None
         self._lookups = asyncio.Semaphore(2)  # the store must stay free for the lease
@@ -174,12 +175,13 @@ class CallRunner:
 
         async def run() -> BaseException | None:
             try:
-                if awaited:
-                    with self._running(message, span, scope):
-                        require_run(await call())
-                        await scope.await_check.finish(context)
-                else:
-                    await self._in_thread(blocking)
+                async with self._sessions() as state.thread_scope:
+                    if awaited:
+                        with self._running(message, span, scope):
+                            require_run(await call())
+                            await scope.await_check.finish(context)
+                    else:
+                        await self._in_thread(blocking, state.thread_scope)
             except BaseException as error:  # a task that raises SystemExit would stop the loop
                 return error
             return None
@@ -191,11 +193,11 @@ class CallRunner:
         self._emit(events.Handled(consumer=options.name, message=message))
         return state.puts
 
-    async def _in_thread(self, function: Callable[[], object]) -> object:
+    async def _in_thread(self, function: Callable[[], object], sessions: CallScope) -> object:
         def in_scope() -> object:
             self.running.add(function)
             try:
-                with call_scope_of(self._options.begin)():
+                with call_scope_of(self._options.begin)(), sessions():
                     return function()
             finally:
                 self.running.discard(function)

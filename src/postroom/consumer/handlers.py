@@ -6,6 +6,7 @@ import hashlib
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import partial, update_wrapper, wraps
@@ -19,6 +20,7 @@ from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, must_await
+from postroom.connections.call_scope import CallScope, CallSessions, no_call_sessions
 from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
@@ -111,7 +113,8 @@ class CallState:
 
     outbox: SyncOutbox
     note: Callable[[str], None]
-    in_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
+    in_thread: Callable[[Callable[[], Any], CallScope], Awaitable[Any]]
+    thread_scope: CallScope = nullcontext
     puts: list[tuple[Message, ...]] = field(default_factory=list)
     interruption: Exception | None = None
     threads: list[asyncio.Future[Any]] = field(default_factory=list)
@@ -176,7 +179,7 @@ class AsyncCallContext(_BaseCallContext):
 
     @must_await
     async def _run_sync(self, function: Callable[[], T]) -> T:
-        thread = asyncio.ensure_future(self._call.in_thread(function))
+        thread = asyncio.ensure_future(self._call.in_thread(function, self._call.thread_scope))
         self._call.threads.append(thread)
         result: T = await asyncio.shield(thread)
         return result
@@ -233,6 +236,8 @@ class Handlers:
         self.middleware: list[Middleware] = []
         self.app_middleware: Sequence[Middleware] = ()
         """The list of the consumer's application, which runs outside its own."""
+        self.app_sessions: Callable[[], CallSessions] = no_call_sessions
+        """Isolates that application's scoped session, for a handler without a transaction."""
 
     def __iter__(self) -> Iterator[Handler]:
         """Iterate over the handlers."""

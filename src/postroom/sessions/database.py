@@ -21,8 +21,10 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
+from postroom.connections.call_scope import CallSessions, no_call_sessions
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import SettingsError
+from postroom.sessions.scoped_calls import own_sessions
 
 _STORE_OPTIONS = (
     "schema",
@@ -68,6 +70,12 @@ class Database:
         if isinstance(self._source, async_scoped_session):
             return _async_scoped_transaction(self._source)
         return self._sessions.begin()
+
+    def call_sessions(self) -> CallSessions:
+        """Return the block that keeps a scoped session's state from outliving a handler's call."""
+        if isinstance(self._source, scoped_session | async_scoped_session):
+            return own_sessions(self._source)
+        return no_call_sessions()
 
     async def release(self) -> None:
         """Close the idle connections of our own engine, and async ones, whose loop may end now."""
