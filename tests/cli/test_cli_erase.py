@@ -51,6 +51,19 @@ def test_it_needs_a_choice_and_a_confirmation(tenants):
     assert KEY not in "".join(run.out + run.err for run in (refused, preview, erased, kept))
 
 
+def test_the_broker_and_the_archive_are_searched_by_outbox(tenants):
+    assert tenants.cli("relay", "--until-empty").code == 0
+    assert tenants.cli("prune", "--sent-older-than=0s", "--archive=old", "--outbox=zeta").code == 0
+    arguments = (*ERASE, "--unsent=discard", "--archive=old", "--yes", "--json")
+
+    acme = tenants.cli(*arguments, "--outbox=acme")
+    rest = tenants.cli(*arguments)
+
+    assert (acme.code, counts(acme)["broker"]) == (0, (1, 0))
+    assert (rest.code, counts(rest)["broker"]) == (1, (1, 0))
+    assert "old/outbox-zeta/" in rest.err
+
+
 @pytest.mark.parametrize("file", ["mail.db", "zeta.db"])
 def test_nothing_is_erased_until_all_databases_are_up(tenants, file):
     arguments = (*ERASE, "--unsent=discard", "--yes", "--json")

@@ -126,6 +126,10 @@ async def fill():
         with begin() as connection:
             readable = data.message("json", payload=b"{}", content_type="application/json")
             SyncOutbox(store).put(connection, readable)
+    await fill_broker(clock)
+
+
+async def fill_broker(clock):
     broker = EmbeddedBroker("postroom-broker.db", clock=clock)
     async with data.opened(broker), data.filled_broker(broker):
         pass
@@ -192,6 +196,10 @@ def application_commands(folder):
             for line in APPLICATION_COMMANDS.splitlines():
                 outputs[line] = run(f"--app compat_shop:app {line}")
 
+        # `erase` has deleted the broker's dead letter, which the next commands list.
+        for path in Path().glob("postroom-broker.db*"):
+            path.unlink()
+        asyncio.run(fill_broker(ManualClock(datetime.now(UTC) - data.HOUR / 2)))
         os.environ["POSTROOM_OUTBOXES__ACME"] = "sqlite:///acme.db"
         os.environ["POSTROOM_OUTBOXES__SHOP"] = "sqlite:///postroom.db"
         run("init")

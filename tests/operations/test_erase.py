@@ -4,6 +4,7 @@ import json
 import sqlite3
 import subprocess
 from contextlib import ExitStack, asynccontextmanager, closing
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import count
 
@@ -13,10 +14,10 @@ from postroom import Consumer, Message, Postroom, Settings
 from postroom._internal.erasing import Subject
 from postroom.connections import run, sqlite3_transactions
 from postroom.drivers import open_store
-from postroom.errors import InvalidOperation, StoreUnavailable
+from postroom.errors import DeliveryLost, InvalidOperation, StoreUnavailable
 from postroom.lab.servers.postgresql import installed
 from postroom.observe.failures import notes_id
-from postroom.operations import Operations, Selection
+from postroom.operations import ErasedCounts, Operations, Selection
 from postroom.operations.changes import erase
 from postroom.operations.history import AuditHistory
 from postroom.outcome import Dead, Retry, Sent, Settled
@@ -123,6 +124,7 @@ def postgresql_dump(url):
 class Site:
     def __init__(self, app, urls, events):
         self.operations, self.events = Operations(app), events
+        self.broker = app.broker
         self.outbox = Database(urls[0], app.store)
         self.inbox = Database(urls[1], open_store(urls[1]))
         self.consumers = [Consumer("billing", begin=ExitStack, store=self.inbox.store)]
@@ -154,11 +156,9 @@ class Site:
 
 
 @asynccontextmanager
-async def opened(urls):
+async def opened(urls, broker="memory:"):
     events = []
-    async with Postroom(
-        Settings(store=urls[0], broker="memory:"), observers=[events.append]
-    ) as app:
+    async with Postroom(Settings(store=urls[0], broker=broker), observers=[events.append]) as app:
         site = Site(app, urls, events)
         await app.open_store(site.inbox.store)
         for store in (app.store, site.inbox.store):
@@ -304,6 +304,102 @@ async def test_a_second_run_completes_an_interrupted_one(site, monkeypatch, side
 
     assert (await erasure.apply(actor="ops")).complete
     assert (site.outbox.has_marker(), site.inbox.has_marker()) == (False, False)
+
+
+async def test_a_message_that_is_put_after_the_preview_is_not_discarded(site):
+    await site.outbox.put(message("shown"))
+    erasure = site.erase(unsent="discard")
+    await erasure.preview()
+    await site.outbox.put(message("new"))
+
+    result = await erasure.apply(actor="ops")
+
+    assert (list(await site.outbox.errors()), result.complete) == (["new"], False)
+    assert (await erasure.apply(actor="ops")).complete
+
+
+@pytest.fixture
+async def embedded(tmp_path):
+    async with opened(["memory:", "memory:"], f"sqlite:///{tmp_path}/broker.db") as site:
+        yield site
+
+
+async def publish(site, *messages, topic="orders"):
+    await site.broker.publish([replace(item, topic=topic) for item in messages], timeout=DAY)
+
+
+async def test_no_trace_is_left_in_the_embedded_broker(embedded, tmp_path):
+    attributes = {"specversion": "1.0", "source": "/", "id": "1", "type": "t", "partitionkey": KEY}
+    foreign = message("foreign", None).with_headers(
+        {f"ce-{name}": value for name, value in attributes.items()}
+    )
+    await publish(embedded, message("done"), message("dead"), message("other", "bob"), foreign)
+    async with embedded.broker.subscribe(["orders"], group="billing", prefetch=1) as deliveries:
+        await (await anext(deliveries)).ack()
+        await (await anext(deliveries)).reject(reason=MARKER)
+        await (await anext(deliveries)).reject(reason=f"clashes with {KEY}")
+        await (await anext(deliveries)).ack()
+    await embedded.inbox.fail("dead")
+    preview = await embedded.erase().preview()
+
+    result = await embedded.erase().apply(actor="ops")
+
+    assert [path for path in tmp_path.iterdir() if MARKER.encode() in path.read_bytes()] == []
+    assert (result, result.complete, embedded.inbox.has_marker()) == (preview, True, False)
+    assert result.databases[-1] == ErasedCounts(database="broker", messages=4, mentions=1)
+    (letter,) = await embedded.broker.dead_letters()
+    assert letter.reason == "clashes with [erased]"
+    assert [record.count for record in await embedded.outbox.store.audit(limit=9)] == [1, 4]
+
+
+async def test_queued_messages_are_discarded_only_on_request(embedded):
+    of_tenant = message("tenant").with_headers({"postroom-outbox": "acme"})
+    await publish(embedded, message("out"), message("behind"), of_tenant)
+    await publish(embedded, message("unclaimed"), topic="returns")
+    async with embedded.broker.subscribe(["orders"], group="billing", prefetch=9) as deliveries:
+        in_flight = await anext(deliveries)
+        kept = await embedded.erase().apply(actor="ops")
+        discarded = await embedded.erase(unsent="discard").apply(actor="ops")
+
+        assert (kept.count, kept.remaining, kept.complete) == (0, 3, False)
+        assert (discarded.count, discarded.complete) == (3, True)
+        assert [notice.code for notice in discarded.warnings] == ["other_outboxes", "in_flight"]
+        with pytest.raises(DeliveryLost):
+            await in_flight.ack()
+        assert (await anext(deliveries)).message.id == "tenant"
+
+
+async def test_a_missing_broker_file_is_not_created_and_a_damaged_one_stops_it(embedded):
+    assert (await embedded.erase().apply(actor="ops")).complete
+    assert not embedded.broker.path.exists()
+    embedded.broker.path.write_text("not a database")
+    await embedded.outbox.send(message("sent"), Sent())
+
+    result = await embedded.erase().apply(actor="ops")
+
+    assert (result.count, result.complete) == (0, False)
+
+
+async def test_archive_files_with_the_key_are_listed(site, tmp_path):
+    archive = tmp_path / "archive"
+    for sent in (message("sent"), message("other", "bob")):
+        await site.outbox.send(sent, Sent())
+        prune = site.operations.prune(sent_older_than=timedelta(0), archive=archive)
+        await prune.apply(actor="ops")
+    with_key, _ = sorted(archive.glob("*.gz"))
+    await site.inbox.fail("sent")
+    unsearched = await site.erase().preview()
+    assert [notice.code for notice in unsearched.warnings] == ["archive_not_searched"]
+
+    result = await site.erase(archive=archive).apply(actor="ops")
+
+    (warning,) = result.warnings
+    assert warning.message == f"{with_key} has 1 message of the key"
+    assert (result.remaining, result.complete, site.inbox.has_marker()) == (1, False, False)
+    with_key.unlink()
+    assert (await site.erase(archive=archive).apply(actor="ops")).complete
+    with pytest.raises(InvalidOperation, match="not a folder"):
+        await site.erase(archive=tmp_path / "typo").preview()
 
 
 async def test_a_short_key_changes_other_texts_only_on_request(site):

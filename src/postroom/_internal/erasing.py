@@ -1,4 +1,4 @@
-"""An internal addition to the store contract: remove what the tables hold about one key."""
+"""Internal additions to the store and broker contracts: remove what they hold about one key."""
 
 import json
 import re
@@ -33,6 +33,19 @@ class KeyRow(NamedTuple):
     def unsent(self) -> bool:
         """Whether it is still to be published or handled."""
         return self.unconfirmed or self.state not in {State.SENT, State.DEAD}
+
+
+class BrokerCopy(NamedTuple):
+    """A message or dead letter in a broker, without its content."""
+
+    position: int
+    dead_in: str | None
+    """The group of a dead letter."""
+    id: str
+    outbox: str | None
+    """The name of the outbox that sent it."""
+    queued: bool
+    """Whether a group is still to handle it."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -131,4 +144,21 @@ class Erasable(Protocol):
         self, subject: Subject, *, only_by_id: bool, actor: str, dry_run: bool
     ) -> Counter[Trace]:
         """Erase and count everything else; mentions are counted even if they are kept."""
+        ...
+
+
+@runtime_checkable
+class ErasableBroker(Protocol):
+    """Optional: a broker that `erase` can change; the underscores keep this out of its API."""
+
+    async def _key_copies(self, key: str) -> Sequence[BrokerCopy] | None:
+        """Return the key's copies, newest first; None if the broker has no data on this machine."""
+        ...
+
+    async def _erase_copies(self, copies: Sequence[BrokerCopy]) -> int:
+        """Delete them in one transaction, except any that was queued since; return how many."""
+        ...
+
+    async def _erase_mentions(self, subject: Subject, *, dry_run: bool) -> int:
+        """Replace the key in the errors of other keys' messages; return how many have it."""
         ...

@@ -526,14 +526,23 @@ class Operations:
         unsent: Unsent | None = None,
         mentions: bool | None = None,
         consumers: Sequence[Consumer] = (),
+        archive: Path | str | None = None,
     ) -> Erasure:
         """Delete a key's messages and failures, and remove the key from all other records.
 
         `unsent` is required if messages are still to be published or handled. `mentions` also
         erases the key from the texts of other messages; by default, unless the key is short.
+        The files of `archive` that have the key are listed as warnings, and are not changed.
         """
         _check_consumers(consumers)
-        return Erasure(self._postroom, key, unsent=unsent, mentions=mentions, consumers=consumers)
+        return Erasure(
+            self._postroom,
+            key,
+            unsent=unsent,
+            mentions=mentions,
+            consumers=consumers,
+            archive=archive,
+        )
 
     def _change(
         self,

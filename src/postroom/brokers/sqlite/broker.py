@@ -14,10 +14,11 @@ from typing import TypeVar
 from uuid import uuid4
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
+from postroom._internal.erasing import BrokerCopy, Subject
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
 from postroom.brokers.client import check_positive, retrieve_exception
 from postroom.brokers.results import attempt_in_order
-from postroom.brokers.sqlite import admin, deliveries, publisher
+from postroom.brokers.sqlite import admin, deliveries, erasing, publisher
 from postroom.brokers.sqlite.deliveries import Consumer
 from postroom.brokers.sqlite.file import SCHEMA_VERSION, check_library
 from postroom.brokers.sqlite.heartbeats import Heartbeats
@@ -215,6 +216,25 @@ class EmbeddedBroker:
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Unsubscribe a group from all or these topics; return the number of deleted messages."""
         return await self._change(partial(admin.drop_group, group=group, topics=topics))
+
+    # `ErasableBroker`, which is internal.
+
+    async def _key_copies(self, key: str) -> Sequence[BrokerCopy] | None:
+        if not await asyncio.to_thread(self.path.exists):
+            return None
+        return await self._read(partial(erasing.copies, key=key))
+
+    async def _erase_copies(self, copies: Sequence[BrokerCopy]) -> int:
+        count = await self._change(partial(erasing.delete, chosen=copies))
+        await self._read(erasing.empty_log)
+        return count
+
+    async def _erase_mentions(self, subject: Subject, *, dry_run: bool) -> int:
+        mentions = await self._read(partial(erasing.mentions, subject=subject))
+        if mentions and not dry_run:
+            await self._change(partial(erasing.redact, subject=subject, chosen=mentions))
+            await self._read(erasing.empty_log)
+        return len(mentions)
 
     async def _publish(self, messages: Sequence[Message], seconds: float) -> BrokerError | None:
         work = partial(publisher.publish, messages=messages, now=self._now())

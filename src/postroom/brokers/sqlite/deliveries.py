@@ -241,6 +241,15 @@ def reject(
     _dead_letter(connection, consumer.group, delivered.position, row, reason=reason, now=now)
 
 
+def withdraw(connection: Connection, group: str, position: int, key: str | None) -> None:
+    """Delete a delivery in any state; if it was the first of its key, make the next one ready."""
+    delete = "DELETE FROM delivery WHERE grp = ? AND position = ?"
+    if connection.execute(f"{delete} AND state <> 'behind'", (group, position)).rowcount:
+        _promote(connection, group, key)
+    else:
+        connection.execute(delete, (group, position))
+
+
 def leave(connection: Connection, consumer: Consumer, unseen: Sequence[DeliveryRow]) -> None:
     """Requeue the consumer's deliveries and remove it; `unseen` ones count as undelivered."""
     connection.executemany(

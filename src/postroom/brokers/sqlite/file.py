@@ -103,6 +103,8 @@ class BrokerFile(Forkable):
             timeout = max(int((deadline - time.monotonic()) * 1000), 0)
             connection.execute(f"PRAGMA busy_timeout = {timeout}")
             _prepare(connection, self.path)
+            # Otherwise finished deliveries and pruned messages stay readable after an `erase`.
+            connection.execute("PRAGMA secure_delete = ON")
             connection.execute("PRAGMA busy_timeout = 0")
         except BaseException:
             connection.close()

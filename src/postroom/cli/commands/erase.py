@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import asdict, replace
 from enum import StrEnum
 from functools import partial
+from pathlib import Path
 from typing import Annotated
 
 import typer
@@ -31,6 +32,8 @@ _CHOOSE = "wait for the delivery, or pass --unsent discard or --unsent keep"
 _HINTS = {
     "messages_left": "erase again after the delivery, or pass --unsent discard",
     "mentions_kept": "--mentions erases those too",
+    "archive_not_searched": "--archive DIR lists the files that have it",
+    "in_archive": "delete those lines or the file",
 }
 
 
@@ -46,7 +49,7 @@ class _Choice(StrEnum):
         "postroom erase --key customer-42 --unsent discard --yes --json",
     )
 )
-def erase(
+def erase(  # noqa: PLR0913 - one for each option
     context: typer.Context,
     arguments: Consumers = None,
     *,
@@ -61,6 +64,10 @@ def erase(
             "--mentions/--no-mentions",
             help="Also erase the key from other texts; default: unless it is short.",
         ),
+    ] = None,
+    archive: Annotated[
+        Path | None,
+        typer.Option("--archive", metavar="DIR", help="List the archive files that have the key."),
     ] = None,
     paths: NamedConsumers = None,
     dry_run: DryRun = False,
@@ -77,7 +84,7 @@ def erase(
 
     async def command(targets: Targets) -> None:
         async with _erasures(targets.application, consumers) as make:
-            erasure = make(key, unsent=unsent, mentions=mentions)
+            erasure = make(key, unsent=unsent, mentions=mentions, archive=archive)
             result = preview = await erasure.preview()
             applies = not dry_run and not has_outage(preview.warnings)
             if applies:

@@ -1,17 +1,19 @@
-"""Erase one key from all databases, in an order that a second run can complete.
+"""Erase one key from all databases and embedded brokers, so that a second run can complete it.
 
 Failures are found by message id, and ids through the rows and audit records of any database. So
-failures go first everywhere, then rows, then audit records; a database that fails stops the run.
+failures go first everywhere, then rows, then audit records; a server that fails stops the run.
 """
 
+import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 from typing import Literal, cast
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.erasing import ERASED, Erasable, KeyRow, Subject
+from postroom._internal.erasing import ERASED, BrokerCopy, Erasable, ErasableBroker, KeyRow, Subject
 from postroom._internal.external import VERIFIED_ONLY, Replicating
 from postroom._internal.observers import Observers
 from postroom.app import Postroom
@@ -20,11 +22,12 @@ from postroom.errors import InvalidOperation
 from postroom.events import DeskActed
 from postroom.message import State
 from postroom.observe.failures import notes_id
+from postroom.operations.archive.files import files_in, folder_of, read_file
 from postroom.operations.changes.execute import checked_actor
-from postroom.operations.notices import Notice, counted
+from postroom.operations.notices import Notice, broker_title, counted
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database, Sources
-from postroom.store import Pausable, Query, Store, driver_of
+from postroom.store import AuditWriter, Pausable, Query, Store, driver_of
 
 Unsent = Literal["discard", "keep"]
 
@@ -32,7 +35,7 @@ _BATCH = 200
 _MIN_WORD, _MIN_NUMBER = 4, 8
 """A shorter key occurs in unrelated texts, as in "HTTP 500"."""
 _NOT_REACHED = (
-    "brokers' copies and dead letters, also the embedded broker's; queued ones are still delivered",
+    "brokers' copies and dead letters, except in an embedded broker's file on this machine",
     "follow-up messages, tasks and webhooks with another key or none",
     "failures that do not quote the key, of messages that have no row left; `prune` deletes them",
     "the SHA-256 hashes of the key and the ids, which detect duplicates and stale versions",
@@ -40,17 +43,18 @@ _NOT_REACHED = (
     "archives of `prune --archive`, backups, logs and traces",
     "deleted rows in the databases' free pages and transaction logs",
 )
+_IN_FLIGHT = "a relay or handler that has already read a message may still finish it"
 _SQLITE_FILES = "; on SQLite, run `VACUUM; PRAGMA wal_checkpoint(TRUNCATE);`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ErasedCounts:
-    """What an erasure removed from one database."""
+    """What an erasure removed from one database or embedded broker."""
 
     database: str
-    """`main`, `outbox NAME`, or the name of a consumer."""
+    """`main`, `outbox NAME`, `broker`, `broker NAME`, or the name of a consumer."""
     messages: int = 0
-    """Outbox rows and stored messages."""
+    """Outbox rows and stored messages, or a broker's messages and dead letters."""
     failures: int = 0
     """Their failed attempts and notes."""
     records: int = 0
@@ -68,9 +72,9 @@ class EraseResult:
     databases: Sequence[ErasedCounts]
     """Those that had anything to remove."""
     unsent: int
-    """The messages that were still to be published or handled at the start."""
+    """The databases' messages that were still to be published or handled at the start."""
     remaining: int
-    """The messages that are left: kept, not reached, or written meanwhile."""
+    """The messages that are left: kept, queued, archived, not reached, or written meanwhile."""
     complete: bool
     """Whether all named databases were reached, and no message is left."""
     not_reached: Sequence[str]
@@ -90,11 +94,13 @@ class Erasure:
         mentions: bool | None,
         consumers: Sequence[Consumer],
         outboxes: Mapping[str, Store] | None = None,
+        archive: Path | str | None = None,
     ) -> None:
         """Not for direct use: call `Operations.erase`."""
         check_arguments(
             Erasure.__init__, InvalidOperation, key=key, unsent=unsent, mentions=mentions
         )
+        check_arguments(Erasure.__init__, InvalidOperation, archive=archive)
         if not key.strip() or key == ERASED or UNSTORABLE.search(key):
             raise InvalidOperation(
                 "the key is empty or invalid", fix="pass it as `postroom find` shows it"
@@ -106,43 +112,73 @@ class Erasure:
         self._unsent = unsent
         self._consumers = consumers
         self._outboxes = outboxes or {}
+        self._archive = None if archive is None else Path(archive).expanduser()
+        self._previewed_ids: frozenset[str] | None = None
 
     async def preview(self) -> EraseResult:
         """Count what `apply` would remove now; changes nothing and takes no write lock."""
-        run = await self._start("", dry_run=True)
-        unsent = run.unsent
-        await run.each(run.erase_rows)
-        await run.each(run.erase_traces)
-        return run.result(unsent, remaining=0 if self._unsent == "discard" else unsent)
+        self._previewed_ids = None
+        run = await self._select("", dry_run=True)
+        await run.erase_messages()
+        await run.erase_records()
+        self._previewed_ids = run.subject.ids
+        kept = 0 if self._unsent == "discard" else run.unsent + run.queued
+        return run.result(run.unsent, remaining=kept)
 
     async def apply(self, *, actor: str) -> EraseResult:
         """Erase the key in short transactions, and audit that under `actor`; safe to repeat.
 
         Raises InvalidOperation first if there are unsent messages, and `unsent` was not given.
+        After a `preview`, it discards no unsent message that was put since.
         """
-        run = await self._start(checked_actor(actor), dry_run=False)
+        run = await self._select(checked_actor(actor), dry_run=False)
         require_choice(unsent := run.unsent, self._unsent)
         await run.each(partial(run.erase_traces, only_by_id=True))
-        await run.each(run.erase_rows)
-        await run.each(run.read_rows)
-        left = [row.id for rows in run.rows.values() for row in rows]
+        await run.erase_messages()
+        await run.read_messages()
+        left = run.message_ids
         # `reconcile` still needs the audit records of the messages that are left.
         run.subject = replace(run.subject, ids=run.subject.ids.difference(left))
-        await run.each(run.erase_traces)
+        await run.erase_records()
         result = run.result(unsent, remaining=len(left))
         if result.count:
             Observers(self._postroom.observers).emit(DeskActed(action="erase", count=result.count))
         return result
 
-    async def _start(self, actor: str, *, dry_run: bool) -> "_Run":
+    async def _select(self, actor: str, *, dry_run: bool) -> "_Run":
+        previewed_ids, self._previewed_ids = self._previewed_ids, None
         sources = Sources(self._postroom, self._consumers)
-        sources.databases += [
-            Database(store, f"outbox {name}") for name, store in self._outboxes.items()
-        ]
-        run = _Run(await sources.open(), self._subject, self._unsent, actor, dry_run=dry_run)
-        await run.each(run.read_rows)
+        outboxes: dict[str | None, Database] = {
+            name: Database(store, f"outbox {name}") for name, store in self._outboxes.items()
+        }
+        sources.databases += outboxes.values()
+        # With many outboxes, `main` is an empty store that keeps no audit record.
+        outboxes[self._postroom.name] = next(iter(outboxes.values()), sources.main)
+        run = _Run(await sources.open(), self._subject, outboxes, actor, dry_run=dry_run)
+        if self._archive is not None:
+            run.archived = await asyncio.to_thread(self._search_archive, self._archive)
+        await run.read_messages()
         await run.each(run.read_ids)
+        if self._unsent == "discard":
+            run.discardable = run.subject.ids if previewed_ids is None else previewed_ids
         return run
+
+    def _search_archive(self, archive: Path) -> dict[Path, list[str]]:
+        """Return the ids of the key's messages in each file."""
+        if not archive.is_dir():
+            problem = f"{archive} is not a folder"
+            raise InvalidOperation(problem, fix="give that of `prune --archive`")
+        if self._postroom.name is None:
+            outboxes = sorted(archive.glob("outbox-*"))
+        else:
+            outboxes = [folder_of(archive, self._postroom.name)]
+        folders = [archive, *outboxes, *sorted(archive.glob("consumer-*"))]
+        key = self._subject.key
+        return {
+            path: [row.message.id for row in read_file(path) if row.message.key == key]
+            for folder in filter(Path.is_dir, folders)
+            for path in files_in(folder)
+        }
 
 
 def require_choice(count: int, unsent: Unsent | None) -> None:
@@ -161,23 +197,50 @@ class _Run:
         self,
         sources: Sources,
         subject: Subject,
-        unsent: Unsent | None,
+        outboxes: Mapping[str | None, Database],
         actor: str,
         *,
         dry_run: bool,
     ) -> None:
         self.subject = subject
         self.rows: dict[Database, Sequence[KeyRow]] = {}
+        self.discardable = frozenset[str]()
+        """The ids of the messages to delete even if they are unsent."""
+        self.archived: Mapping[Path, Sequence[str]] | None = None
+        """The ids of the key's messages by file; None if no archive was given."""
+        self._copies: dict[str, Sequence[BrokerCopy]] = {}
         self._sources = sources
-        self._discard = unsent == "discard"
+        self._outboxes = outboxes
         self._actor = actor
         self._dry_run = dry_run
-        self._counts: dict[Database, Counter[str]] = defaultdict(Counter)
+        self._counts: dict[Database | str, Counter[str]] = defaultdict(Counter)
+        """By database, or by the name of a broker."""
         self._kept_mentions = 0
 
     @property
     def unsent(self) -> int:
         return sum(row.unsent for rows in self.rows.values() for row in rows)
+
+    @property
+    def queued(self) -> int:
+        return sum(copy.queued for copies in self._copies.values() for copy in copies)
+
+    @property
+    def message_ids(self) -> list[str]:
+        in_databases = [row.id for rows in self.rows.values() for row in rows]
+        return in_databases + [copy.id for copies in self._copies.values() for copy in copies]
+
+    async def read_messages(self) -> None:
+        await self.each(self.read_rows)
+        await self._each_broker(self._read_copies)
+
+    async def erase_messages(self) -> None:
+        await self.each(self.erase_rows)
+        await self._each_broker(self._erase_copies)
+
+    async def erase_records(self) -> None:
+        await self._each_broker(self._erase_mentions)
+        await self.each(self.erase_traces)
 
     async def each(self, step: Callable[[Database, Erasable], Awaitable[None]]) -> None:
         for database in self._sources.databases:
@@ -205,24 +268,30 @@ class _Run:
         erasable = cast("Erasable", store)
         return await erasable.key_rows(self.subject.key, actor=self._actor, dry_run=self._dry_run)
 
-    async def read_ids(self, database: Database, store: Erasable) -> None:
-        ids, number = {*self.subject.ids, *(row.id for row in self.rows[database])}, 0
+    async def read_ids(self, _database: Database, store: Erasable) -> None:
+        ids = {*self.subject.ids, *self.message_ids}.union(*(self.archived or {}).values())
+        number = 0
         while page := await store.audit_after(number, limit=_BATCH):
             ids.update(*(self.subject.ids_in(record) for _, record in page))
             number = page[-1][0]
+            prunes = (record.detail for _, record in page if record.action == "prune")
+            if self.archived is None and any(", archived" in detail for detail in prunes):
+                self._warn(
+                    "archive_not_searched", "a prune wrote an archive, which may have the key"
+                )
         failure_ids = frozenset({*ids, *map(notes_id, ids)})
         self.subject = replace(self.subject, ids=frozenset(ids), failure_ids=failure_ids)
 
     async def erase_rows(self, database: Database, store: Erasable) -> None:
         by_route = defaultdict(list)
         for row in self.rows[database]:
-            if self._discard or not row.unsent:
+            discards = row.id in self.discardable
+            if discards or not row.unsent:
                 by_route[row.route].append(row.id)
-            if self._discard and row.state is State.READY:
-                text = "a relay or handler that has already read a message may still finish it"
-                self._warn("in_flight", text)
+            if discards and row.state is State.READY:
+                self._warn("in_flight", _IN_FLIGHT)
         # The states exclude a row that was replayed since it was read.
-        states = () if self._discard else (State.SENT, State.DEAD)
+        states = () if self.discardable else (State.SENT, State.DEAD)
         for route, ids in by_route.items():
             # Newest first: deleting a head would free the rows that are held behind it.
             for start in range(0, len(ids), _BATCH):
@@ -247,6 +316,67 @@ class _Run:
         if any(self.subject.redact(pause.reason) != pause.reason for pause in pauses):
             self._warn("pause_reason", "the reason of a pause contains the key until it is resumed")
 
+    async def _each_broker(self, step: Callable[[str, ErasableBroker], Awaitable[None]]) -> None:
+        for name, broker in self._sources.postroom.brokers.items():
+            if isinstance(broker, ErasableBroker) and not self._sources.incomplete:
+                with self._sources.tolerating(name):
+                    await step(name, broker)
+
+    async def _read_copies(self, name: str, broker: ErasableBroker) -> None:
+        copies = await broker._key_copies(self.subject.key)  # noqa: SLF001
+        if copies is None:
+            return
+        # The same key may be another person in another outbox.
+        self._copies[name] = [copy for copy in copies if copy.outbox in self._outboxes]
+        if others := len(copies) - len(self._copies[name]):
+            messages = counted(others, "message")
+            text = f"{broker_title(name)} keeps {messages} that other outboxes sent with this key"
+            self._warn("other_outboxes", text)
+
+    async def _erase_copies(self, name: str, broker: ErasableBroker) -> None:
+        by_outbox = defaultdict(list)
+        for copy in self._copies.get(name, ()):
+            discards = copy.id in self.discardable
+            if discards or not copy.queued:
+                by_outbox[copy.outbox].append(copy)
+            if discards and copy.queued:
+                self._warn("in_flight", _IN_FLIGHT)
+        for outbox, copies in by_outbox.items():
+            for start in range(0, len(copies), _BATCH):
+                batch = copies[start : start + _BATCH]
+                count = len(batch) if self._dry_run else await broker._erase_copies(batch)  # noqa: SLF001
+                await self._record(name, outbox, "messages", count)
+
+    async def _erase_mentions(self, name: str, broker: ErasableBroker) -> None:
+        if name not in self._copies:
+            return
+        only_count = self._dry_run or not self.subject.mentions
+        count = await broker._erase_mentions(self.subject, dry_run=only_count)  # noqa: SLF001
+        if self.subject.mentions:
+            await self._record(name, self._sources.postroom.name, "mentions", count)
+        else:
+            self._kept_mentions += count
+
+    async def _record(self, broker: str, outbox: str | None, kind: str, count: int) -> None:
+        """Count a change of a broker, and audit it in the outbox's database."""
+        self._counts[broker][kind] += count
+        database = self._outboxes[outbox]
+        if count and not self._dry_run and isinstance(database.store, AuditWriter):
+            detail = f"{kind} in {broker_title(broker)}"
+            with self._sources.tolerating(database):
+                await database.store.record("erase", actor=self._actor, detail=detail, count=count)
+
+    def _report_archive(self) -> int:
+        """Name each file that has the key; return the number of its messages in them."""
+        if self.archived is None:
+            return 0
+        if not self.archived:
+            self._warn("not_archived", "the given folder has no archive files")
+        for path, ids in self.archived.items():
+            if ids:
+                self._warn("in_archive", f"{path} has {counted(len(ids), 'message')} of the key")
+        return sum(map(len, self.archived.values()))
+
     def result(self, unsent: int, *, remaining: int) -> EraseResult:
         sources = self._sources
         unsupported = [
@@ -262,20 +392,28 @@ class _Run:
         if sources.incomplete:
             self._warn("stopped", "an erasure needs all its databases; repeat it when they are up")
         elif remaining:
-            text = f"this leaves {counted(remaining, 'message')} of the key, unsent or new"
+            text = (
+                f"this leaves {counted(remaining, 'message')} of the key, unsent, unhandled or new"
+            )
             self._warn("messages_left", text)
         if self._kept_mentions:
             texts = counted(self._kept_mentions, "other text")
             self._warn("mentions_kept", f"this leaves {texts} with the key, maybe by coincidence")
+        remaining += self._report_archive()
         *places, files = _NOT_REACHED
-        if any(driver_of(database.store) == "sqlite" for database in sources.databases):
+        drivers = {driver_of(database.store) for database in sources.databases}
+        if "sqlite" in drivers or self._copies:
             files += _SQLITE_FILES
+        titles: dict[Database | str, str] = {
+            database: database.owner or "main" for database in sources.databases
+        }
+        titles.update((name, broker_title(name)) for name in self._copies)
         return EraseResult(
             count=sum(counts.total() for counts in self._counts.values()),
             databases=[
-                ErasedCounts(database=database.owner or "main", **self._counts[database])
-                for database in sources.databases
-                if self._counts[database].total()
+                ErasedCounts(database=title, **self._counts[server])
+                for server, title in titles.items()
+                if self._counts[server].total()
             ],
             unsent=unsent,
             remaining=remaining,
