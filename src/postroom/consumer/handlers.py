@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import partial, update_wrapper, wraps
+from functools import update_wrapper, wraps
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, Unpack
 
 from postroom._internal.arguments import check_arguments, check_run
@@ -171,7 +171,7 @@ class AsyncCallContext(_BaseCallContext):
 
     def run_sync(self, function: Callable[..., T], *arguments: object) -> Coroutine[Any, Any, T]:
         """Call a blocking function in a handler thread, where Django's and Flask's ORMs work."""
-        return self._run_sync(partial(function, *arguments))
+        return self._run_sync(lambda: function(*arguments))
 
     @must_await
     async def _put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
