@@ -126,6 +126,8 @@ def _created(server_url):
     arguments = connect_arguments(url) | {"autocommit": True, "ssl_disabled": True}
     watcher = stack.enter_context(pymysql.connect(**arguments))
     place = MysqlPlace(url, watcher)
+    # Newer Pythons clear `atexit` in a forked child; freeing the stack would drop the database.
+    place.cleanup = stack
     for step in tables_for("mysql").upgrade(LATEST):
         place.query(step.sql)
     for name, columns in TABLES.items():
