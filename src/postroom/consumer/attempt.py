@@ -215,7 +215,13 @@ class AttemptRunner:
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
         if isinstance(outcome, Failed) and self._failures.action(outcome.error) == "ignore":
             outcome = await self._apply(
-                message, attempt, is_head, span, admission=admission, suspect=suspect, ignored=True
+                message,
+                attempt,
+                is_head,
+                span,
+                admission=Admission(),  # no handler starts
+                suspect=suspect,
+                ignored=True,
             )
         if outcome is Result.DUPLICATE and message.id in self._active.stored:
             outcome = Result.STORED  # stored while it waited for its transaction
@@ -236,8 +242,7 @@ class AttemptRunner:
         claim: Claim | None = None,
     ) -> AttemptOutcome:
         async def decode_and_apply() -> Result:
-            if not ignored:
-                await admission.require_token()  # a try after a deadlock is another start
+            await admission.require_token()  # a try after a deadlock is another start
             # For each try, because a handler may change its event.
             handler, event = (
                 (None, None) if ignored else self._handlers.of(message, self._max_bytes)
