@@ -51,6 +51,7 @@ def cancel_until_done(task: asyncio.Future[Any], spare: Callable[[], bool] = lam
     A client whose cleanup fails on a dead connection raises that error in place of the
     CancelledError. A loop that survives errors would then keep a shutdown waiting for ever.
     """
+    timer: asyncio.TimerHandle
 
     def repeat() -> None:
         nonlocal timer

@@ -193,7 +193,7 @@ class Harness:
             try:
                 await self.wait_until(what, partial(_has_exited, process), seconds)
             except WaitTimeout:
-                last_records = [record["event"] for record in process.logged()[-5:]]
+                last_records = [str(record["event"]) for record in process.logged()[-5:]]
                 detail = process.last_error() or f"last events: {', '.join(last_records)}"
                 raise WaitTimeout(f"{what} ({detail})") from None
 

@@ -44,7 +44,7 @@ class LaneLeases:
         self._valid_until = 0.0
         self._granted_until = 0.0
         self._renew_at: float | None = None
-        self.reported: Mapping[str, bool] = {}
+        self.reported: Mapping[str, int] = {}
         """By route: what the last renewal told the store."""
         self._lock = asyncio.Lock()
         self._closing = False
