@@ -93,7 +93,10 @@ def connect(client):
 
 
 async def publish(broker, *names, key=KEYS[1]):
-    assert not any(await outcome(broker, *(message(name, key=key) for name in names)))
+    # In parts, because one timeout covers a whole publish.
+    for start in range(0, len(names), 100):
+        messages = [message(name, key=key) for name in names[start : start + 100]]
+        assert set(await outcome(broker, *messages)) == {None}
 
 
 def subscribe(broker, group="billing", prefetch=5):
