@@ -144,3 +144,24 @@ async def test_a_message_that_was_scheduled_long_ago_can_be_replayed_twice(syste
     for _ in range(2):
         assert (await system.operations.replay_sent(recent()).apply(actor=ACTOR)).count == 1
         await system.publish()
+
+
+@pytest.mark.parametrize("source", ["archive", "sent", "resent", "dead"])
+async def test_a_replay_is_refused_before_the_cutoff_of_a_prune(system, source):
+    archive = system.path / "archive" if source == "archive" else None
+    ids = await (system.dead() if source == "dead" else system.sent())
+    system.age(10)
+    system.sql("insert into postroom_inbox select 'mail', id, id, created_at from postroom_outbox")
+    if source == "resent":
+        system.sql("update postroom_outbox set settled_at = ?", to_micros(datetime.now(UTC)))
+    newer = Selection(ids=await system.sent())
+    ages = {"sent_older_than": archive and 7 * DAY, "inbox_older_than": 7 * DAY}
+    await system.operations.prune(**ages, archive=archive).apply(actor=ACTOR)
+
+    replay = system.operations.replay_sent(Selection(ids=ids), archive=archive)
+    if source == "dead":
+        replay = system.operations.replay_dead(Selection(ids=ids))
+
+    with pytest.raises(DuplicateRisk, match="the cutoff of a prune"):
+        await replay.apply(actor=ACTOR)
+    assert (await system.operations.replay_sent(newer).apply(actor=ACTOR)).count == 1

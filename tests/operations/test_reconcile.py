@@ -293,7 +293,7 @@ async def test_a_replay_is_refused_after_a_prune_by_a_shorter_retention(shop, ar
     assert (await replay.preview()).count == 1
     await prune(shop, named=True)
 
-    with pytest.raises(DuplicateRisk, match="the retention of billing"):
+    with pytest.raises(DuplicateRisk, match="the cutoff of a prune"):
         await replay.apply(actor="ops")
 
 

@@ -401,8 +401,8 @@ class Operations:
         With `control`, `apply` waits for the outcome of each batch and stops when messages fail
         again; the result has its `progress`. If it is cancelled, the rest stays dead.
 
-        Refused with DuplicateRisk if a message is older than `retention.inbox` and may have been
-        handled, unless `allow_duplicates` is true.
+        Refused with DuplicateRisk if a message is older than `retention.inbox` or a prune's cutoff
+        and may have been handled, unless `allow_duplicates` is true.
         """
         check_arguments(Operations.replay_dead, InvalidOperation, control=control)
         scope = Scope(selection=selection, broker=broker, causes=causes)
@@ -469,9 +469,9 @@ class Operations:
         """Publish sent messages again; consumers drop those that they have already handled.
 
         The selection needs `ids` or `since`, and no `consumer`. Refused with DuplicateRisk if a
-        message was sent longer ago than `retention.inbox`, unless `allow_duplicates` is true.
-        `consumers` only improve the change's `forecast`. With `archive`, the messages come from
-        that folder of `prune`, and not from the outbox.
+        message is older than `retention.inbox` or a prune's cutoff, unless `allow_duplicates` is
+        true. `consumers` add their databases to the checks and the `forecast`. With `archive`, the
+        messages come from that folder of `prune`, and not from the outbox.
         """
         check_arguments(
             Operations.replay_sent, InvalidOperation, selection=selection, archive=archive

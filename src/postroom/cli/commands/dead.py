@@ -231,7 +231,7 @@ def show_dead(
         "postroom dead replay --from shipping --key order-7",
         "postroom dead replay --cause 5b62174e --canary 5 --rate 50/s",
         "postroom dead replay --consumer shop.billing:consumer --dry-run",
-        "postroom dead replay --force  # also those older than retention.inbox",
+        "postroom dead replay --force  # also those whose ids may be pruned",
     ),
 )
 def replay(  # noqa: PLR0913 - its parameters are its options
@@ -248,7 +248,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     limit: ChangeLimit = None,
     force: Annotated[
         bool,
-        typer.Option("--force", help="Also replay messages older than retention.inbox."),
+        typer.Option("--force", help="Also replay messages whose ids may be pruned."),
     ] = False,
     canary: Annotated[
         int | None,

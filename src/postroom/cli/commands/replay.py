@@ -7,7 +7,6 @@ from typing import Annotated
 
 import typer
 
-from postroom._internal.clock import span
 from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
 from postroom.cli.filters import (
@@ -19,7 +18,7 @@ from postroom.cli.filters import (
     Type,
     parse_selection,
 )
-from postroom.cli.runtime import DryRun, Json, Yes, examples, global_options
+from postroom.cli.runtime import DryRun, Json, Yes, examples
 from postroom.errors import DuplicateRisk, MessageNotFound, OperationError
 from postroom.operations import Change, Operations
 from postroom.operations.changes.sent import KEEP_HANDLED
@@ -96,8 +95,8 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         as_json=as_json,
         forecasts=consumer is None,
     )
-    recent = f"--since {span(global_options(context).settings().retention.inbox)} leaves them out"
-    recent += ", unless they were replayed since; then select by id, type or key"
+    recent = "a later --since leaves them out, unless they were sent again since"
+    recent += "; then select by id, type or key"
     method: Callable[..., Change] = (
         Operations.replay_sent if consumer is None else Operations.reprocess
     )

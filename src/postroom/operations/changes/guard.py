@@ -11,12 +11,12 @@ from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations.changes.order import overtaken
 from postroom.operations.changes.refs import MessageRef
 from postroom.operations.dead.scan import Scope
-from postroom.operations.dead.sources import BrokerSource
+from postroom.operations.dead.sources import NEVER, BrokerSource
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
-from postroom.operations.selection import Selection, known_consumers, quick_stats, scan_rows
+from postroom.operations.selection import Selection, scan_rows
 from postroom.operations.sources import Sources
-from postroom.store import Query, Retaining, Store, consumer_of
+from postroom.store import Query, Store, consumer_of
 
 _NAMED_CAUSES = 5
 _AUDIT_RECORDS = 1000
@@ -63,28 +63,31 @@ class DuplicateWindow(NamedTuple):
     """Consumers recognize duplicates of the messages since `start`."""
 
     start: datetime
-    age: str
-    """The retention, as errors print it."""
-    source: str = "retention.inbox"
-    """Whose retention it is."""
+    limit: str
+    """What sets the start, as errors print it after "older than"."""
+    pruned_before: datetime = NEVER
+    """The latest cutoff that a prune has recorded."""
 
 
 async def duplicate_window(sources: Sources) -> DuplicateWindow:
-    """Use `retention.inbox`, unless a known consumer was pruned by a shorter one of its own."""
-    default = sources.postroom.settings.retention.inbox
+    """Use the latest cutoff of a prune in any known database, or `retention.inbox` if later.
 
-    async def shorter_windows(store: Store) -> list[DuplicateWindow]:
-        windows, history = [], AuditHistory(store)
-        for name in {*sources.homes, *known_consumers(await quick_stats(store))}:
-            retention = await store.retention_of(name) if isinstance(store, Retaining) else None
-            if retention is not None and retention < default:
-                await history.update()
-                source = f"the retention of {name}"
-                windows.append(DuplicateWindow(history.inbox_cutoff(name), span(retention), source))
-        return windows
+    The retention stands in for the databases that were not named.
+    """
 
-    windows = [window for _, window in await sources.optional("the retentions", shorter_windows)]
-    return max([DuplicateWindow(datetime.now(UTC) - default, span(default)), *windows])
+    async def recorded(store: Store) -> list[tuple[datetime, str]]:
+        cutoffs = await AuditHistory(store).inbox_cutoffs(sources)
+        return [(cutoff, name) for name, cutoff in cutoffs.items()]
+
+    prunes = await sources.optional("the cutoffs of prunes", recorded)
+    cutoff, consumer = max((prune for _, prune in prunes), default=(NEVER, ""))
+    retention = sources.postroom.settings.retention.inbox
+    assumed = await sources.main.store.now() - retention
+    if cutoff <= assumed:
+        return DuplicateWindow(assumed, f"{span(retention)} (retention.inbox)", cutoff)
+    owner = consumer or "all consumers"
+    limit = f"{cutoff.astimezone(UTC):%Y-%m-%d %H:%M:%SZ} (the cutoff of a prune for {owner})"
+    return DuplicateWindow(cutoff, limit, cutoff)
 
 
 async def replay_risk(sources: Sources, refs: Iterable[MessageRef]) -> str | None:
@@ -108,7 +111,7 @@ def age_risk(old: int, window: DuplicateWindow) -> str | None:
     if not old:
         return None
     return (
-        f"{counted(old, 'message')} older than {window.age} ({window.source}): a consumer "
+        f"{counted(old, 'message')} older than {window.limit}: a consumer "
         "that handled a duplicate may have pruned its id, and would repeat the effect"
     )
 
@@ -116,34 +119,39 @@ def age_risk(old: int, window: DuplicateWindow) -> str | None:
 async def resend_risk(sources: Sources, queries: Sequence[Query]) -> str | None:
     """Return why publishing these sent messages again could repeat an effect."""
     postroom = sources.postroom
-    cutoff, age, source = await duplicate_window(sources)
+    window = await duplicate_window(sources)
+    cutoff = window.start
     for query in queries:
         old = replace(query, settled_before=min(cutoff, query.settled_before or cutoff))
         if await postroom.desk.replay(old, limit=1, dry_run=True):
             return (
-                f"some messages were sent more than {age} ago ({source}): "
+                f"some messages are older than {window.limit}: "
                 "consumers may have pruned their ids, and would repeat the effects"
             )
-    if (message_id := await _replayed_and_old(postroom.store, queries, cutoff)) is not None:
+    if (message_id := await _published_before(postroom.store, queries, window)) is not None:
         return (
-            f"message {message_id} is older than {age} ({source}) and may have "
-            "been replayed before: consumers may have pruned its id, and would repeat the effect"
+            f"message {message_id} is older than {window.limit} and may have "
+            "been sent before: consumers may have pruned its id, and would repeat the effect"
         )
     return None
 
 
-async def _replayed_and_old(store: Store, queries: Sequence[Query], cutoff: datetime) -> str | None:
-    """Return the id of a message that may have been sent for the first time before the cutoff.
+async def _published_before(
+    store: Store, queries: Sequence[Query], window: DuplicateWindow
+) -> str | None:
+    """Return the id of a message that may have been sent for the first time before the window.
 
-    A replay renews the time of sending, but the dropped duplicate does not renew the inbox id.
+    A replay or a resend after a crash renews the time of sending, but the dropped duplicate does
+    not renew the inbox id.
     """
     records = await store.audit(limit=_AUDIT_RECORDS)
     replays = [record.at for record in records if record.action == "replay"]
     if len(records) == _AUDIT_RECORDS:
         replays.append(records[-1].at)  # older records may be replays
-    if not replays:
+    replayed_before = min(window.start, max(replays, default=NEVER))
+    due_before = max(replayed_before, window.pruned_before)
+    if due_before == NEVER:
         return None
-    due_before = min(cutoff, max(replays))
     for query in queries:
         old = replace(query, created_before=min(due_before, query.created_before or due_before))
         async for entry in scan_rows(store, old):
