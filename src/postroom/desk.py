@@ -5,10 +5,14 @@ from datetime import UTC, datetime, timedelta
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers
+from postroom._internal.pruning import VersionAges
 from postroom.errors import SettingsError, StoreError
 from postroom.events import DeskActed, Observer
 from postroom.message import Entry
 from postroom.store import AuditRecord, AuditWriter, InboxStatus, Query, Retaining, Stats, Store
+
+_INTERVALS = 100
+"""As in `Store.inboxes`, idle periods shorter than 1% of a retention count as active time."""
 
 
 class Desk:
@@ -91,19 +95,39 @@ class Desk:
 
         Inbox retention pauses while a consumer is idle. A message that is redelivered after a long
         outage is therefore still detected as a duplicate, even if pruning runs first. A consumer
-        that has recorded a longer retention than `inbox` keeps its rows for that long.
+        that has recorded a longer retention than `inbox` keeps its rows for that long. One without
+        inbox rows loses its key versions and start counts by their age alone.
         """
         old = {status.consumer: status.old_before for status in await self.inboxes(window=inbox)}
         longer = await longer_retentions(self._store, filter(old.get, old), than=inbox)
         for window in set(longer.values()):
             cutoffs = {row.consumer: row.old_before for row in await self.inboxes(window=window)}
             old |= {name: cutoffs.get(name) for name in longer if longer[name] == window}
+        old |= await self._version_cutoffs(old, inbox)
         return await self.prune(
             sent_before=None if sent is None else datetime.now(UTC) - sent,
             inbox_before={consumer: before for consumer, before in old.items() if before},
             limit=limit,
             dry_run=dry_run,
         )
+
+    async def _version_cutoffs(
+        self, inbox_cutoffs: Mapping[str, datetime | None], retention: timedelta
+    ) -> dict[str, datetime | None]:
+        """Return cutoffs for handlers with `inbox=False`, whose work no inbox row shows."""
+        if not isinstance(store := self._store, VersionAges):
+            return {}
+        now = await store.now()
+        consumers = await store.consumers_with_state(before=now - retention)
+        longer = await longer_retentions(store, consumers, than=retention)
+        cutoffs: dict[str, datetime | None] = {}
+        for name in consumers:
+            window = longer.get(name, retention)
+            if name not in inbox_cutoffs:
+                cutoffs[name] = now - window
+            elif inbox_cutoffs[name] is None:
+                cutoffs[name] = await _start_of_activity(store, name, now, window)
+        return cutoffs
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
         """Return each consumer's inbox status; rows beyond `window` of active time are old."""
@@ -129,6 +153,18 @@ class Desk:
         if count and not dry_run:
             self._observers.emit(DeskActed(action=action, count=count))
         return count
+
+
+async def _start_of_activity(
+    store: VersionAges, consumer: str, now: datetime, window: timedelta
+) -> datetime | None:
+    """Return the time since which the key versions show `window` of active time, if they do."""
+    moment = await store.last_version_change(consumer, before=now)
+    for _ in range(_INTERVALS):
+        if moment is None:
+            break
+        moment = await store.last_version_change(consumer, before=moment - window / _INTERVALS)
+    return moment
 
 
 async def longer_retentions(

@@ -129,6 +129,8 @@ PLANS = {
     ],
     "first-prune-starts": ["INDEX postroom_start_started (started_at>? AND started_at<?)"],
     "first-prune-versions": ["INDEX postroom_version_changed (changed_at>? AND changed_at<?)"],
+    "consumers-with-state": ["postroom_version_changed", "postroom_start_started"],
+    "last-version-change": ["INDEX postroom_version_changed (changed_at<?)"],
     "retention": ["postroom_version USING PRIMARY KEY (consumer=? AND key_hash=?)"],
     "key-range": ["INDEX postroom_outbox_sent_key (<expr><?)"],
     "handled-by": [
@@ -221,7 +223,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("erase-inbox-id", "erase-start-id", "erase-version-key", "errors-like"),
         *("failure-numbers", "failures-like", "first-lanes", "first-sent-since"),
         *("first-seq", "id-like", "inbox-ids", "key-column"),
-        *("lock-bucket", "note", "pause", "readable-versions"),
+        *("lock-bucket", "not-gapless", "note", "pause", "readable-versions"),
         *("records-after", "restore", "resume", "start-ids"),
         *("last-sent-before", "seq-before", "seq-at", "unsent-routes"),
         *("insert", "mark", "tables", "versions", "migrated", "renew", "relays", "suspect"),

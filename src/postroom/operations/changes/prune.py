@@ -8,6 +8,7 @@ from pathlib import Path
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
 from postroom._internal.external import Replicating
+from postroom._internal.pruning import VersionAges
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
@@ -123,8 +124,10 @@ class Prune:
         if self._allow_duplicates:
             return before, []
         own = max(self._inbox, self._postroom.settings.retention.inbox)
-        consumers = [status.consumer for status in await store.inboxes(window=own)]
-        if not (longer := await longer_retentions(store, consumers, than=own)):
+        consumers = {status.consumer for status in await store.inboxes(window=own)}
+        if isinstance(store, VersionAges):
+            consumers.update(await store.consumers_with_state(before=before))
+        if not (longer := await longer_retentions(store, sorted(consumers), than=own)):
             return before, []
         return {name: before for name in consumers if name not in longer}, [
             Notice(

@@ -391,6 +391,18 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             return inboxes.inboxes(self._tables.inbox, window, self._relay_statuses())
 
+    async def consumers_with_state(self, *, before: datetime) -> Collection[str]:
+        """Return the consumers that have key versions or start counts from before then."""
+        with self._mutex:
+            starts = [(name, row.at) for (name, _), row in self._tables.starts.items()]
+            return {name for name, at in (*starts, *self._tables.version_times()) if at < before}
+
+    async def last_version_change(self, consumer: str, *, before: datetime) -> datetime | None:
+        """Return the time of the consumer's newest key version from before then."""
+        with self._mutex:
+            times = self._tables.version_times()
+        return max((at for name, at in times if name == consumer and at < before), default=None)
+
     async def retention_of(self, consumer: str) -> timedelta | None:
         """Return the consumer's recorded inbox retention."""
         with self._mutex:
@@ -429,6 +441,7 @@ class MemoryStore(MemoryWriter):
                 if row.state is State.SENT and is_before(row.settled_at, sent_before)
             ]
             marks = inboxes.outdated(self._tables.inbox, cutoffs)
+            versions = len(self._tables.versions)
             if not dry_run:
                 for row in sent:
                     self._tables.remove(row)
@@ -436,7 +449,8 @@ class MemoryStore(MemoryWriter):
                     del self._tables.inbox[mark]
                 self._tables.forget_before(cutoffs.of_consumer)
                 self._tables.prune_failures(sent_before)
-            self._acted("prune", actor, cutoffs.detail, len(sent) + len(marks), dry_run=dry_run)
+                if sent or marks or len(self._tables.versions) < versions:
+                    self._audit("prune", actor, cutoffs.detail, len(sent) + len(marks))
         return len(sent), len(marks)
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
@@ -535,13 +549,14 @@ class MemoryStore(MemoryWriter):
 
     def _acted(self, action: str, actor: str, detail: str, count: int, *, dry_run: bool) -> int:
         if count and not dry_run:
-            self._tables.audit.append(
-                AuditRecord(
-                    at=self._clock.now(), actor=actor, action=action, detail=detail, count=count
-                )
-            )
-            self._commits.notify()
+            self._audit(action, actor, detail, count)
         return count
+
+    def _audit(self, action: str, actor: str, detail: str, count: int) -> None:
+        now = self._clock.now()
+        record = AuditRecord(at=now, actor=actor, action=action, detail=detail, count=count)
+        self._tables.audit.append(record)
+        self._commits.notify()
 
 
 def _is_behind(entry: Entry, blocking: Mapping[Key, Sequence[Entry]]) -> bool:

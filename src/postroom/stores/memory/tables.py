@@ -159,6 +159,10 @@ class Tables:
             ):
                 self.versions[mark] = replace(last, number=number)
 
+    def version_times(self) -> list[tuple[str, datetime]]:
+        """Return the consumer and time of each version that can be pruned."""
+        return [(name, row.at) for (name, _), row in self.versions.items() if not row.gapless]
+
     def forget_before(self, cutoff_of: Callable[[str], datetime | None]) -> None:
         """Delete start counts and versions before their consumer's cutoff, except gapless ones."""
         for mark, starts in list(self.starts.items()):

@@ -725,6 +725,10 @@ join postroom_start as begun with (forceseek, index(postroom_start_pk), rowlock)
     on begun.message_key = old.digest and begun.consumer = old.consumer
 where begun.started_at < :before;
 
+-- name: last-version-change
+select top (1) changed_at from postroom_version with (index(by_time))
+where gapless = 0 and changed_at < :before and consumer = :consumer order by changed_at desc;
+
 -- name: find-prune-versions
 select top (:limit) changed_at, consumer, key_hash from postroom_version with (index(by_time))
 where gapless = 0 and changed_at >= :after and changed_at < :before and {of-consumer}

@@ -604,6 +604,11 @@ delete begun from {old-hashes} straight_join postroom_start as begun force index
     on begun.consumer = unhex(old.consumer) and begun.message_key = unhex(old.hash)
 where begun.started_at < :before;
 
+-- name: last-version-change
+select changed_at from postroom_version force index (by_time)
+where gapless = 0 and changed_at < :before and consumer = :consumer
+order by changed_at desc limit 1;
+
 -- name: find-prune-versions
 select changed_at, consumer, key_hash from postroom_version force index (by_time)
 where gapless = 0 and changed_at >= :after and changed_at < :before and {of-consumer}

@@ -1057,6 +1057,9 @@ gone as (
 )
 select (select count(*) from gone), (select max(started_at) from old);
 
+-- name: not-gapless
+not gapless;
+
 -- name: prune-versions
 with old as materialized (
     select ctid, changed_at from postroom_version

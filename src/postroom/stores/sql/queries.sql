@@ -246,6 +246,20 @@ select moment from back where steps = 0;
 -- name: count-inbox-before
 select count(*) from postroom_inbox where consumer = :consumer and handled_at < :before;
 
+-- name: consumers-with-state
+select consumer from postroom_version where {not-gapless} and changed_at < :before
+union
+select consumer from postroom_start where started_at < :before;
+
+-- name: last-version-change
+-- `|| ''` rules out the primary key, which would sort all of the consumer's versions.
+select changed_at from postroom_version
+where {not-gapless} and changed_at < :before and consumer || '' = :consumer
+order by changed_at desc limit 1;
+
+-- name: not-gapless
+gapless = 0;
+
 -- name: retention
 select version from postroom_version where consumer = :consumer and key_hash = :key_hash;
 

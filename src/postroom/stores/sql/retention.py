@@ -5,6 +5,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
+from postroom._internal.clock import nearest_moment
 from postroom.stores.actions import NO_CONSUMER, Cutoffs
 from postroom.stores.rows import micros, seen_key
 from postroom.stores.sql.admin import record
@@ -46,6 +47,18 @@ async def recorded(tx: Transaction, consumer: str) -> timedelta | None:
     """Return the consumer's recorded inbox retention."""
     length = await tx.value("retention", **seen_key(NO_CONSUMER, consumer))
     return None if length is None else timedelta(microseconds=length)
+
+
+async def consumers_with_state(tx: Transaction, before: datetime) -> set[str]:
+    """Return the consumers that have key versions or start counts from before then."""
+    rows = await tx.rows("consumers-with-state", before=micros(before))
+    return {consumer for (consumer,) in rows} - {NO_CONSUMER}
+
+
+async def last_version_change(tx: Transaction, consumer: str, before: datetime) -> datetime | None:
+    """Return the time of the consumer's newest key version from before then."""
+    changed_at = await tx.value("last-version-change", consumer=consumer, before=micros(before))
+    return None if changed_at is None else nearest_moment(changed_at)
 
 
 async def count(tx: Transaction, cutoffs: Cutoffs) -> tuple[int, int]:
@@ -98,9 +111,10 @@ async def step(
         inbox += deleted
         if deleted < room:
             progress.inboxes, progress.inbox_after = progress.inboxes[1:], _START
-    progress.deletions = await _delete(tx, dialect, progress.deletions, limit)
+    versions, progress.deletions = await _delete(tx, dialect, progress.deletions, limit)
     failures = await delete_failures(tx, cutoffs.sent_before, limit)
-    if sent + inbox and progress.record is None:
+    # Versions are not counted, but they stop duplicates too, so the guards need their cutoff.
+    if sent + inbox + versions and progress.record is None:
         progress.record = await record(tx, "prune", cutoffs.actor, cutoffs.detail, sent + inbox)
     elif sent + inbox:
         await tx.change("record-more", number=progress.record, count=sent + inbox)
@@ -119,8 +133,9 @@ async def delete_failures(tx: Transaction, before: datetime | None, limit: int) 
 
 async def _delete(
     tx: Transaction, dialect: Dialect, deletions: Sequence[_Deletion], limit: int
-) -> Sequence[_Deletion]:
-    """Delete at most `limit` rows; return the deletions that are not finished."""
+) -> tuple[int, Sequence[_Deletion]]:
+    """Delete at most `limit` rows; return how many were versions, and the unfinished deletions."""
+    versions = 0
     for index, deletion in enumerate(deletions):
         deleted, after = await dialect.delete_old(
             tx,
@@ -131,9 +146,11 @@ async def _delete(
             before=micros(deletion.before),
             limit=limit,
         )
+        if deletion.query == "prune-versions":
+            versions += deleted
         if (limit := limit - deleted) <= 0:
-            return [deletion._replace(after=after), *deletions[index + 1 :]]
-    return ()
+            return versions, [deletion._replace(after=after), *deletions[index + 1 :]]
+    return versions, ()
 
 
 async def _inboxes(tx: Transaction, cutoffs: Cutoffs) -> Sequence[tuple[str, datetime]]:

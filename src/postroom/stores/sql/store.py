@@ -194,6 +194,16 @@ class SqlStore(SqlWriter):
         """Return the consumers that have inbox rows, by name; fast for any table size."""
         return await self._dialect.read(lambda tx: admin.inboxes(tx, window), admin=True)
 
+    async def consumers_with_state(self, *, before: datetime) -> Collection[str]:
+        """Return the consumers that have key versions or start counts from before then."""
+        read = partial(retention.consumers_with_state, before=before)
+        return await self._dialect.read(read, admin=True)
+
+    async def last_version_change(self, consumer: str, *, before: datetime) -> datetime | None:
+        """Return the time of the consumer's newest key version from before then."""
+        read = partial(retention.last_version_change, consumer=consumer, before=before)
+        return await self._dialect.read(read, admin=True)
+
     async def retention_of(self, consumer: str) -> timedelta | None:
         """Return the consumer's recorded inbox retention."""
         return await self._dialect.read(lambda tx: retention.recorded(tx, consumer))

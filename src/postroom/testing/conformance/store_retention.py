@@ -7,6 +7,7 @@ from datetime import datetime
 import pytest
 
 from postroom._internal.archiving import Archivable
+from postroom._internal.pruning import VersionAges
 from postroom.desk import Desk
 from postroom.store import Retaining, inbox_route
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
@@ -145,6 +146,21 @@ class PruningTests(StoreHooks):
         assert (await stage.store.stats()).inbox == {"long": 105, "short": 100, "unrecorded": 100}
         assert await store.retention_of("short") == SECOND
         assert await store.retention_of("unrecorded") is None
+
+    async def test_versions_are_pruned_without_inbox_rows(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, VersionAges):
+            pytest.skip("the store does not tell the age of versions")
+        start = stage.clock.now()
+        await stage.run(store.advance("search", "old", 1))
+        stage.clock.advance(101)
+        await stage.run(store.advance("search", "new", 1))
+        assert await store.last_version_change("search", before=stage.clock.now()) == start
+
+        await Desk(store).prune_old(sent=None, inbox=100 * SECOND)
+
+        assert await stage.run(store.advance("search", "old", 1)) == 1
+        assert await stage.run(store.advance("search", "new", 1)) == 0
+        assert "inbox of search" in (await store.audit(limit=1))[0].detail
 
     async def test_a_consumer_lives_while_somebody_works_off_its_inbox(self, stage: Stage) -> None:
         for consumer in ("billing", "shipping"):

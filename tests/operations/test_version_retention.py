@@ -1,0 +1,63 @@
+"""Handlers with `inbox=False` leave key versions, which follow their consumer's retention."""
+
+from contextlib import closing
+from datetime import UTC, datetime
+
+import pytest
+
+from postroom._internal.clock import to_micros
+from postroom.connections import run, sqlite3_transactions
+from postroom.errors import DuplicateRisk
+from tests.operations.system import ACTOR, DAY, recent
+
+
+@pytest.fixture
+def begin(system):
+    with closing(sqlite3_transactions(system.path / "shop.db")) as transactions:
+        yield transactions
+
+
+def add_versions(begin, consumer, *ages):
+    """Each key is the age of its version, in days."""
+    rows = [(consumer, age, age, to_micros(datetime.now(UTC) - age * DAY)) for age in ages]
+    with begin() as connection:
+        connection.executemany("insert into postroom_version values (?, ?, ?, 1, 0, ?)", rows)
+
+
+def oldest_versions(begin):
+    sql = "select consumer, max(key + 0) from postroom_version where not gapless group by 1"
+    with begin() as connection:
+        return dict(connection.execute(sql))
+
+
+@pytest.mark.parametrize("age", [None, 30 * DAY])
+async def test_each_consumer_keeps_its_versions_for_its_retention(system, begin, age):
+    add_versions(begin, "search", 29, 31)
+    add_versions(begin, "ledger", 29, 31)
+    with begin() as connection:
+        run(connection, system.postroom.store.retain("ledger", 90 * DAY))
+
+    await system.operations.prune(inbox_older_than=age).apply(actor=ACTOR)
+
+    assert oldest_versions(begin) == {"search": 29, "ledger": 31}
+
+
+async def test_a_leftover_inbox_row_stops_the_prune_only_for_an_idle_consumer(system, begin):
+    add_versions(begin, "active", *range(110))
+    add_versions(begin, "idle", 109)
+    system.sql("insert into postroom_inbox values ('active', 1, 'a', 1), ('idle', 1, 'a', 1)")
+
+    await system.operations.prune().apply(actor=ACTOR)
+
+    assert oldest_versions(begin) == {"active": 100, "idle": 109}
+
+
+async def test_a_prune_of_versions_alone_guards_later_replays(system, begin):
+    await system.sent()
+    system.age(10)
+    add_versions(begin, "search", 10)
+
+    await system.operations.prune(inbox_older_than=7 * DAY).apply(actor=ACTOR)
+
+    with pytest.raises(DuplicateRisk):
+        await system.operations.replay_sent(recent()).preview()
