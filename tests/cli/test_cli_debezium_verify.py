@@ -294,12 +294,12 @@ def test_an_unverifiable_row_gets_a_warning(site, monkeypatch, config, reason, s
     waited, removal = site.cli(*WAIT), site.cli("debezium", "--remove-sql")
     pruned = site.cli(*PRUNE)
 
-    assert (pruned.code, waited.code, removal.code) == (0, 0, 1 if strict else 0)
+    assert (pruned.code, waited.code, removal.code) == (0, 0, 1)
     assert "may not be in Kafka" in waited.out
     for text in map(errors, (pruned, waited, removal)):
         assert reason in text
-        assert ("they are kept" if strict else "loses it") in text
-    assert list(site.rows()) == (["unknown"] if strict else [])
+        assert "they are kept" in text
+    assert list(site.rows()) == ["unknown"]
     assert not site.reports_skip()
 
 
@@ -334,15 +334,15 @@ def test_a_skipped_row_stays_kept_when_it_can_no_longer_be_verified(site, comman
 
 @DELETIONS
 @pytest.mark.parametrize("published", [False, True])
-def test_a_deletion_warns_only_if_it_trusts_the_slot(site, command, published):
+def test_a_deletion_keeps_a_row_that_it_cannot_verify(site, command, published):
     site.put("skipped")
     site.confirm()
     if published:
         site.create_topic()
         site.publish("skipped")
 
-    assert ("loses it" in errors(site.cli(*command))) != published
-    assert site.rows() == {}
+    assert ("they are kept" in errors(site.cli(*command))) != published
+    assert list(site.rows()) == ([] if published else ["skipped"])
 
 
 @DELETIONS
@@ -367,12 +367,12 @@ def test_a_row_that_is_confirmed_after_the_verification_is_kept(site, command):
     assert list(site.rows()) == ["skipped"]
 
 
-def test_a_bare_desk_trusts_the_slot_with_a_warning(site, caplog):
+def test_a_bare_desk_keeps_an_unverified_row_with_a_warning(site, caplog):
     site.put("unknown")
     site.confirm()
 
-    assert site.prune_with_bare_desk() == 1
-    assert "loses it" in caplog.text
+    assert site.prune_with_bare_desk() == 0
+    assert "are kept" in caplog.text
 
 
 def test_without_verification_nothing_reads_kafka_or_warns(site, caplog):

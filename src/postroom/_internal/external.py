@@ -27,8 +27,7 @@ RESTORED = (
     "may have skipped messages"
 )
 """The `ReplicationStatus.problem` that waiting does not resolve."""
-RISK = "if the connector skipped one unnoticed, as after a restore, deleting its row loses it"
-CHOICES = "or set the store option verify_external: true keeps such rows, false accepts the risk"
+OPT_OUT = "or trust the connector, with the store option verify_external=false"
 VERIFIED_ONLY = 0
 """The horizon at which only rows that were seen in Kafka may be deleted."""
 LOG_RECORD_HEADER = 24
@@ -118,7 +117,7 @@ class Replicating(Protocol):
     """Optional: a store whose rows a connector can read from the database's log."""
 
     verify_external: bool | None
-    """Whether a row must be seen in Kafka before it is pruned; None for wherever possible."""
+    """Unless False, a row is pruned only once seen in Kafka; None also needs a working slot."""
 
     def limited_to(self, horizon: int | None) -> Store:
         """Return a view of this open store that trusts the slot only up to this horizon."""

@@ -9,9 +9,8 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from postroom._internal.external import (
-    CHOICES,
+    OPT_OUT,
     RESTORED,
-    RISK,
     STALL,
     VERIFIED_ONLY,
     Replicating,
@@ -30,9 +29,7 @@ from postroom.store import Store
 _CLOCK_SKEW = timedelta(minutes=5)
 """How far the clock that stamps the records may be behind the database's."""
 _ABOUT = "external routes"
-_KEPT = "are not verified, so they are kept"
-_REPLAY = "send them again with `postroom replay`"
-_OPT_OUT = "or trust the connector, with the store option verify_external=false"
+_REPLAY = "send them again with `postroom replay`, and prune more often than Kafka deletes records"
 
 
 @dataclass(slots=True)
@@ -43,18 +40,10 @@ class Comparison:
     """Those that Kafka would still have, if they had been published."""
     warnings: list[Finding] = field(default_factory=list)
     """Why nothing is known about the others."""
-    trusts_slot: bool = True
-    """Whether those others count as published once the connector has confirmed them."""
 
-    def add_unknown(self, rows: Unverified, reason: str, fix: str, *, keep: bool) -> None:
+    def add_unknown(self, rows: Unverified, reason: str, fix: str) -> None:
         """Warn of rows that may or may not have been published."""
-        if keep:
-            self.trusts_slot = False
-            self.warnings.append(_warning(rows, _KEPT, reason, f"{fix}; {_OPT_OUT}"))
-        else:
-            self.warnings.append(
-                _warning(rows, "cannot be verified", f"{reason}; {RISK}", f"{fix}, {CHOICES}")
-            )
+        self.warnings.append(_warning(rows, reason, f"{fix}; {OPT_OUT}"))
 
 
 class Verifier:
@@ -70,7 +59,7 @@ class Verifier:
         self._outbox = outbox
 
     async def before_prune(self, actor: str) -> tuple[Store, list[Finding]]:
-        """Return the store to delete from, which ignores what the slot confirms from now on.
+        """Return the store to delete from, which keeps the rows that were not seen in Kafka.
 
         Verifies rows of any age, because Kafka may delete a record before its row is old.
         """
@@ -91,10 +80,10 @@ class Verifier:
         if status.problem == RESTORED:
             comparison.warnings.append(Finding(about=_ABOUT, problem=RESTORED, fix=status.fix))
         fix = "" if status.problem == RESTORED else "run `postroom debezium --wait 5m`"
-        if horizon is not None and (comparison.missing or not comparison.trusts_slot):
+        if horizon is not None:
             horizon = VERIFIED_ONLY
         return store.limited_to(horizon), comparison.warnings + [
-            _warning(rows, _KEPT, "Kafka does not have them", fix) for rows in comparison.missing
+            _warning(rows, "Kafka does not have them", fix) for rows in comparison.missing
         ]
 
     async def compare(
@@ -109,7 +98,6 @@ class Verifier:
         store, comparison = self._store, Comparison()
         if not isinstance(store, Replicating) or store.verify_external is False:
             return comparison
-        strict = bool(store.verify_external)
         for rows in await store.unverified(last_seq=last_seq):
             try:
                 broker = self._kafka()
@@ -125,16 +113,14 @@ class Verifier:
                     written_at = absent.newest_at - _CLOCK_SKEW
                     if cause := await broker.cause_of_deletion(rows.topic, written_at=written_at):
                         reason = f"they were skipped, or deleted by {cause}"
-                        fix = _REPLAY if strict else "prune more often than Kafka deletes records"
-                        comparison.add_unknown(absent, reason, fix, keep=strict)
+                        comparison.add_unknown(absent, reason, _REPLAY)
                     else:
                         comparison.missing.append(absent)
             except BrokerError as error:
                 # Creating a topic that the connector does not write to would look like a skip.
                 reason = redacted(error.reason).removesuffix(f"; {APPLY}")
                 fix = "let this process read the topic in Kafka"
-                is_outage = not isinstance(error, RefusedForNow)
-                comparison.add_unknown(rows, reason, fix, keep=strict or is_outage)
+                comparison.add_unknown(rows, reason, fix)
         return comparison
 
     def _kafka(self) -> Scannable:
@@ -163,9 +149,9 @@ class Verifier:
         return unmarked
 
 
-def _warning(rows: Unverified, outcome: str, reason: str, fix: str) -> Finding:
+def _warning(rows: Unverified, reason: str, fix: str) -> Finding:
     problem = (
-        f"messages for the topic {rows.topic} {outcome} ({rows.count:,} "
+        f"messages for the topic {rows.topic} are not verified, so they are kept ({rows.count:,} "
         f"since {rows.oldest_at:%Y-%m-%d %H:%M:%SZ}): {reason}"
     )
     return Finding(about=_ABOUT, problem=problem, fix=fix, severity="warning")

@@ -6,17 +6,16 @@ from contextlib import suppress
 from typing import Any
 
 from postroom._internal.external import (
-    CHOICES,
     LOG_RECORD_HEADER,
+    OPT_OUT,
     RESTORED,
-    RISK,
     Replicating,
     ReplicationSource,
 )
 from postroom.app import Postroom
 from postroom.checks.finding import Finding
 from postroom.checks.published import Comparison, Verifier
-from postroom.errors import OperationError, SettingsError, StoreError, StoreUnavailable
+from postroom.errors import OperationError, SettingsError, StoreError
 
 PASSWORD = "${env:DEBEZIUM_PASSWORD}"  # noqa: S105 - a reference that Kafka Connect resolves
 _POLL_INTERVAL = 0.25
@@ -222,11 +221,10 @@ async def verify_published(postroom: Postroom, last_seq: int, *, actor: str) -> 
             if not read_only:  # the role may only be allowed to read
                 read_only = True
                 continue
-            problem = f"messages are not verified: {error.reason}; {RISK}"
-            fix = f"repeat this once the outbox can be read, {CHOICES}"
+            problem = f"messages are not verified: {error.reason}"
+            fix = f"repeat this once the outbox can be read, {OPT_OUT}"
             warning = Finding(about="external routes", problem=problem, fix=fix, severity="warning")
-            keep = store.verify_external or isinstance(error, StoreUnavailable)
-            return Comparison(warnings=[warning], trusts_slot=not keep)
+            return Comparison(warnings=[warning])
         if not comparison.missing:
             return comparison
         if skipped := [rows for rows in comparison.missing if rows.last_seq in suspects]:

@@ -124,7 +124,7 @@ class Slot:
 async def slot(request):
     binaries = postgresql.installed()[int(request.param.name)]
     server = postgresql.PostgresqlServer(binaries, settings={"wal_level": "logical"})
-    store, made = PostgresqlStore(server.url), None
+    store, made = PostgresqlStore(server.url, verify_external=False), None
     try:
         server.start()
         await store.open()

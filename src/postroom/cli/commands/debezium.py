@@ -135,5 +135,5 @@ async def _require_published(postroom: Postroom, limit: timedelta) -> None:
         reason = f"messages of external routes may not be in Kafka: {problem}"
         fix = "start the connector; or send them again with `postroom replay`, and pass --force"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix)
-    if not (await _wait(postroom, limit)).trusts_slot:
+    if (await _wait(postroom, limit)).warnings:
         raise CommandFailed(Exit.PROBLEM, _CONFIRMED, fix="resolve the warnings, or pass --force")

@@ -14,9 +14,7 @@ from asyncpg import QueryCanceledError
 
 from postroom._internal.clock import Clock, SystemClock, from_micros, to_micros
 from postroom._internal.external import (
-    CHOICES,
     RESTORED,
-    RISK,
     VERIFIED_ONLY,
     Published,
     ReplicationSource,
@@ -88,8 +86,8 @@ class PostgresqlStore(SqlStore):
         `password` overrides the URL's. It may be a function, sync or async, which is called for
         each new connection: use that for tokens that expire.
 
-        `verify_external` says whether a row of an external route must be seen in Kafka before it
-        is pruned: always, never, or by default wherever that is possible.
+        A row of an external route is pruned only once it was seen in Kafka, unless
+        `verify_external` is False. Unless it is True, the connector must also be working.
         """
         if connections < 1:
             raise ValueError(f"connections={connections}: must be at least 1")
@@ -314,17 +312,13 @@ class PostgresqlStore(SqlStore):
         if self._is_limited:
             return self._horizon_limit
         if self.verify_external is None and not dry_run:
-            _log.warning(
-                "a store alone cannot look for messages of external routes in Kafka: %s; "
-                "use `postroom prune` or `Postroom.desk`, %s",
-                RISK,
-                CHOICES,
-            )
+            return VERIFIED_ONLY
         return horizon
 
     async def _after_pruning_sent(self, before: datetime) -> None:
         # A caller that has only the store would not learn of it otherwise.
-        if self.verify_external and await self.has_external(before=before):
+        is_unreported = self.verify_external is None and not self._is_limited
+        if (self.verify_external or is_unreported) and await self.has_external(before=before):
             _log.warning(
                 "old messages of external routes are kept until `postroom prune` or an "
                 "application's desk has seen them in Kafka"
