@@ -23,6 +23,8 @@ ADDRESSES = (
     f"sqlite:///no/such/directory/x.db?password={HUSH}",
 )
 
+MIGRATIONS = ["0001_first_tables", "0002_failures", "0003_sent_key_index", "0004_positions"]
+
 
 def commands() -> Iterator[tuple[str, ...]]:
     root: Any = typer.main.get_command(app)
@@ -38,7 +40,7 @@ def test_init_does_only_what_is_missing_and_says_so(empty_shop: Shop) -> None:
     *steps, note = first.out.splitlines()
     assert steps == [
         "postroom.toml: written",
-        "sqlite:///postroom.db: applied 0001_first_tables, 0002_failures, 0003_sent_key_index",
+        f"sqlite:///postroom.db: applied {', '.join(MIGRATIONS)}",
         "sqlite:///postroom-broker.db: ready",
     ]
     assert note.startswith("The store has to be the database of your application")
@@ -59,7 +61,7 @@ def test_init_leaves_a_file_of_the_user_alone(empty_shop: Shop) -> None:
     assert done.json == {
         "config": {"path": "shop.toml", "written": False},
         "store": "sqlite:///mine.db",
-        "migrations": ["0001_first_tables", "0002_failures", "0003_sent_key_index"],
+        "migrations": MIGRATIONS,
         "broker": "sqlite:///postroom-broker.db",
         "brokers": {},
         "topology_missing": [],
@@ -162,7 +164,7 @@ def test_init_says_what_was_done_before_the_broker_failed(empty_shop: Shop) -> N
     assert done.code == 3
     assert done.out.splitlines() == [
         "postroom.toml: written",
-        "sqlite:///postroom.db: applied 0001_first_tables, 0002_failures, 0003_sent_key_index",
+        f"sqlite:///postroom.db: applied {', '.join(MIGRATIONS)}",
         "postroom.toml: removed again",
     ]
     # Else the address that did not answer would stay when the variable is mended.

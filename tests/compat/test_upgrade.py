@@ -187,7 +187,8 @@ async def migrate_to_this_release(deployment):
             dump.execute("set transaction isolation level repeatable read")
             dump.execute("select 1")
             migrating = asyncio.ensure_future(postroom.store.migrate())
-            await until(lambda: deployment.rows(BUILDING))
+            # A recent release has the index already.
+            await until(lambda: migrating.done() or deployment.rows(BUILDING))
             await deployment.flows("old")
         assert await migrating
     await deployment.flows("unmigrated")

@@ -353,7 +353,7 @@ def test_an_index_is_built_concurrently_and_replaces_an_invalid_one(on_postgresq
             "create index concurrently postroom_outbox_sent_key on postroom_outbox ((1 / lane))"
         )
     assert project.sql(INDEX) == [(False,)]
-    project.revise("upgrade_tables(4)")
+    project.revise(f"upgrade_tables({LATEST})")
     statements = []
 
     def note(_connection, _cursor, statement, *_):
@@ -371,7 +371,7 @@ def test_an_index_is_built_concurrently_and_replaces_an_invalid_one(on_postgresq
 
 
 def test_a_new_database_is_migrated_in_one_transaction(on_postgresql):
-    for upgrade in ("upgrade_tables(2)", "upgrade_tables(4)", "op.execute('select 1 / 0')"):
+    for upgrade in ("upgrade_tables(2)", f"upgrade_tables({LATEST})", "op.execute('select 1 / 0')"):
         on_postgresql.revise(upgrade)
 
     with pytest.raises(sa.exc.DataError):
@@ -385,7 +385,7 @@ def test_a_transaction_of_env_py_is_not_committed(on_postgresql, caplog):
     project.edit("connectable.connect()", "connectable.begin()")
     project.revise("upgrade_tables(2)")
     project.upgrade()
-    project.revise("upgrade_tables(4)")
+    project.revise(f"upgrade_tables({LATEST})")
 
     project.upgrade()
 

@@ -31,6 +31,7 @@ OF_KEY = [f"m{n}" for n in range(10_007, 0, -2000)]
 DOWNGRADE = (
     "drop index postroom_outbox_sent_key",
     "drop table postroom_failure",
+    "drop table postroom_position",
     "delete from postroom_schema where version < 0",
 )
 
@@ -138,7 +139,7 @@ async def check_without_migrations(store, clock):
     failure = Failure(message_id="m", route="r", at=clock.now(), outcome="dead", error="e")
     pending = await store.pending_migrations()
 
-    assert len(pending) == 2
+    assert len(pending) == 3
     assert await store.diagnose() == []
     assert ids(await store.search(Query(key="k7"), limit=9)) == OF_KEY
     assert await store.failures("m") == []

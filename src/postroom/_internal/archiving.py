@@ -18,5 +18,8 @@ class Archivable(Browsable, Reconcilable, Protocol):
         ...
 
     async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:
-        """Add the rows as ready replays, except those that the outbox has; return how many."""
+        """Add the rows as ready replays, except those that the outbox has; return how many.
+
+        The `seq` of each is its original position, or 0 if that is unknown.
+        """
         ...

@@ -8,6 +8,9 @@ from postroom._internal.clock import to_micros
 from postroom.message import Entry, Message
 from postroom.store import AuditRecord
 
+UNSENT = 2**62
+"""The `sent_at` of a row that has yet to be sent."""
+
 
 class SentRow(NamedTuple):
     """A sent row without its payload; times are microseconds since 1970."""
@@ -32,9 +35,10 @@ class SentRow(NamedTuple):
     def of(cls, row: Entry) -> "SentRow":
         """Return the columns of a whole row."""
         message = row.message
-        times = (row.created_at, message.deliver_at, message.expires_at, row.settled_at)
+        times = (row.created_at, message.deliver_at, message.expires_at)
+        sent_at = to_micros(row.settled_at) if row.settled_at else UNSENT
         names = (message.id, row.route, message.key, message.type, message.topic)
-        return cls._make((row.seq, *names, *(at and to_micros(at) for at in times)))
+        return cls._make((row.seq, *names, *(at and to_micros(at) for at in times), sent_at))
 
 
 @runtime_checkable

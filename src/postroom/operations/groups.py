@@ -6,6 +6,7 @@ from dataclasses import replace
 from postroom.app import Postroom
 from postroom.broker import Broker, QueueStatus, TopicsIntroduced
 from postroom.consumer import Consumer
+from postroom.message import Message
 from postroom.route import DEFAULT_BROKER, Route, Routes
 
 
@@ -84,3 +85,13 @@ def receives(consumer: Consumer, route: Route | None, topic: str) -> bool:
         return True
     broker = DEFAULT_BROKER if route is None else route.broker
     return broker == consumer.broker and topic in consumer.topics
+
+
+def has_handler(
+    postroom: Postroom, consumer: Consumer, route_name: str, topic: str, kind: str
+) -> bool:
+    """Return whether an outbox row with these fields reaches one of the consumer's handlers."""
+    route = postroom.routes.named(route_name)
+    message = Message(type=kind, topic=published_topic(postroom, route, topic), payload=b"")
+    handler, _ = consumer.handlers.name_and_timeout(message)
+    return bool(handler) and receives(consumer, route, message.topic)

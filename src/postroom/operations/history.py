@@ -1,14 +1,17 @@
-"""Tell from a database's audit log which inbox ids were pruned, and what operators discarded."""
+"""Tell from a database's audit log what was pruned, discarded and replayed."""
 
 import json
 import re
+from bisect import bisect_left, insort
 from collections import defaultdict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 from postroom._internal.clock import to_micros
-from postroom._internal.reconciling import Reconcilable
+from postroom._internal.positions import POSITIONS_KEPT
+from postroom._internal.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Sources
@@ -23,6 +26,34 @@ _INBOX_PRECISION = timedelta(seconds=1)
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
 
+class Replays:
+    """The filters of past replays, which tell the rows that may have got a new seq."""
+
+    def __init__(self) -> None:
+        self._ids: dict[str | None, set[str]] = defaultdict(set)
+        """By route; None stands for any."""
+        self._times: dict[tuple[str | None, str | None], list[int]] = defaultdict(list)
+        """When the replays without ids ran, by route and key."""
+
+    def add(self, filters: Mapping[str, Any], at: datetime) -> None:
+        """Note a replay."""
+        if "ids" in filters:
+            self._ids[filters.get("route")].update(filters["ids"])
+        else:
+            insort(self._times[filters.get("route"), filters.get("key")], to_micros(at))
+
+    def may_have_moved(self, row: SentRow) -> bool:
+        """Return whether one named the row, or matched it between its put and its last publish."""
+        for route in (row.route, None):
+            if row.id in self._ids.get(route, ()):
+                return True
+            for key in (row.key, None):
+                times = self._times.get((route, key), [])
+                if times and bisect_left(times, row.due_at) < bisect_left(times, row.sent_at + 1):
+                    return True
+        return False
+
+
 class AuditHistory:
     """Follows one audit log."""
 
@@ -31,6 +62,9 @@ class AuditHistory:
         """The discarded ids, by consumer."""
         self.sent_cutoff = _NEVER
         """Messages that were sent before then may be pruned."""
+        self.replays = Replays()
+        self.replays_without_positions = Replays()
+        """Those of release 0.3.0 or older, or of a role that cannot write the positions."""
         self._store = store
         self._last_number = 0
         self._inbox_cutoffs: dict[str, datetime] = {}
@@ -60,6 +94,13 @@ class AuditHistory:
             for name, cutoff in _INBOX_CUTOFF.findall(record.detail):
                 before = min(datetime.fromisoformat(cutoff), record.at + timedelta(days=1))
                 self._inbox_cutoffs[name] = max(self._inbox_cutoffs.get(name, _NEVER), before)
+        elif record.action in {"replay", "reprocess"}:
+            # A third-party store may not describe its filters in JSON.
+            filters = json.loads(record.detail) if record.detail.startswith("{") else {}
+            if "broker" not in filters:
+                self.replays.add(filters, record.at)
+                if not filters.get(POSITIONS_KEPT):
+                    self.replays_without_positions.add(filters, record.at)
         elif record.action == "discard":
             detail = dict(json.loads(record.detail))
             self.discarded[detail.get("consumer") or consumer_of(detail["route"])].update(

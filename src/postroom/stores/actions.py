@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span_micros
+from postroom._internal.positions import POSITIONS_KEPT
 from postroom.message import State
 from postroom.store import Query, consumer_of
 
@@ -75,7 +76,7 @@ def pause_detail(route: str, reason: str) -> str:
     return json.dumps({"route": route} | ({"reason": reason} if reason else {}), ensure_ascii=False)
 
 
-def audit_detail(query: Query) -> str:
+def audit_detail(query: Query, *, positions_kept: bool = False) -> str:
     """Return the query's given fields as JSON, for the audit log."""
     fields: dict[str, object] = {
         "states": [str(state) for state in query.states],
@@ -90,6 +91,7 @@ def audit_detail(query: Query) -> str:
         "settled_before": _text(query.settled_before),
         "due_before": _text(query.due_before),
         "after_seq": query.after_seq or None,
+        POSITIONS_KEPT: positions_kept or None,
     }
     given = {name: value for name, value in fields.items() if value not in (None, [])}
     return json.dumps(given, ensure_ascii=False)

@@ -19,7 +19,7 @@ from postroom.stores.mssql.binding import COUNTED, call
 from postroom.stores.mssql.drift import find_drift
 from postroom.stores.mssql.server import require_options
 from postroom.stores.polling.transaction import repeated
-from postroom.stores.sql import admin, browsing, search
+from postroom.stores.sql import admin, browsing, reconciling, search
 from postroom.stores.sql.queries import load_migrations
 from postroom.testing.conformance.own_server import drops
 from tests.stores.mssql.fixtures import MYSQL, SQL, URL, parameters, schema_checker, sent
@@ -40,6 +40,7 @@ VALUES = {
         HOSTILE,
     ),
     **dict.fromkeys(("payload", "message_key", "key_hash"), b"ascii"),
+    "ids": [HOSTILE],
     "keys": [bytes(32)],
     **dict.fromkeys(("seqs", "numbers"), [1, 2]),  # noqa: RUF024
     **dict.fromkeys(("pairs", "lanes"), [(1, 2)]),  # noqa: RUF024
@@ -58,7 +59,7 @@ NOT_RUN = {
     "insert-into": "rows are inserted one at a time",
     "insert-row": "the same",
 }
-PARTS = {"find", "match", "due-places", "dead-places", "page"} | {
+PARTS = {"find", "match", "due-places", "dead-places", "page", "ordered-rows", "ordered-page"} | {
     *("newest", "newest-sorted", "newest-dead", "first-waiting", "first-parked", "first-scheduled")
 }
 """The starts and ends of the queries that are assembled from a filter."""
@@ -189,6 +190,7 @@ async def test_every_filter_and_search_is_valid(checker):
 
     await admin.find(tx, query, 10)
     await admin.find(tx, Query(), 0)
+    await reconciling.ordered_rows(tx, query, 10)
     sql, values = admin.filtered(SQL, "match", Query(), list(State), blocking=True, seqs=[1])
     await tx.fetch(sql, {**values, "limit": 1})
     sent_rows = [State.SENT]
@@ -205,7 +207,7 @@ async def test_every_filter_and_search_is_valid(checker):
     await browsing.next_scheduled(tx, query, 10)
     await browsing.entries_at(tx, [1])
 
-    assert {len(checker.check(batch)[0]) for batch in tx.batches} == {4, 5, 21}
+    assert {len(checker.check(batch)[0]) for batch in tx.batches} == {4, 5, 10, 21}
     everything = "".join(tx.batches).replace("''", "'").replace("@", ":")
     assert [n for n in SQL if n.startswith("where-") and SQL[n] not in everything] == []
 
@@ -245,7 +247,7 @@ def test_the_migration_is_valid_with_the_longest_prefix(checker):
         fresh.check(step.blocking_sql)
 
     assert len(fresh.tables) == len(checker.tables)
-    assert len(drops(MssqlStore(URL))) == migration.sql.count("create table") + 1
+    assert len(drops(MssqlStore(URL))) == MssqlStore(URL).schema().count("create table") + 1
 
 
 @pytest.mark.parametrize(

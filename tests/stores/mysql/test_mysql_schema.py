@@ -11,7 +11,7 @@ import pytest
 
 from postroom.errors import SchemaMismatch, StoreError
 from postroom.message import State
-from postroom.store import Kept
+from postroom.store import Kept, Query
 from postroom.stores.mysql import MysqlStore
 from postroom.testing.conformance.stage import SECOND, message
 from tests.stores.mysql.fixtures import SERVERS, script, stage_on, transaction
@@ -19,7 +19,8 @@ from tests.stores.mysql.test_mysql_locking import expected, prepare, relay_and_o
 from tests.support.mysql import database
 
 PAGE = Path(__file__).parents[3] / "docs" / "drivers" / "mysql.md"
-STATEMENTS = MysqlStore("mysql://user@host/database").schema().split(";\n")[1:-3]
+STATEMENTS = MysqlStore("mysql://user@host/database").schema().split(";\n")[1:10]
+"""Those of the first migration."""
 
 
 @pytest.fixture(params=SERVERS)
@@ -41,7 +42,7 @@ async def test_a_migration_resumes_after_a_crash_between_statements(url, done):
         with pytest.raises(SchemaMismatch, match=r"postroom init"):
             await stage.store.stats()
 
-        assert await stage.store.migrate() == ["0001_first_tables"]
+        assert await stage.store.migrate() == ["0001_first_tables", "0002_positions"]
 
         assert await stage.store.diagnose() == []
         await stage.put(message("a"))
@@ -53,7 +54,7 @@ async def test_one_of_several_processes_migrates(url):
         async with stage_on(url, prefix="p" * 48) as stage:
             return len(await stage.store.migrate())
 
-    assert sorted(await asyncio.gather(*(migrate() for _ in range(3)))) == [0, 0, 1]
+    assert sorted(await asyncio.gather(*(migrate() for _ in range(3)))) == [0, 0, 2]
 
 
 async def test_drift_and_tables_without_transactions_are_reported_with_working_fixes(url):
@@ -85,7 +86,9 @@ async def test_drift_and_tables_without_transactions_are_reported_with_working_f
         async with stage_on(url) as restarted:
             with pytest.raises(SchemaMismatch, match="alter table postroom_inbox engine = InnoDB"):
                 await restarted.lease()
-        script(url, "insert into postroom_schema values (2, 'future', 0); drop table postroom_lane")
+        script(
+            url, "insert into postroom_schema values (99, 'future', 0); drop table postroom_lane"
+        )
         with pytest.raises(SchemaMismatch, match="upgrade Postroom"):
             await stage.lease()
 
@@ -130,3 +133,20 @@ async def test_the_documented_grants_suffice(server, empty_tables):
         async with stage_on(service) as stage:
             with pytest.raises(StoreError, match=r"postroom_relay.*\(1142\): grant the privileges"):
                 await stage.store.leave("relay-1")
+
+
+@pytest.mark.soak
+async def test_an_older_account_starts_and_replays_without_the_table_of_positions(url, caplog):
+    async with stage_on(url) as stage:
+        await stage.store.migrate()
+    with account(url, "service") as service:
+        user = f"{urlsplit(service).username}@'127.0.0.1'"
+        script(url, f"revoke insert, delete on postroom_position from {user}")
+        script(url, "delete from postroom_schema where version < 0")
+        async with stage_on(service) as stage:
+            assert await stage.store.migrate() == []
+            await stage.put(message("a", "k"))
+            await stage.send_all(await stage.lease())
+            assert await stage.replay(Query(states=[State.SENT])) == 1
+
+    assert "optional migrations were skipped" in caplog.text

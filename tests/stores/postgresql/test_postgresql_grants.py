@@ -223,6 +223,8 @@ async def attend(staff: RestrictedRole) -> None:
     assert await desk.replay(Query(ids=[entries[0].message.id]), limit=1, **ADA) == 1
     assert await desk.release(Query(ids=[entries[1].message.id]), limit=1, **ADA) == 1
     assert await desk.replay(Query(ids=[entries[2].message.id]), limit=1, **ADA) == 1
+    (moved,) = await desk.find(Query(ids=[entries[2].message.id]), limit=1)
+    assert await desk.first_seqs([moved.seq])
     assert await desk.discard(Query(ids=[entries[3].message.id]), limit=1, **ADA) == 1
     assert await desk.find(Query(states=[State.DEAD]), limit=9)
     assert await desk.failures("m")

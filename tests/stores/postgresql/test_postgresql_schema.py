@@ -87,7 +87,7 @@ async def test_several_instances_that_start_at_once_migrate_once(sandbox: StoreF
 
     applied = await asyncio.gather(*(store.migrate() for store in stores))
 
-    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 4]
+    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 5]
     assert len(await lease(stores[0])) == 64
 
 
@@ -103,7 +103,12 @@ async def test_tables_of_the_first_version_are_upgraded_with_their_messages(
     with pytest.raises(SchemaMismatch, match="postroom init"):
         await lease(new)
 
-    assert await new.migrate() == ["0002_orphaned_count", "0003_failures", "0004_sent_key_index"]
+    assert await new.migrate() == [
+        "0002_orphaned_count",
+        "0003_failures",
+        "0004_sent_key_index",
+        "0005_positions",
+    ]
 
     lanes = await lease(new)
     await new.sweep(lanes, limit=9, orphans=True)

@@ -40,6 +40,10 @@ PLANS = {
     "set-bucket": ["PRIMARY KEY (consumer=? AND key_hash=?)"],
     "marked-among": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "sent-rows": ["INTEGER PRIMARY KEY (rowid>?)"],
+    "keyed-among": [BY_SEQ],
+    "seqs-of-ids": ["INDEX sqlite_autoindex_postroom_outbox_1 (id=?)"],
+    "positions-among": [BY_SEQ],
+    "delete-positions": [BY_SEQ],
     "prune-rows": [BY_SEQ],
     "hurry": [STORED],
     "keep": ["postroom_inbox USING PRIMARY KEY (consumer=? AND message_key=?)"],
@@ -219,6 +223,8 @@ def test_the_relays_queries_use_their_indexes(connection: sqlite3.Connection, na
 def test_no_query_of_the_relay_is_left_out() -> None:
     """What is not in the table of plans reads small tables, or is a person's."""
     others = {
+        *("ordered-columns", "ordered-rows", "ordered-page", "unused-positions"),
+        *("may-read-positions", "may-change-positions", "add-positions"),
         *("archived", "erase-detail", "erase-error", "erase-failure"),
         *("erase-inbox-id", "erase-start-id", "erase-version-key", "errors-like"),
         *("failure-numbers", "failures-like", "first-lanes", "first-sent-since"),

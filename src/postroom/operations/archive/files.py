@@ -25,6 +25,7 @@ class _Line(msgspec.Struct, kw_only=True, omit_defaults=True):
     format: Literal[1]
     id: str
     route: str
+    position: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     type: str
     topic: str
     key: str | None = None
@@ -59,7 +60,7 @@ def folder_of(archive: Path, outbox: str | None, consumer: str | None = None) ->
 
 
 def encode_line(row: Entry) -> bytes:
-    """Return the line of a sent row."""
+    """Return the line of a sent row, whose `seq` is its original position or 0 if unknown."""
     message = row.message
     fields = {name: getattr(message, name) for name in _MESSAGE_FIELDS}
     fields |= {"created_at": row.created_at, "sent_at": row.settled_at or row.created_at}
@@ -67,7 +68,9 @@ def encode_line(row: Entry) -> bytes:
         fields["payload"] = message.payload.decode()
     except UnicodeDecodeError:
         fields |= {"payload": b64encode(message.payload).decode(), "encoding": "base64"}
-    line = _Line(format=1, route=row.route, headers=dict(message.headers), **fields)
+    line = _Line(
+        format=1, route=row.route, position=row.seq, headers=dict(message.headers), **fields
+    )
     return msgspec.json.encode(line) + b"\n"
 
 
@@ -104,7 +107,7 @@ def _sync(directory: Path) -> None:
 
 
 def files_in(folder: Path) -> list[Path]:
-    """Return the files in the order in which they were written, which is that of each key."""
+    """Return the files in the order in which they were written."""
     return sorted(folder.glob(f"*{_SUFFIX}"))
 
 
@@ -116,18 +119,20 @@ def read_file(path: Path) -> Iterator[Entry]:
             for text in file:
                 number += 1
                 if text.strip():
-                    yield _entry(msgspec.json.decode(text, type=_Line))
+                    yield decode_line(text)
     except (OSError, EOFError, ValueError, zlib.error, msgspec.DecodeError) as error:
         problem = f"cannot read {path} at line {max(number, 1)}: {error}"
         raise InvalidOperation(problem, fix="restore the file, or move it away") from error
 
 
-def _entry(line: _Line) -> Entry:
+def decode_line(text: bytes) -> Entry:
+    """Return the row that `encode_line` was given."""
+    line = msgspec.json.decode(text, type=_Line)
     is_text = line.encoding == "utf-8"
     payload = line.payload.encode() if is_text else b64decode(line.payload, validate=True)
     fields = {name: getattr(line, name) for name in _MESSAGE_FIELDS}
     return Entry(
-        seq=0,
+        seq=line.position,
         route=line.route,
         lane=lane_of(line.key, line.id),
         state=State.SENT,

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
@@ -10,7 +11,9 @@ from postroom._internal.clock import to_micros
 from postroom.errors import InvalidOperation
 from postroom.message import Entry
 from postroom.operations.archive.files import encode_line, folder_of, write_file
+from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
+from postroom.operations.positions import known_positions
 from postroom.operations.sources import Database, Sources
 from postroom.store import Store
 
@@ -43,22 +46,27 @@ async def archive_sent(
             await asyncio.to_thread(write_file, folder, list(lines.values()))
         return await store.prune_rows(list(lines), before=before, actor=actor)
 
-    async for row in _old_rows(store, before):
+    async for row, position in _old_rows(database.store, before):
         if row.unreadable:
             sources.warnings.append(_UNREADABLE)
             continue
-        lines[row.seq] = encode_line(row)
+        lines[row.seq] = encode_line(replace(row, seq=position))
         if (size := size + len(lines[row.seq])) >= _FILE_BYTES:
             deleted += await flush()
             lines, size = {}, 0
     return deleted + await flush()
 
 
-async def _old_rows(store: Archivable, before: datetime) -> AsyncIterator[Entry]:
-    seqs, cutoff = await store.sent_seqs(None), to_micros(before)
-    position = seqs.start
-    while position < seqs.stop and (page := await store.sent_rows(position, limit=_SCAN)):
-        position, old = page[-1].seq + 1, [row.seq for row in page if row.sent_at < cutoff]
+async def _old_rows(store: Store, before: datetime) -> AsyncIterator[tuple[Entry, int]]:
+    """Yield each row with its original position, or 0 if that is unknown."""
+    outbox, history = archivable(store), AuditHistory(store)
+    await history.update()
+    seqs, cutoff = await outbox.sent_seqs(None), to_micros(before)
+    next_seq = seqs.start
+    while next_seq < seqs.stop and (page := await outbox.sent_rows(next_seq, limit=_SCAN)):
+        next_seq = page[-1].seq + 1
+        old = [row for row in page if row.sent_at < cutoff]
+        positions = await known_positions(store, history, old)
         for start in range(0, len(old), _READ):
-            for row in await store.entries_at(old[start : start + _READ]):
-                yield row
+            for entry in await outbox.entries_at([row.seq for row in old[start : start + _READ]]):
+                yield entry, positions.get(entry.seq, 0)

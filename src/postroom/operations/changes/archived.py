@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 from collections.abc import AsyncIterator, Sequence
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 
@@ -14,14 +14,24 @@ from postroom._internal.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.events import DeskActed
 from postroom.message import Entry
-from postroom.operations.archive.files import files_in, folder_of, read_file
+from postroom.operations.archive.files import (
+    decode_line,
+    encode_line,
+    files_in,
+    folder_of,
+    read_file,
+)
 from postroom.operations.archive.writing import archivable
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import age_risk, duplicate_window, require_bounds
 from postroom.operations.changes.model import ReplayProgress
+from postroom.operations.changes.overtaking import overtaking_warnings
+from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
+from postroom.operations.positions import OriginalOrder, unknown_order
 from postroom.operations.selection import Selection, matching_sent, stored_ids, with_spellings
 from postroom.operations.sources import Sources
+from postroom.store import consumer_of
 
 _BATCH = 100
 
@@ -32,10 +42,8 @@ class ArchivePlan:
 
     sources: Sources
     files: Sequence[Path]
-    selection: Selection
+    order: OriginalOrder
     count: int
-    oldest: int = 2**63
-    """When the first of the messages became due, in microseconds."""
     progress: ReplayProgress | None = None
 
     async def refresh(self) -> None:
@@ -43,11 +51,9 @@ class ArchivePlan:
 
     async def risk(self) -> str | None:
         """Check the age of the messages."""
-        window, old = await duplicate_window(self.sources), 0
-        if self.oldest < (start := to_micros(window.start)):
-            async for rows in self.batches():
-                old += sum(SentRow.of(row).due_at < start for row in rows)
-        return age_risk(old, window)
+        window = await duplicate_window(self.sources)
+        start = to_micros(window.start)
+        return age_risk(sum(row.due_at < start for row in self.order.selected()), window)
 
     async def run(self, actor: str) -> int:
         """Add the messages to the outbox, from where a relay publishes them."""
@@ -68,17 +74,42 @@ class ArchivePlan:
                 yield Replayed(row.route, row.message)
 
     async def batches(self) -> AsyncIterator[list[Entry]]:
-        """Yield the first `count` matches, each once, although several files may have it."""
-        rows, left = (row for path in self.files for row in read_file(path)), self.count
-        with closing(sqlite3.connect("")) as seen:  # a temporary file
-            seen.execute("create table seen (id primary key) without rowid")
-            add = "insert or ignore into seen values (?)"
-            while left and (page := {SentRow.of(row): row for row in islice(rows, _BATCH)}):
-                matches = matching_sent(list(page), self.selection)
-                if new := [page[row] for row in matches if seen.execute(add, [row.id]).rowcount]:
-                    yield new[:left]
-                    left = max(left - len(new), 0)
-                await asyncio.sleep(0)
+        """Yield the selected messages in order, each once, although several files may have it."""
+        with closing(sqlite3.connect("")) as spool:  # a temporary file
+            spool.execute("create table wanted (route, id, position, line, unique (route, id))")
+            wanted = ((row.route, row.id, row.position) for row in self.order.selected())
+            spool.executemany("insert into wanted values (?, ?, ?, null)", wanted)
+            async for rows in _pages(self.files):
+                lines = ((encode_line(row), row.route, row.message.id) for row in rows)
+                spool.executemany("update wanted set line = ? where route = ? and id = ?", lines)
+            sql = "select line, position from wanted where line is not null order by rowid"
+            cursor = spool.execute(sql)
+            while page := cursor.fetchmany(_BATCH):
+                yield [replace(decode_line(line), seq=position) for line, position in page]
+
+
+async def _pages(files: Sequence[Path]) -> AsyncIterator[list[Entry]]:
+    """Yield the outbox rows in the files."""
+    rows = (row for path in files for row in read_file(path))
+    while page := list(islice(rows, _BATCH)):
+        yield [row for row in page if consumer_of(row.route) is None]
+        await asyncio.sleep(0)
+
+
+async def _read_order(
+    sources: Sources, files: Sequence[Path], selection: Selection, limit: int
+) -> OriginalOrder:
+    history = AuditHistory(sources.main.store)
+    await history.update()
+    order = OriginalOrder(sources.main.store, history)
+    async for page in _pages(files):
+        rows = list(map(SentRow.of, page))
+        matches = set(matching_sent(rows, selection))
+        for row in rows:
+            order.add_archived(row, is_selected=row in matches)
+    await order.add_rest_of_keys()
+    await order.sort(limit=limit)
+    return order
 
 
 async def plan_archived(
@@ -95,13 +126,14 @@ async def plan_archived(
     if not (files := files_in(folder := folder_of(archive, postroom.name))):
         text = f"{folder} has no archive files"
         sources.warnings.append(Notice(code="not_archived", message=text, level="note"))
-    plan = ArchivePlan(sources, files, with_spellings(selection), limit)
-    count, ids = 0, set[str]()
-    async for rows in plan.batches():
-        count += len(rows)
-        plan.oldest = min(plan.oldest, *(SentRow.of(row).due_at for row in rows))
-        ids.update(row.message.id for row in rows if selection.ids)
+    order = await _read_order(sources, files, with_spellings(selection), limit)
+    count = sum(1 for _ in order.selected())
+    ids = {row.id for row in order.selected() if selection.ids}
     if selection.ids and count < limit and (missing := stored_ids(selection, ids)[1]):
         raise MessageNotFound(f"not in the archive: {', '.join(missing)}", ids=missing)
-    plan.count = count
-    return plan
+    sources.warnings += unknown_order(order.doubtful_keys())
+    # A message that the outbox has is skipped.
+    sources.warnings += await overtaking_warnings(
+        sources, order, lambda row: row.is_selected and row.seq is None
+    )
+    return ArchivePlan(sources, files, order, count)

@@ -1,17 +1,23 @@
 """Plan to publish sent messages again, or to let a consumer reprocess handled ones."""
 
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
+from postroom._internal.observers import Observers
+from postroom._internal.positions import Positioned
 from postroom.errors import (
     InvalidOperation,
     MessageNotFound,
 )
+from postroom.events import DeskActed
 from postroom.message import State
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import require_bounds, resend_risk
 from postroom.operations.changes.model import ReplayProgress
+from postroom.operations.changes.overtaking import overtaking_warnings
+from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
+from postroom.operations.positions import OriginalOrder, ordered_pages, unknown_order
 from postroom.operations.selection import Selection, query_of, scan_rows, stored_ids, with_spellings
 from postroom.operations.sources import Sources
 from postroom.store import Query, consumer_of
@@ -20,11 +26,15 @@ KEEP_HANDLED = (
     "a consumer keeps the messages that it has stored and handled only with `keep_handled=True`, "
     "and stores all messages only with `mode='store-first'`"
 )
+_UNORDERED = Notice(
+    code="out_of_order",
+    message="this store's driver cannot restore the order that an earlier replay has changed",
+)
 
 
 @dataclass(slots=True)
 class SentPlan:
-    """A `Plan` of queries, so that no history is loaded."""
+    """A `Plan` of queries and seqs, so that no payloads are loaded."""
 
     sources: Sources
     consumer: str | None
@@ -32,9 +42,36 @@ class SentPlan:
     queries: Sequence[Query]
     count: int
     progress: ReplayProgress | None = None
+    seqs: list[list[int]] = field(default_factory=list)
+    """The rows of each query, in their original order."""
 
     async def refresh(self) -> None:
-        """Do nothing: the queries select anew."""
+        """Select at most `count` rows, put them in order, and warn where that is not enough."""
+        if not self.queries:
+            return
+        sources, store = self.sources, self.sources.inbox(self.consumer).store
+        history = AuditHistory(store)
+        await history.update()
+        order, left = OriginalOrder(store, history), self.count
+        # The limit follows the current seqs, so that repeating the command takes the next rows.
+        for query in self.queries:
+            async for page in ordered_pages(store, query, left):
+                await order.add(page)
+                left -= len(page)
+        if self.consumer is None:
+            await order.add_rest_of_keys()
+        await order.sort()
+        self.seqs = [
+            [row.seq for row in order.selected() if row.seq and row.route == query.route]
+            for query in self.queries
+        ]
+        sources.warnings += unknown_order(order.doubtful_keys())
+        if self.consumer is None:
+            sources.warnings += await overtaking_warnings(
+                sources, order, lambda row: row.is_selected
+            )
+        if not isinstance(store, Positioned) and any(seqs != sorted(seqs) for seqs in self.seqs):
+            sources.warnings.append(_UNORDERED)
 
     async def risk(self) -> str | None:
         """Check the age of messages that are published again."""
@@ -42,12 +79,16 @@ class SentPlan:
             return None
         return await resend_risk(self.sources, self.queries)
 
-    async def run(self, actor: str, *, dry_run: bool = False) -> int:
+    async def run(self, actor: str) -> int:
         """Run each query once, because a replayed row can match again."""
-        desk, done = self.sources.desk(self.sources.inbox(self.consumer), actor), 0
-        for query in self.queries:
-            if done < self.count:
-                done += await desk.replay(query, limit=self.count - done, dry_run=dry_run)
+        home, done = self.sources.inbox(self.consumer), 0
+        observers = Observers(self.sources.postroom.observers)
+        for query, seqs in zip(self.queries, self.seqs, strict=True):
+            if not isinstance(home.store, Positioned):
+                done += await self.sources.desk(home, actor).replay(query, limit=len(seqs))
+            elif count := await home.store.replay_rows(query, seqs, actor=actor):
+                observers.emit(DeskActed(action="replay", count=count))
+                done += count
         return done
 
     async def replayed(self) -> AsyncIterator[Replayed]:
@@ -87,7 +128,8 @@ async def plan_sent(
             raise MessageNotFound(problem, ids=missing)
         queries = [replace(query, ids=sorted(ids)) for query in queries]
     plan = SentPlan(sources, consumer, queries, limit)
-    plan.count = await plan.run("", dry_run=True)
+    await plan.refresh()
+    plan.count = sum(map(len, plan.seqs))
     if reprocess and not plan.count:
         sources.warnings.append(Notice(code="not_kept", message=KEEP_HANDLED, level="note"))
     return plan

@@ -1,7 +1,7 @@
 """Account for each sent message at one consumer."""
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import cast
@@ -14,10 +14,11 @@ from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
 from postroom.message import Message, State
 from postroom.operations.dead.sources import BrokerSource
-from postroom.operations.groups import published_topic, receives
+from postroom.operations.groups import has_handler, published_topic
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
 from postroom.operations.passive import can_browse
+from postroom.operations.positions import OriginalOrder, Ranked, unknown_order
 from postroom.operations.reconcile.candidates import Candidates
 from postroom.operations.reconcile.in_flight import Backlog, watch_backlog
 from postroom.operations.reconcile.model import ConsumerBalance
@@ -56,15 +57,14 @@ class Account:
     def _classify(self, route_name: str, topic: str, kind: str) -> str:
         """Return whether such a message should be in the inbox, or why that cannot tell."""
         postroom, consumer = self._sources.postroom, self._consumer
-        route = postroom.routes.named(route_name)
-        message = Message(type=kind, topic=published_topic(postroom, route, topic), payload=b"")
-        handler, _ = consumer.handlers.name_and_timeout(message)
-        if not (handler and receives(consumer, route, message.topic)):
+        if not has_handler(postroom, consumer, route_name, topic, kind):
             return _NOT_SUBSCRIBED
         if self._inbox is None:
             return "its store driver does not support reconcile"
         if consumer.ids not in (ids.own, ids.native):
             return "it sets `ids`, so its inbox may know them by other ids"
+        topic = published_topic(postroom, postroom.routes.named(route_name), topic)
+        message = Message(type=kind, topic=topic, payload=b"")
         return _EXPECTED if consumer.handlers.uses_inbox(message) else "its handler has inbox=False"
 
     async def add(self, rows: Sequence[SentRow]) -> None:
@@ -83,7 +83,7 @@ class Account:
         self._unknown[_DOWN] += len(expected)
 
     async def note_left_out(self, rows: Sequence[SentRow]) -> None:
-        """Messages outside the selection can overtake a candidate, or be the broker's backlog."""
+        """Messages outside the selection can be the broker's backlog."""
         if self.candidates and self._inbox is not None and not self._home.down:
             rows = [
                 row for row in rows if self._kind_of(row.route, row.topic, row.type) == _EXPECTED
@@ -91,7 +91,6 @@ class Account:
             with self._sources.tolerating(self._home):
                 absent = await self._inbox.unmarked(self.name, [row.id for row in rows])
                 self.candidates.add([row for row in rows if row.id in absent], is_selected=False)
-                self.candidates.note_arrived(row for row in rows if row.id not in absent)
 
     def _sort(self, rows: Sequence[SentRow], absent: Collection[str]) -> None:
         arrived = [row for row in rows if row.id not in absent]
@@ -111,16 +110,18 @@ class Account:
             in_flight=len(rows) - len(arrived) - len(unrecorded),
         )
         self.candidates.add(unrecorded)
-        self.candidates.note_arrived(handled)
         if arrived and self._first_arrived is None:
             self._first_arrived = arrived[0].seq
 
     async def close(self, *, include_in_flight: bool) -> ConsumerBalance:
         """Explain as many candidates as possible; those that remain are missing."""
         if self.candidates and not self._home.down:
+            order = await self._rank_candidates()
             with self._sources.tolerating(self._home):
+                await self._find_overtaken(order)
                 await self._explain(include_in_flight=include_in_flight)
-        self.candidates.remove_unselected()
+                self.candidates.remove_unselected()
+                await self._check_repair_order(order)
         if self._home.down:
             self._give_up(_DOWN)
         for reason, count in (+self._unknown).items():
@@ -137,6 +138,48 @@ class Account:
             unknown=self._unknown.total(),
             **self._counts,
         )
+
+    async def _rank_candidates(self) -> OriginalOrder:
+        order = OriginalOrder(self._sources.main.store, self._histories[1])
+        for rows in self.candidates.rows():
+            await order.add(rows)
+        await order.add_rest_of_keys()
+        await order.sort()
+        self.candidates.set_order(order.selected())
+        return order
+
+    def _arrivals(self, order: OriginalOrder) -> AsyncIterator[tuple[Ranked, bool]]:
+        """Look up the other messages of the candidates' keys."""
+        discards = self._histories[0].discarded[self.name]
+
+        def expects(row: Ranked) -> bool:
+            kind = self._kind_of(row.route, row.topic, row.type)
+            return kind == _EXPECTED and row.id not in discards and row.id not in self.candidates
+
+        return order.arrivals(self._home.store, self.name, expects)
+
+    async def _find_overtaken(self, order: OriginalOrder) -> None:
+        async for row, has_arrived in self._arrivals(order):
+            if has_arrived:
+                self.candidates.note_arrived(row)
+
+    async def _check_repair_order(self, order: OriginalOrder) -> None:
+        """Prepare the warnings about unknown positions, and about replays that are under way."""
+        if not (candidates := self.candidates):
+            return
+        warnings = unknown_order(filter(candidates.has_key, order.doubtful_keys()))
+        overtaken = None
+        async for row, has_arrived in self._arrivals(order):
+            was_replayed = row.position != row.seq
+            if was_replayed and not has_arrived and candidates.has_key(row.key, after=row.rank):
+                overtaken = overtaken or row.id
+        if overtaken is not None:
+            text = (
+                f"consumer {self.name} has yet to receive the replayed message {overtaken}, so "
+                "the repair of later messages of its key would overtake it"
+            )
+            warnings.append(Notice(code="out_of_order", message=text))
+        candidates.order_warnings = warnings
 
     async def _explain(self, *, include_in_flight: bool) -> None:
         broker, backlog = self._sources.postroom.broker_of(self._consumer), Backlog(0)

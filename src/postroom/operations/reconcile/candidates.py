@@ -8,15 +8,19 @@ from datetime import datetime
 
 from postroom._internal.clock import nearest_moment
 from postroom._internal.reconciling import SentRow
+from postroom.operations.notices import Notice
+from postroom.operations.positions import Ranked
 
 _PAGE = 500
 _SCHEMA = """
 pragma journal_mode = off;
 create table candidate (
-    seq integer primary key, id, key, type, sent_at, due_at, expires_at, is_selected, overtaken_by
+    seq integer primary key, id, route, key, type, topic, created_at, deliver_at, expires_at,
+    sent_at, due_at, is_selected, rank, overtaken_by
 );
 create index by_id on candidate (id);
-create index by_key on candidate (key, seq) where overtaken_by is null;
+create index by_key on candidate (key, overtaken_by, rank);
+create index by_rank on candidate (rank);
 create table removed as select 0 as selected;
 create trigger count_removed after delete on candidate when old.is_selected
 begin update removed set selected = selected + 1; end;
@@ -40,6 +44,8 @@ class Candidates:
     """The methods that remove messages return how many selected ones; times are microseconds."""
 
     def __init__(self, consumer: str) -> None:
+        self.order_warnings: list[Notice] = []
+        """What a repair of these messages must report."""
         self._consumer = consumer
         self._count = self._removed_selected = 0
         self._file = sqlite3.connect("", check_same_thread=False)  # deleted when it is closed
@@ -54,30 +60,38 @@ class Candidates:
         """Add messages; those outside the selection only take their share of a backlog."""
         self._count += len(rows)
         self._file.executemany(
-            "insert into candidate values (?, ?, ?, ?, ?, ?, ?, ?, null)",
-            (
-                (
-                    row.seq,
-                    row.id,
-                    row.key,
-                    row.type,
-                    row.sent_at,
-                    row.due_at,
-                    row.expires_at,
-                    is_selected,
-                )
-                for row in rows
-            ),
+            "insert into candidate values (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, null)",
+            ((*row, row.due_at, is_selected, row.seq) for row in rows),
         )
 
-    def note_arrived(self, rows: Iterable[SentRow]) -> None:
-        """Record that these messages have overtaken the earlier ones of their keys."""
-        if self._count:
-            self._file.executemany(
-                "update candidate set overtaken_by = ? "
-                "where key = ? and seq < ? and overtaken_by is null",
-                ((row.id, row.key, row.seq) for row in rows if row.key is not None),
-            )
+    def __contains__(self, message_id: str) -> bool:
+        """Return whether the message is among them."""
+        sql = "select 1 from candidate where id = ?"
+        return self._file.execute(sql, [message_id]).fetchone() is not None
+
+    def has_key(self, key: str | None, *, after: int = 0) -> bool:
+        """Return whether a message of this key has a rank above `after`."""
+        sql = "select 1 from candidate where key = ? and rank > ?"
+        return self._file.execute(sql, [key, after]).fetchone() is not None
+
+    def rows(self) -> Iterator[list[SentRow]]:
+        """Yield the rows as they were added, in pages."""
+        cursor = self._file.execute("select * from candidate")
+        while page := cursor.fetchmany(_PAGE):
+            yield [SentRow._make(row[: len(SentRow._fields)]) for row in page]
+
+    def set_order(self, rows: Iterable[Ranked]) -> None:
+        """Give the messages their ranks."""
+        sql = "update candidate set rank = ? where id = ? and route = ?"
+        self._file.executemany(sql, ((row.rank, row.id, row.route) for row in rows))
+
+    def note_arrived(self, row: Ranked) -> None:
+        """Record that this message has overtaken the earlier ones of its key."""
+        self._file.execute(
+            "update candidate set overtaken_by = ? "
+            "where key = ? and rank < ? and overtaken_by is null",
+            (row.id, row.key, row.rank),
+        )
 
     def remove(self, ids: Iterable[str], *, arrived: bool = False) -> int:
         """Remove these messages; if they have `arrived`, they overtake earlier ones."""
@@ -85,7 +99,7 @@ class Candidates:
         self._file.executemany(
             "update candidate set overtaken_by = :id where overtaken_by is null "
             "and key = (select key from candidate where id = :id) "
-            "and seq < (select seq from candidate where id = :id)",
+            "and rank < (select rank from candidate where id = :id)",
             rows if arrived else (),
         )
         return self._removed(self._file.executemany("delete from candidate where id = :id", rows))
@@ -121,10 +135,10 @@ class Candidates:
         return int(self._file.execute(sql, [seq]).fetchone()[0])
 
     def pages(self, size: int = _PAGE) -> Iterator[list[MissingMessage]]:
-        """Yield the messages in the outbox's order; the caller may remove some in between."""
+        """Yield the messages in their original order; the caller may remove some in between."""
         sql = (
-            "select seq, id, key, type, sent_at, overtaken_by from candidate "
-            "where seq > ? order by seq limit ?"
+            "select rank, id, key, type, sent_at, overtaken_by from candidate "
+            "where rank > ? order by rank limit ?"
         )
         after = -1
         while rows := self._file.execute(sql, [after, size]).fetchall():

@@ -58,7 +58,7 @@ class RepairPlan:
             yield message
 
     async def run(self, actor: str) -> int:
-        """Store the messages in the outbox's order; a database that fails is left out."""
+        """Store the messages in their original order; a database that fails is left out."""
         done = 0
         for consumer in self.sources.consumers:
             if consumer.name in self.missing:
@@ -108,7 +108,8 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
     sources = await Sources(compared.postroom, compared.consumers).open()
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
     stats = await sources.each(lambda database: quick_stats(database.store))
-    for name in missing:
+    for name, candidates in missing.items():
+        sources.warnings += candidates.order_warnings
         if (home := sources.inbox(name)) in stats and name not in known_consumers(stats[home]):
             text = (
                 f"consumer {name} has no records in {home.title}; check its name and store, "

@@ -14,6 +14,7 @@ VERSIONS = {
     2: {"postgresql": 2, "sqlite": 1, "mysql": 1},
     3: {"postgresql": 3, "sqlite": 2, "mysql": 1},
     4: {"postgresql": 4, "sqlite": 3, "mysql": 1},
+    5: {"postgresql": 5, "sqlite": 4, "mysql": 2},
 }
 """The last migration of each database in each version, so that one revision serves all."""
 LATEST = max(VERSIONS)

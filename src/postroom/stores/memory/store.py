@@ -269,6 +269,18 @@ class MemoryStore(MemoryWriter):
         query = Query(states=[State.SENT], after_seq=first_seq - 1)
         return list(map(SentRow.of, await self.find(query, limit=limit)))
 
+    async def ordered_rows(self, query: Query, *, limit: int) -> Sequence[SentRow]:
+        """Return the matching rows that are neither scheduled nor dead, in `seq` order."""
+        states = set(State) - {State.SCHEDULED, State.DEAD}
+        with self._mutex:
+            return list(map(SentRow.of, self._tables.matching(query, states, limit)))
+
+    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int] | None:
+        """Return the first seq of those rows that were moved; None if that cannot be read."""
+        with self._mutex:
+            moved = self._tables.first_seqs
+            return {seq: moved[seq] for seq in seqs if seq in moved}
+
     async def unmarked(self, consumer: str, message_ids: Sequence[str]) -> set[str]:
         """Return those of the ids that the consumer's inbox does not have."""
         with self._mutex:
@@ -343,28 +355,36 @@ class MemoryStore(MemoryWriter):
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many."""
         with self._mutex:
-            action = replay_of(query)
-            rows = self._tables.matching(query, action.states, limit)
-            self._tables.forget(() if dry_run else rows)
-            for row in () if dry_run else rows:
-                again = replace(
-                    row,
-                    state=State.READY,
-                    attempts=0,
-                    blocks=False,
-                    due_at=None,
-                    settled_at=None,
-                    error=None,
-                    replayed=row.replayed
-                    or (row.state is State.SENT and consumer_of(row.route) is None),
-                )
-                if row.blocks or row.state is State.WAITING:
-                    self._tables.change(again)
-                else:
-                    self._tables.move_to_end(again)
-            return self._acted(
-                action.audited, actor, audit_detail(query), len(rows), dry_run=dry_run
+            rows = self._tables.matching(query, replay_of(query).states, limit)
+            return len(rows) if dry_run else self._replay(query, rows, actor)
+
+    async def replay_rows(self, query: Query, seqs: Sequence[int], *, actor: str) -> int:
+        """Replay those of the rows that match the query, in the given order; return how many."""
+        with self._mutex:
+            rows = self._tables.matching(query, replay_of(query).states, len(self._tables.outbox))
+            by_seq = {row.seq: row for row in rows}
+            return self._replay(query, [by_seq[seq] for seq in seqs if seq in by_seq], actor)
+
+    def _replay(self, query: Query, rows: Sequence[Entry], actor: str) -> int:
+        self._tables.forget(rows)
+        for row in rows:
+            was_published = row.state is State.SENT and consumer_of(row.route) is None
+            again = replace(
+                row,
+                state=State.READY,
+                attempts=0,
+                blocks=False,
+                due_at=None,
+                settled_at=None,
+                error=None,
+                replayed=row.replayed or was_published,
             )
+            if row.blocks or row.state is State.WAITING:
+                self._tables.change(again)
+            else:
+                self._tables.replay_at_end(again)
+        detail = audit_detail(query, positions_kept=True)
+        return self._acted(replay_of(query).audited, actor, detail, len(rows), dry_run=False)
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Delete matching rows that are dead, waiting, held or scheduled; return how many.

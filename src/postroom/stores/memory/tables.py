@@ -66,6 +66,8 @@ class Tables:
         """By message id."""
         self.ids: set[tuple[str, str]] = set()
         """Route and message id of every row."""
+        self.first_seqs: dict[int, int] = {}
+        """The first seq of each row that a replay has moved, by its current one."""
         self._last_seq = 0
 
     def append(self, entry: Entry) -> None:
@@ -80,6 +82,7 @@ class Tables:
         """Delete a row."""
         del self.outbox[entry.seq]
         self.stored.discard(entry.seq)
+        self.first_seqs.pop(entry.seq, None)
         self.ids.discard((entry.route, entry.message.id))
 
     def discard(self, entry: Entry, *, at: datetime) -> None:
@@ -92,6 +95,12 @@ class Tables:
         """Give a row a new seq, after all others."""
         self.remove(entry)
         self.append(entry)
+
+    def replay_at_end(self, entry: Entry) -> None:
+        """Give a row a new seq, and remember its first one."""
+        first_seq = self.first_seqs.get(entry.seq, entry.seq)
+        self.move_to_end(entry)
+        self.first_seqs[self._last_seq] = first_seq
 
     def change(self, entry: Entry) -> None:
         """Replace the row with the seq of this entry."""

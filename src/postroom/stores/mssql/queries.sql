@@ -661,6 +661,24 @@ where not exists (
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;
 
+-- name: ordered-rows
+select top (:limit) {ordered-columns} from postroom_outbox as entry;
+
+-- name: may-read-positions
+select iif(object_id(N'postroom_position', N'U') is null, 0, 1)
+    * has_perms_by_name(N'postroom_position', N'OBJECT', N'SELECT');
+
+-- name: may-change-positions
+{may-read-positions} * has_perms_by_name(N'postroom_position', N'OBJECT', N'INSERT')
+    * has_perms_by_name(N'postroom_position', N'OBJECT', N'DELETE');
+
+-- name: add-positions
+insert into postroom_position (seq, first_seq)
+select seq, first_seq from openjson(:pairs) with (seq bigint '$[0]', first_seq bigint '$[1]') as given;
+
+-- name: delete-positions
+delete entry from postroom_position as entry where {where-seqs};
+
 -- name: has-failures
 select 1;
 

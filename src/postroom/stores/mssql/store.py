@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 
 from postroom._internal.clock import Clock
+from postroom.connections import mssql_errors
 from postroom.diagnostics import Problem
 from postroom.stores.mssql.caller import MssqlCaller
 from postroom.stores.mssql.drift import find_drift
@@ -19,6 +20,7 @@ _PACKAGE = "postroom.stores.mssql"
 _LONGEST_PREFIX = 100
 """Names have at most 128 characters."""
 _log = logging.getLogger(_PACKAGE)
+_CREATE_DENIED = 262
 
 
 class MssqlStore(PollingStore):
@@ -74,6 +76,9 @@ class MssqlStore(PollingStore):
                 "docs/drivers/mssql.md shows how to test it on yours"
             )
         await super().open()
+
+    def _is_denial(self, error: BaseException) -> bool:
+        return mssql_errors.number(error) == _CREATE_DENIED
 
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""

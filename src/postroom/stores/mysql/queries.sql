@@ -537,6 +537,23 @@ on duplicate key update gapless = 1;
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;
 
+-- name: may-read-positions
+select count(*) from information_schema.columns
+where table_schema = database() and table_name = 'postroom_position'
+    and find_in_set('select', privileges);
+
+-- name: may-change-positions
+{may-read-positions} and find_in_set('insert', privileges);
+
+-- name: add-positions
+insert into postroom_position (seq, first_seq)
+select seq, first_seq
+from json_table(:pairs, '$[*]' columns (seq bigint path '$[0]', first_seq bigint path '$[1]')) as given;
+
+-- name: delete-positions
+delete moved from json_table(:seqs, '$[*]' columns (seq bigint path '$')) as given
+straight_join postroom_position as moved force index (primary) on moved.seq = given.seq;
+
 -- name: has-failures
 select 1;
 

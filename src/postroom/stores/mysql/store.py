@@ -20,6 +20,7 @@ from postroom.stores.sql import migrations
 from postroom.stores.sql.queries import load_migrations, load_queries
 from postroom.stores.sql.statements import Values
 
+_CREATE_DENIED = 1142
 _PACKAGE = "postroom.stores.mysql"
 _LONGEST_PREFIX = 48
 """Names have at most 64 characters, including the generated names of constraints."""
@@ -116,6 +117,9 @@ class MysqlStore(PollingStore):
             timeouts=timeouts,
             poll_interval=poll_interval,
         )
+
+    def _is_denial(self, error: BaseException) -> bool:
+        return error.args[:1] == (_CREATE_DENIED,)
 
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""

@@ -889,6 +889,18 @@ postroom_outbox as blocker
 where {blocking} and {hash-of-blocker} = hashtextextended(entry.key, 0)
     and blocker.route || '' = entry.route and blocker.key || '' = entry.key;
 
+-- name: may-read-positions
+select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_position');
+
+-- name: may-change-positions
+select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'insert')
+    and has_table_privilege(oid, 'delete')
+from pg_class where oid = to_regclass('postroom_position');
+
+-- name: add-positions
+insert into postroom_position (seq, first_seq)
+select * from unnest((cast(:pairs as bigint[]))[:][1:1], (cast(:pairs as bigint[]))[:][2:2]);
+
 -- name: has-failures
 select exists (select from pg_class where oid = to_regclass('postroom_failure'));
 
@@ -1000,7 +1012,7 @@ with moved as materialized (
 placed as materialized (
     select moved.seq,
         case when pg_current_xact_id() is not null then nextval('postroom_place') end as place
-    from moved
+    from (select seq from moved order by array_position(cast(:seqs as bigint[]), seq)) as moved
 )
 update postroom_outbox as entry
 set seq = (select placed.place from placed where placed.seq = entry.seq), state = 'ready',

@@ -186,26 +186,8 @@ class PostgresqlStore(SqlStore):
             await self._database.close()
         self._marks.forget()
 
-    async def migrate(self) -> Sequence[str]:
-        """Create the tables or bring them up to date; return the migrations applied now.
-
-        Safe when several processes start at once, and while an older release is running. A role
-        that may not apply optional migrations gets a warning, so that its program still starts.
-        """
-        before = await self.pending_migrations()
-        try:
-            return await super().migrate()
-        except StoreError as error:
-            if error.__cause__ is None or sqlstate(error.__cause__) != _NOT_PERMITTED:
-                raise
-            left = await self.pending_migrations()
-            if not all(one.optional for one in self._migrations if one.name in left):
-                raise
-            _log.warning(
-                "optional migrations were skipped: %s; run `postroom init` as the tables' owner",
-                error.reason,
-            )
-            return [name for name in before if name not in left]
+    def _is_denial(self, error: BaseException) -> bool:
+        return sqlstate(error) == _NOT_PERMITTED
 
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""

@@ -11,6 +11,7 @@ from postroom.message import Entry, State
 from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats, consumer_of
 from postroom.stores.actions import IDLE_INTERVALS, Action, audit_detail, idle_interval
 from postroom.stores.rows import entry_of, inbox_status, micros, record_of
+from postroom.stores.sql import positions
 from postroom.stores.sql.dialect import Dialect, Match, Transaction
 from postroom.stores.sql.leases import heartbeats
 from postroom.stores.sql.migrations import schema_version
@@ -149,8 +150,8 @@ async def apply(
     if not matches:
         return 0
     if action.name == "replay":
-        await dialect.reset_versions(tx, [one.seq for one in matches])
-        count = await dialect.replay(tx, matches)
+        count, positions_kept = await _replay(tx, dialect, matches, seqs)
+        detail = detail or audit_detail(query, positions_kept=positions_kept)
     elif action.name == "discard":
         count = await dialect.discard(tx, matches, _states(action, query))
     else:
@@ -161,6 +162,18 @@ async def apply(
     if count:
         await record(tx, action.audited, actor, detail or audit_detail(query), count)
     return count
+
+
+async def _replay(
+    tx: Transaction, dialect: Dialect, matches: Sequence[Match], order: Sequence[int]
+) -> tuple[int, bool]:
+    """Replay the rows, in `order` if given; return how many, and whether positions were kept."""
+    by_seq = {match.seq: match for match in matches}
+    seqs = [seq for seq in order or by_seq if seq in by_seq]
+    original = await positions.before_move(tx, seqs)
+    await dialect.reset_versions(tx, sorted(seqs))
+    count = await dialect.replay(tx, [by_seq[seq] for seq in seqs])
+    return count, await positions.keep(tx, original)
 
 
 async def record(tx: Transaction, action: str, actor: str, detail: str, count: int) -> int:

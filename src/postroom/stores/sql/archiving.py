@@ -6,7 +6,7 @@ from postroom.message import Entry
 from postroom.store import Addressed, Query
 from postroom.stores.actions import Cutoffs, audit_detail
 from postroom.stores.rows import REPLAY_MARK, micros, new_row
-from postroom.stores.sql import admin
+from postroom.stores.sql import admin, positions
 from postroom.stores.sql.dialect import Transaction
 
 BATCH = 1000
@@ -29,6 +29,8 @@ async def restore(tx: Transaction, rows: Sequence[Entry], actor: str) -> int:
         values = new_row(Addressed(row.route, row.message), micros(row.created_at) or 0)
         await tx.change("restore", error=REPLAY_MARK, **values)
     if absent:
-        detail = audit_detail(Query(ids=[row.message.id for row in absent]))
+        keyed = [row for row in absent if row.message.key is not None]
+        kept = await positions.keep(tx, {(row.route, row.message.id): row.seq for row in keyed})
+        detail = audit_detail(Query(ids=[row.message.id for row in absent]), positions_kept=kept)
         await admin.record(tx, "replay", actor, detail, len(absent))
     return len(absent)

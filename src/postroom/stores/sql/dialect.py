@@ -128,7 +128,7 @@ class Dialect(Protocol):
     async def replay(self, tx: Transaction, matches: Sequence[Match]) -> int:
         """Make these rows ready, and delete their inbox rows and start counts; return how many.
 
-        Blocking and waiting rows keep their seq, and the others get a new one.
+        Blocking and waiting rows keep their seq, and the others get new ones in this order.
         """
         ...
 

@@ -294,6 +294,42 @@ from postroom_outbox as entry
 where entry.seq >= :first_seq and case when entry.state = 'sent' then 1 else 0 end <> 0
 order by entry.seq limit :limit;
 
+-- name: ordered-columns
+entry.seq, entry.id, entry.route, entry.{key-column}, entry.type, entry.topic, entry.created_at,
+entry.deliver_at, entry.expires_at,
+case when entry.state = 'sent' then coalesce(entry.settled_at, 0) else :unsent end as sent_at;
+
+-- name: ordered-rows
+select {ordered-columns} from postroom_outbox as entry;
+
+-- name: ordered-page
+-- A CASE matches no index, so that no page sorts the table.
+and case when entry.state in ('scheduled', 'dead') then 0 else 1 end <> 0 {page};
+
+-- name: keyed-among
+select entry.route, entry.id, entry.seq from postroom_outbox as entry
+where {where-seqs} and entry.{key-column} is not null;
+
+-- name: seqs-of-ids
+select entry.route, entry.id, entry.seq from postroom_outbox as entry where {where-ids};
+
+-- name: may-read-positions
+-- A dialect with the table overrides this, and defines `add-positions`.
+select 0;
+
+-- name: may-change-positions
+{may-read-positions};
+
+-- name: positions-among
+select entry.seq, entry.first_seq from postroom_position as entry where {where-seqs};
+
+-- name: unused-positions
+select seq from postroom_position as moved
+where not exists (select 1 from postroom_outbox as entry where entry.seq = moved.seq) order by seq;
+
+-- name: delete-positions
+delete from postroom_position as entry where {where-seqs};
+
 -- name: records-after
 select number, at, actor, action, detail, count from postroom_audit
 where number > :number order by number limit :limit;

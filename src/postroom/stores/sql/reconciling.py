@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from postroom._internal.reconciling import SentRow
-from postroom.store import AuditRecord
-from postroom.stores.rows import digest, micros, record_of
+from postroom._internal.reconciling import UNSENT, SentRow
+from postroom.store import AuditRecord, Query
+from postroom.stores.rows import digest, micros, record_of, text_of
+from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.dialect import Transaction
 
 
@@ -20,6 +21,13 @@ async def sent_seqs(tx: Transaction, since: datetime | None) -> range:
 async def sent_rows(tx: Transaction, first_seq: int, limit: int) -> list[SentRow]:
     """Return the sent rows from this seq on."""
     return list(map(SentRow._make, await tx.rows("sent-rows", first_seq=first_seq, limit=limit)))
+
+
+async def ordered_rows(tx: Transaction, query: Query, limit: int) -> list[SentRow]:
+    """Return the matching rows that are neither scheduled nor dead."""
+    sql, values = filtered(tx.sql, "ordered-rows", query, query.states, page="ordered-page")
+    rows = await tx.fetch(sql, {**values, "limit": limit, "unsent": UNSENT})
+    return [SentRow._make(map(text_of, row)) for row in rows]
 
 
 async def unmarked(tx: Transaction, consumer: str, message_ids: Sequence[str]) -> set[str]:

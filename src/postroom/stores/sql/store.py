@@ -1,5 +1,6 @@
 """Implement the parts of the store contract that are the same on every SQL database."""
 
+import logging
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -9,6 +10,7 @@ from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.erasing import KeyRow, Subject, Trace
 from postroom._internal.reconciling import SentRow
+from postroom.errors import StoreError
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message
 from postroom.statement import Row
@@ -43,6 +45,7 @@ from postroom.stores.sql import (
     leases,
     migrations,
     pauses,
+    positions,
     reconciling,
     retention,
     search,
@@ -52,6 +55,7 @@ from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
 from postroom.stores.token_bucket import bucket_key, reserve
 
+_log = logging.getLogger(__name__)
 _REPLAY_BATCH = 1_000
 """The most rows that a replay changes in one transaction."""
 
@@ -74,9 +78,28 @@ class SqlStore(SqlWriter):
     async def migrate(self) -> Sequence[str]:
         """Create the tables or bring them up to date; return the migrations applied now.
 
-        Safe when several processes start at once, and while an older release is running.
+        Safe when several processes start at once, and while an older release is running. A role
+        that may not apply optional migrations gets a warning, so that its program still starts.
         """
-        return await migrations.migrate(self._dialect, self._migrations)
+        before = await self.pending_migrations()
+        try:
+            return await migrations.migrate(self._dialect, self._migrations)
+        except StoreError as error:
+            if error.__cause__ is None or not self._is_denial(error.__cause__):
+                raise
+            left = await self.pending_migrations()
+            if not all(step.optional for step in self._migrations if step.name in left):
+                raise
+            _log.warning(
+                "optional migrations were skipped: %s; run `postroom init` as the tables' owner",
+                error.reason,
+            )
+            return [name for name in before if name not in left]
+
+    def _is_denial(self, error: BaseException) -> bool:
+        """Return whether the client's error says that the role may not change the schema."""
+        del error
+        return False
 
     async def pending_migrations(self) -> Sequence[str]:
         """Return the names of the migrations that `migrate` would apply."""
@@ -222,6 +245,11 @@ class SqlStore(SqlWriter):
             return await self._apply(action, query, limit=limit, actor=actor, dry_run=dry_run)
         find = partial(admin.matching, action=action, query=query, limit=limit)
         seqs = [one.seq for one in await dialect.read(find, admin=True)]
+        return await self.replay_rows(query, seqs, actor=actor)
+
+    async def replay_rows(self, query: Query, seqs: Sequence[int], *, actor: str) -> int:
+        """Replay those of the rows that match the query, in the given order; return how many."""
+        action, dialect = replay_of(query), self._dialect
         if len(seqs) > _REPLAY_BATCH:
             # A batch that lacks a key's newest version could not reset it.
             await dialect.write(lambda tx: dialect.reset_versions(tx, seqs), admin=True)
@@ -267,6 +295,7 @@ class SqlStore(SqlWriter):
         while not progress.done:
             progress = await dialect.write(partial(step, previous=progress), admin=True)
         if sent_before is not None:
+            await self._prune_positions()
             await self._after_pruning_sent(sent_before)
         return progress.sent, progress.inbox
 
@@ -286,7 +315,14 @@ class SqlStore(SqlWriter):
         failures = partial(retention.delete_failures, before=before, limit=size)
         while await self._dialect.write(failures, admin=True) == size:
             pass
+        await self._prune_positions()
         return deleted
+
+    async def _prune_positions(self) -> None:
+        seqs = await self._dialect.read(positions.unused, admin=True)
+        for start in range(0, len(seqs), archiving.BATCH):
+            delete = partial(positions.delete, seqs=seqs[start : start + archiving.BATCH])
+            await self._dialect.write(delete, admin=True)
 
     async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:
         """Add the rows as ready replays, except those that the outbox has; return how many."""
@@ -369,6 +405,15 @@ class SqlStore(SqlWriter):
         """Return the sent rows from this seq on, in order."""
         read = partial(reconciling.sent_rows, first_seq=first_seq, limit=limit)
         return await self._dialect.read(read, admin=True)
+
+    async def ordered_rows(self, query: Query, *, limit: int) -> Sequence[SentRow]:
+        """Return the matching rows that are neither scheduled nor dead, in `seq` order."""
+        read = partial(reconciling.ordered_rows, query=query, limit=limit)
+        return await self._dialect.read(read, admin=True)
+
+    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int] | None:
+        """Return the first seq of those rows that were moved; None if that cannot be read."""
+        return await self._dialect.read(partial(positions.first_seqs, seqs=seqs), admin=True)
 
     async def unmarked(self, consumer: str, message_ids: Sequence[str]) -> set[str]:
         """Return those of the ids that the consumer's inbox does not have."""

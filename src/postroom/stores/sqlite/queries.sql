@@ -369,6 +369,13 @@ postroom_outbox as blocker indexed by postroom_outbox_blockers
 where blocker.blocks = 1 and blocker.key is not null
     and blocker.route = entry.route and blocker.key = entry.key;
 
+-- name: may-read-positions
+select count(*) from sqlite_master where type = 'table' and name = 'postroom_position';
+
+-- name: add-positions
+insert into postroom_position (seq, first_seq)
+select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each(:pairs);
+
 -- name: has-failures
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_failure';
 

@@ -7,9 +7,11 @@ from datetime import datetime
 import pytest
 
 from postroom._internal.archiving import Archivable
+from postroom._internal.positions import Positioned
 from postroom._internal.pruning import VersionAges
 from postroom.desk import Desk
-from postroom.store import Retaining, inbox_route
+from postroom.message import State
+from postroom.store import Query, Retaining, inbox_route
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
 from postroom.testing.conformance.store_admin import one_of_each
 
@@ -132,6 +134,26 @@ class PruningTests(StoreHooks):
         ready = sorted(await stage.read(lanes), key=lambda row: row.seq)[1:]
         expected = [(row.message, row.created_at, True) for row in archived]
         assert [(row.message, row.created_at, row.replayed) for row in ready] == expected
+
+    async def test_a_replayed_row_keeps_its_position_until_it_is_pruned(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, Positioned):
+            pytest.skip("the store records no positions")
+        lanes, sent = await stage.lease(), Query(states=[State.SENT])
+        await stage.put(*(message(name, "k") for name in "abc"))
+        original = [row.seq for row in await store.ordered_rows(Query(key="k"), limit=9)]
+        await stage.send_all(lanes)
+        await stage.replay(replace(sent, ids=["a"]))
+        await stage.send_all(lanes)
+        b, c, a = await store.ordered_rows(sent, limit=9)
+
+        assert await store.replay_rows(sent, [a.seq, b.seq, c.seq], actor="") == 3
+
+        assert await stage.send_all(lanes) == ["a", "b", "c"]
+        seqs = [row.seq for row in await stage.rows()]
+        await prune(stage, stage.clock.now(), None)
+        assert await store.first_seqs([a.seq, *seqs]) == dict(zip(seqs, original, strict=True))
+        await prune(stage, stage.clock.now() + SECOND, None)
+        assert await store.first_seqs(seqs) == {}
 
     async def test_the_longer_of_two_retentions_applies(self, stage: Stage) -> None:
         if not isinstance(store := stage.store, Retaining):

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 
 from starlette.responses import Response
 
+from postroom._internal.positions import POSITIONS_KEPT
 from postroom.errors import MessageNotFound, OperationError
 from postroom.message import State, made_at
 from postroom.operations import Search
@@ -14,7 +15,7 @@ from postroom.web.errors import PageError, page_error
 from postroom.web.targets import Target
 
 _STATES = [str(one) for one in State]
-_INTERNAL_FILTERS = ("states", "after_seq")
+_INTERNAL_FILTERS = ("states", "after_seq", POSITIONS_KEPT)
 _PINS = ("settled_before", "due_before")
 """With ids, these only keep an action to the state that was previewed."""
 

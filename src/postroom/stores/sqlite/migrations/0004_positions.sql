@@ -1,0 +1,6 @@
+-- Optional: without this table, the original order of replayed messages is estimated.
+-- For each outbox row with a key that a replay has moved, the seq that it had first.
+create table postroom_position (
+    seq integer primary key,
+    first_seq integer not null
+);
