@@ -95,8 +95,8 @@ class Desk:
 
         Inbox retention pauses while a consumer is idle. A message that is redelivered after a long
         outage is therefore still detected as a duplicate, even if pruning runs first. A consumer
-        that has recorded a longer retention than `inbox` keeps its rows for that long. One without
-        inbox rows loses its key versions and start counts by their age alone.
+        that has recorded a longer retention than `inbox` keeps its rows for that long. Handlers
+        with `inbox=False` count as active when they change key versions.
         """
         old = {status.consumer: status.old_before for status in await self.inboxes(window=inbox)}
         longer = await longer_retentions(self._store, filter(old.get, old), than=inbox)
@@ -123,10 +123,12 @@ class Desk:
         cutoffs: dict[str, datetime | None] = {}
         for name in consumers:
             window = longer.get(name, retention)
-            if name not in inbox_cutoffs:
+            if inbox_cutoffs.get(name) is not None:
+                continue
+            if newest := await store.last_version_change(name, before=now):
+                cutoffs[name] = await _start_of_activity(store, name, newest, window)
+            elif name not in inbox_cutoffs:  # it has only start counts
                 cutoffs[name] = now - window
-            elif inbox_cutoffs[name] is None:
-                cutoffs[name] = await _start_of_activity(store, name, now, window)
         return cutoffs
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
@@ -156,14 +158,15 @@ class Desk:
 
 
 async def _start_of_activity(
-    store: VersionAges, consumer: str, now: datetime, window: timedelta
+    store: VersionAges, consumer: str, newest: datetime, window: timedelta
 ) -> datetime | None:
     """Return the time since which the key versions show `window` of active time, if they do."""
-    moment = await store.last_version_change(consumer, before=now)
+    moment = newest
     for _ in range(_INTERVALS):
-        if moment is None:
-            break
-        moment = await store.last_version_change(consumer, before=moment - window / _INTERVALS)
+        earlier = await store.last_version_change(consumer, before=moment - window / _INTERVALS)
+        if earlier is None:
+            return None
+        moment = earlier
     return moment
 
 

@@ -30,16 +30,17 @@ def oldest_versions(begin):
         return dict(connection.execute(sql))
 
 
-@pytest.mark.parametrize("age", [None, 30 * DAY])
-async def test_each_consumer_keeps_its_versions_for_its_retention(system, begin, age):
-    add_versions(begin, "search", 29, 31)
-    add_versions(begin, "ledger", 29, 31)
+@pytest.mark.parametrize(("age", "oldest"), [(None, 100), (30 * DAY, 29)])
+async def test_each_consumer_keeps_its_versions_for_its_retention(system, begin, age, oldest):
+    """Without an age, the idle time between two versions does not count."""
+    add_versions(begin, "search", *range(110))
+    add_versions(begin, "ledger", *range(110))
     with begin() as connection:
-        run(connection, system.postroom.store.retain("ledger", 90 * DAY))
+        run(connection, system.postroom.store.retain("ledger", 200 * DAY))
 
     await system.operations.prune(inbox_older_than=age).apply(actor=ACTOR)
 
-    assert oldest_versions(begin) == {"search": 29, "ledger": 31}
+    assert oldest_versions(begin) == {"search": oldest, "ledger": 109}
 
 
 async def test_a_leftover_inbox_row_stops_the_prune_only_for_an_idle_consumer(system, begin):

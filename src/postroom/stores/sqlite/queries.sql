@@ -459,6 +459,12 @@ select started_at from postroom_start
 where started_at >= :after and started_at < :before and {of-consumer}
 order by started_at limit 1;
 
+-- name: consumers-with-state
+-- `|| ''` rules out the primary keys, which lead through the newer rows too.
+select consumer || '' from postroom_version where gapless = 0 and changed_at < :before
+union
+select consumer || '' from postroom_start where started_at < :before;
+
 -- name: prune-versions
 delete from postroom_version where (consumer, key_hash) in (
     select consumer, key_hash from postroom_version

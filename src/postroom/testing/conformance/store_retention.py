@@ -172,16 +172,17 @@ class PruningTests(StoreHooks):
     async def test_versions_are_pruned_without_inbox_rows(self, stage: Stage) -> None:
         if not isinstance(store := stage.store, VersionAges):
             pytest.skip("the store does not tell the age of versions")
-        start = stage.clock.now()
-        await stage.run(store.advance("search", "old", 1))
-        stage.clock.advance(101)
-        await stage.run(store.advance("search", "new", 1))
-        assert await store.last_version_change("search", before=stage.clock.now()) == start
+        async with stage.hooks.transaction(store) as run:
+            await run(store.start("mail", "1", 1, most=1))
+            for key in range(102):
+                await run(store.advance("search", str(key), 1))
+                stage.clock.advance(1.001)
 
         await Desk(store).prune_old(sent=None, inbox=100 * SECOND)
 
-        assert await stage.run(store.advance("search", "old", 1)) == 1
-        assert await stage.run(store.advance("search", "new", 1)) == 0
+        assert await stage.run(store.advance("search", "0", 1)) == 1
+        assert await stage.run(store.advance("search", "2", 1)) == 0
+        assert await stage.run(store.start("mail", "1", 1, most=1)) == 1
         assert "inbox of search" in (await store.audit(limit=1))[0].detail
 
     async def test_a_consumer_lives_while_somebody_works_off_its_inbox(self, stage: Stage) -> None:
