@@ -15,6 +15,7 @@ import psycopg
 import pymysql
 
 from postroom import connections
+from postroom.stores.ddl import table_names
 from postroom.stores.memory import MemoryStore
 from postroom.stores.mysql import MysqlStore
 from postroom.stores.postgresql import PostgresqlStore
@@ -22,9 +23,11 @@ from postroom.stores.sqlite import SqliteStore
 from tests.support import mysql, postgresql, servers
 from tests.sweep.faults import KINDS
 
+_TABLES = ("outbox", "inbox", "lane", "relay", "start", "version", "audit", "failure", "position")
 _EMPTY = [
     f"delete from postroom_{table}"  # noqa: S608
-    for table in ("outbox", "inbox", "lane", "relay", "start", "version", "audit", "failure")
+    for table in _TABLES
+    if f"postroom_{table}" in table_names()  # the simulation also runs on older releases
 ]
 _POSTGRESQL_ERRORS = {
     kind: partial(psycopg.errors.lookup(code), f"injected {kind}")
