@@ -113,6 +113,14 @@ def repeats_after_a_deadlock_obey_the_rate_limit():
 
 
 @case
+def a_repair_after_a_replay_keeps_the_order():
+    replay = Step(6, "replay_sent", {"position": 0, "count": 1})
+    purge = Step(7, "purge", {"consumer": "mail"})
+    journal = play([consumer()], [pause(1, 10), put(5, 3, keys="a"), replay, purge], route="broker")
+    assert [label for _, label in journal.effects] == ["m1", "m2", "m3"], journal.effects
+
+
+@case
 def expired_messages_use_no_tokens():
     for keys in ("", "a"):
         steps = [put(1, 120, interval=0.05, keys=keys, variant="expiring")]
