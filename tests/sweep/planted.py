@@ -76,7 +76,7 @@ BUGS = {
         "operations/reconcile/repair.py",
         'code="out_of_order"',
         'code="skipped"',
-        "reordered",
-        seed=156,
+        "lost",
+        seed=324,
     ),
 }
