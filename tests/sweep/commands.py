@@ -162,10 +162,12 @@ class Operator:
                 puts = self._journal.puts
                 self._give_up(self._world.pairs(i for i in puts if puts[i].key == f"key-{key}"))
 
-    async def reconcile(self):
+    async def reconcile(self, *, is_drained=False):
         journal = self._journal
         async with self._command() as operations:
             report = await operations.reconcile()
+            if is_drained and any(notice.code == "backlog" for notice in report.warnings):
+                report = await operations.reconcile(include_in_flight=True)
             checked = sum(report.sent - b.unknown - b.not_subscribed for b in report.consumers)
             warned = any(notice.level != "note" for notice in report.warnings)
             journal.comparisons.append((checked, warned))

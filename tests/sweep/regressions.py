@@ -121,6 +121,13 @@ def a_repair_after_a_replay_keeps_the_order():
 
 
 @case
+def a_message_that_the_broker_lost_before_its_retry_is_repaired():
+    steps = [put(1, behaviour=(0, "retry-after")), Step(2, "purge", {"consumer": "mail"})]
+    journal = play([consumer(transaction=True, mode="broker")], steps, route="broker")
+    assert journal.effects == [("mail", "m1")], journal.effects
+
+
+@case
 def expired_messages_use_no_tokens():
     for keys in ("", "a"):
         steps = [put(1, 120, interval=0.05, keys=keys, variant="expiring")]

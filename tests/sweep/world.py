@@ -124,7 +124,7 @@ class World:
         """Do what the manual asks after an incident, until only expired messages are dead."""
         await self._operator.resume_all()
         if self.journal.purged and await self._drain():
-            await self._operator.reconcile()
+            await self._operator.reconcile(is_drained=True)
         replayed = {}
         while await self._drain():
             dead = {name: await self.dead_ids(name) for name in self._groups}

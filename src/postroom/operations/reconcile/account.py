@@ -189,7 +189,8 @@ class Account:
             problem = "its broker is unreachable"
             with self._sources.tolerating(self._consumer.broker or ""):
                 try:
-                    backlog, problem = await self._ask_broker(broker), None
+                    backlog = await self._ask_broker(broker, include_in_flight=include_in_flight)
+                    problem = None
                 except ListingUnavailable as error:
                     problem = f"they may be in its broker: {error.reason}"
         candidates, counts = self.candidates, self._counts
@@ -208,7 +209,7 @@ class Account:
         if problem is not None:
             self._give_up(problem)
 
-    async def _ask_broker(self, broker: Broker) -> Backlog:
+    async def _ask_broker(self, broker: Broker, *, include_in_flight: bool) -> Backlog:
         consumer, candidates = self._consumer, self.candidates
         backlog = await watch_backlog(broker, consumer, self._home.store, candidates, self._recheck)
         can_read = not self._sources.passive or can_browse(broker)
@@ -218,24 +219,37 @@ class Account:
             letters = await source.letters()
             self._counts["dead"] += candidates.remove(letter.message.id for letter in letters)
         if consumer.mode == "broker":
-            await self._use_failures(unread_dead=backlog.has_dead and keeper is None)
+            await self._use_failures(
+                unread_dead=backlog.has_dead and keeper is None, include_in_flight=include_in_flight
+            )
         await self._recheck()
         return backlog
 
-    async def _use_failures(self, *, unread_dead: bool) -> None:
+    async def _use_failures(self, *, unread_dead: bool, include_in_flight: bool) -> None:
         """Find the retries that a broker cannot count, and the dead letters that it cannot list."""
         if not isinstance(store := self._home.store, FailureLog):
             return
         route = inbox_route(self.name)
         retried_since = self._now - self._consumer.retry.backoff.maximum - _RETRY_LAG
+        retrying = 0
         for page in self.candidates.pages():
             for message in page:
                 failures = [row for row in await store.failures(message.id) if row.route == route]
                 for last in failures[-1:]:
                     if last.outcome == "dead" and unread_dead:
                         self._counts["dead"] += self.candidates.remove([message.id])
-                    elif last.outcome == "retry" and last.at > retried_since:
-                        self._counts["in_flight"] += self.candidates.remove([message.id])
+                    elif (
+                        last.outcome == "retry"
+                        and last.at > retried_since
+                        and not include_in_flight
+                    ):
+                        retrying += self.candidates.remove([message.id])
+        if retrying:
+            self._counts["in_flight"] += retrying
+            text = (
+                f"{counted(retrying, 'message')} failed recently, and may be lost or await a retry"
+            )
+            self._warn("backlog", f"{text}; check again later")
 
     async def _recheck(self) -> None:
         """Read the stored rows first: a message leaves them only after it has its inbox row."""
