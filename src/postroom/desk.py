@@ -5,14 +5,11 @@ from datetime import UTC, datetime, timedelta
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers
-from postroom._internal.pruning import VersionAges
+from postroom._internal.pruning import IDLE_INTERVALS, VersionAges
 from postroom.errors import SettingsError, StoreError
 from postroom.events import DeskActed, Observer
 from postroom.message import Entry
 from postroom.store import AuditRecord, AuditWriter, InboxStatus, Query, Retaining, Stats, Store
-
-_INTERVALS = 100
-"""As in `Store.inboxes`, idle periods shorter than 1% of a retention count as active time."""
 
 
 class Desk:
@@ -162,8 +159,8 @@ async def _start_of_activity(
 ) -> datetime | None:
     """Return the time since which the key versions show `window` of active time, if they do."""
     moment = newest
-    for _ in range(_INTERVALS):
-        earlier = await store.last_version_change(consumer, before=moment - window / _INTERVALS)
+    for _ in range(IDLE_INTERVALS):
+        earlier = await store.last_version_change(consumer, before=moment - window / IDLE_INTERVALS)
         if earlier is None:
             return None
         moment = earlier

@@ -257,7 +257,7 @@ class World:
         """Wait until only dead letters and their parked keys are left; False if work is stuck."""
         samples = self.journal.samples
         while True:
-            await asyncio.sleep(1.01)
+            await asyncio.sleep(1.01)  # on the virtual clock, past the next sample of `_watch`
             if not samples[-1].unfinished:
                 return True
             if self.journal.errors:

@@ -4,6 +4,9 @@ from collections.abc import Collection
 from datetime import datetime
 from typing import Protocol, runtime_checkable
 
+IDLE_INTERVALS = 100
+"""The number of intervals in a retention window; those with an idle consumer do not count."""
+
 
 @runtime_checkable
 class VersionAges(Protocol):

@@ -45,8 +45,10 @@ async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> lis
     return [task.result() for task in tasks]
 
 
-def cancel_until_done(task: asyncio.Future[Any], spare: Callable[[], bool] = lambda: False) -> None:
-    """Cancel the task, and again at intervals while it runs, except while `spare` is true.
+def cancel_until_done(
+    task: asyncio.Future[Any], *, is_cleaning_up: Callable[[], bool] = lambda: False
+) -> None:
+    """Cancel the task, and again at intervals while it runs, unless it `is_cleaning_up`.
 
     A client whose cleanup fails on a dead connection raises that error in place of the
     CancelledError. A loop that survives errors would then keep a shutdown waiting for ever.
@@ -55,7 +57,7 @@ def cancel_until_done(task: asyncio.Future[Any], spare: Callable[[], bool] = lam
 
     def repeat() -> None:
         nonlocal timer
-        if not spare():
+        if not is_cleaning_up():
             task.cancel()
         timer = task.get_loop().call_later(_CANCEL_INTERVAL, repeat)
 

@@ -56,8 +56,8 @@ class StoredAdmission(Admission):
 
     limiter: RateLimiter | None
     acquire_token: Callable[[RateLimiter, bool], Awaitable[bool]]
-    """Also takes whether the runner has a message already."""
-    slot_is_free: Callable[[], AbstractContextManager[None]]
+    """Waits for a token; the flag is true if the runner has already taken its message."""
+    extra_runner: Callable[[], AbstractContextManager[None]]
     """Starts another runner for the duration of the block."""
     _has_token: bool = False
 
@@ -89,6 +89,6 @@ class StoredAdmission(Admission):
     async def wait_without_slot(self, wait: Callable[[], Awaitable[None]]) -> None:
         """Also pass the token on, and take a new one afterwards."""
         self.return_token()
-        with self.slot_is_free():
+        with self.extra_runner():
             await Admission.wait_without_slot(self, wait)
         await self.require_token()

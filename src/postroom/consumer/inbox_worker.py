@@ -56,7 +56,10 @@ _HOLD_INTERVAL = 1.0
 _CROWDED_INTERVAL = 60.0
 """Seconds until a key that makes progress is held again; its released rows may fill the lane."""
 _EXPIRY_GRACE = timedelta(seconds=1)
-"""How late a handler may start. In a backlog, each message that is taken is about to expire."""
+"""How long after its expiry a message that was taken in time may start.
+
+In a backlog, each message that is taken is about to expire, so a strict check would run none.
+"""
 _RECORD_LEASES = 4
 """For how many leases a process keeps a lane while it cannot record a call."""
 _SLOW_KEY = "the key of message {} has a large backlog, which is held so that other keys can pass"
@@ -206,7 +209,7 @@ class InboxWorker(RouteWorker):
         if self._paused:
             lanes = ()
         elif self._leases.reported.get(self.route.name) == Load.STALLED:
-            # Its surplus includes the running lanes, and ends with the stall.
+            # Let only the waiting lanes move, and only while every slot is still stalled.
             if self._leases.surplus and self.load is Load.STALLED:
                 running = {rows[0].lane for _, rows in self._ahead.running.values()}
                 lanes = [lane for lane in lanes if lane in running]
@@ -342,7 +345,7 @@ class InboxWorker(RouteWorker):
             slots=self._capacity,
             limiter=self._limiter,
             acquire_token=self._take_token,
-            slot_is_free=self._extra_runner,
+            extra_runner=self._extra_runner,
         )
         try:
             while ahead.ready and self._may_start():

@@ -115,7 +115,7 @@ class Subscription:
             )
         finally:
             stopping.cancel()
-            cancel_until_done(receiving, spare=lambda: self._ending)
+            cancel_until_done(receiving, is_cleaning_up=lambda: self._ending)
             await asyncio.wait((receiving,))
         reason = state.ended.result() if state.ended.done() else None
         error = None if receiving.cancelled() else receiving.exception()

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal.clock import span_micros
 from postroom._internal.positions import POSITIONS_KEPT
+from postroom._internal.pruning import IDLE_INTERVALS
 from postroom.message import State
 from postroom.store import Query, consumer_of
 
@@ -128,10 +129,6 @@ class Cutoffs:
         if isinstance(self.inbox_before, Mapping):
             return sorted(self.inbox_before.items())
         return [] if self.inbox_before is None else [(one, self.inbox_before) for one in consumers]
-
-
-IDLE_INTERVALS = 100
-"""The number of intervals in a retention window; those with an idle consumer do not count."""
 
 
 def idle_interval(window: timedelta) -> int:

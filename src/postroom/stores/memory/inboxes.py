@@ -3,8 +3,9 @@
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
+from postroom._internal.pruning import IDLE_INTERVALS
 from postroom.store import InboxStatus, RelayStatus, inbox_route
-from postroom.stores.actions import IDLE_INTERVALS, Cutoffs, idle_interval
+from postroom.stores.actions import Cutoffs, idle_interval
 from postroom.stores.memory.tables import Mark
 from postroom.stores.rows import is_served
 

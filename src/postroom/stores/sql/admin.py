@@ -7,9 +7,10 @@ from typing import Any
 
 from postroom._internal.browsing import Participants
 from postroom._internal.clock import nearest_moment
+from postroom._internal.pruning import IDLE_INTERVALS
 from postroom.message import Entry, State
 from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats, consumer_of
-from postroom.stores.actions import IDLE_INTERVALS, Action, audit_detail, idle_interval
+from postroom.stores.actions import Action, audit_detail, idle_interval
 from postroom.stores.rows import entry_of, inbox_status, micros, record_of
 from postroom.stores.sql import positions
 from postroom.stores.sql.dialect import Dialect, Match, Transaction

@@ -137,7 +137,7 @@ class PruningTests(StoreHooks):
 
     async def test_a_replayed_row_keeps_its_position_until_it_is_pruned(self, stage: Stage) -> None:
         if not isinstance(store := stage.store, Positioned):
-            pytest.skip("the store records no positions")
+            pytest.skip("optional for third-party drivers: the positions of replayed rows")
         lanes, sent = await stage.lease(), Query(states=[State.SENT])
         await stage.put(*(message(name, "k") for name in "abc"))
         original = [row.seq for row in await store.ordered_rows(Query(key="k"), limit=9)]
@@ -171,7 +171,7 @@ class PruningTests(StoreHooks):
 
     async def test_versions_are_pruned_without_inbox_rows(self, stage: Stage) -> None:
         if not isinstance(store := stage.store, VersionAges):
-            pytest.skip("the store does not tell the age of versions")
+            pytest.skip("optional for third-party drivers: the ages of key versions")
         async with stage.hooks.transaction(store) as run:
             await run(store.start("mail", "1", 1, most=1))
             for key in range(102):
