@@ -37,7 +37,7 @@ PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
 
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
-SOAK_PARTS   := static sweep lab tests
+SOAK_PARTS   := static sweep tests lab
 PYTHONS      := python3.12 python3.13 python3.14
 MATRIX_PARTS := $(PYTHONS) lowest rabbitmq4 fuzz
 SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),$(SOAK_PARTS))
