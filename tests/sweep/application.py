@@ -3,13 +3,14 @@
 import asyncio
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
+from unittest.mock import patch
 
 from sqlalchemy.util import await_only
 
-from postroom import Postroom, Settings
+from postroom import Outboxes, Postroom, Settings, TenantConsumer
 from postroom.connections.at_once import at_once
 from postroom.consumer import Consumer, IgnoreStale, ParkGaps
-from postroom.consumer.handlers import Handlers
 from postroom.message import message
 from postroom.relay import RelayOptions
 from postroom.retry import Backoff, RetryAfter, RetryPolicy
@@ -41,19 +42,52 @@ class IgnoredError(Exception):
     pass
 
 
-def create_app(world, observers=()):
-    """Return the application of one process."""
-    plan = world.plan
+def create_service(world, observers):
+    """Return what one process runs."""
+    if None in world.tenants:
+        return create_app(world.tenants[None], observers)
+
+    def store_of(settings):
+        return world.tenants[settings.outbox_name].database.store()
+
+    settings = _settings(world.plan, outboxes=dict.fromkeys(world.tenants, "memory:"))
+    with patch("postroom.outboxes.outboxes.store_of", store_of):
+        outboxes = Outboxes(settings, broker=world.broker, observers=observers)
+    for name in outboxes:
+        outboxes[name].health._elapsed = world.clock.elapsed
+    for plan in world.plan.consumers:
+        outboxes.add_consumer(_tenant_consumer(world, plan, outboxes.routes))
+    return outboxes
+
+
+def create_app(tenant, observers=()):
+    """Return an application on the tenant's database alone."""
+    world = tenant.world
+    settings = _settings(world.plan, store="memory:", outbox_name=tenant.name)
+    store = tenant.database.store()
+    app = Postroom(settings, store=store, broker=world.broker, observers=observers)
+    app.health._elapsed = world.clock.elapsed
+    for plan in world.plan.consumers:
+        if tenant.name is None:
+            declare = partial(Consumer, begin=tenant.database.begin, store=store)
+            app.add_consumer(_consumer(world, plan, app.routes, declare))
+        else:
+            app.add_consumer(_tenant_consumer(world, plan, app.routes).for_outbox(app))
+    return app
+
+
+def _settings(plan, **settings):
     relay = RelayOptions(
-        lease=3 * _THIRD, renewal=_THIRD, publish_timeout=_THIRD, poll=_THIRD, sweep=_THIRD
+        lease=LEASE,
+        renewal=_THIRD,
+        share=_THIRD,
+        publish_timeout=_THIRD,
+        poll=LEASE,
+        sweep=LEASE,
+        **plan.relay,
     )
     routes = (*(_route(plan, name) for name in plan.routes), Route(consumers=(LEDGER,)))
-    settings = Settings(store="memory:", routes=routes, relay=relay, outbox_name=plan.tenant)
-    app = Postroom(settings, store=world.database.store(), broker=world.broker, observers=observers)
-    app.health._elapsed = world.clock.elapsed
-    for consumer in plan.consumers:
-        app.add_consumer(_consumer(world, app, consumer))
-    return app
+    return Settings(routes=routes, relay=relay, **settings)
 
 
 def _route(plan, name):
@@ -64,12 +98,17 @@ def _route(plan, name):
         types=(name,),
         consumers=() if kind == "broker" else readers,
         publish=kind == "both",
-        per_outbox=plan.tenant is not None and kind != "local",
+        per_outbox=None not in plan.tenants and kind != "local",
         retry=RetryPolicy(max_attempts=99, backoff=_BACKOFF),
     )
 
 
-def _consumer(world, app, plan):
+def _tenant_consumer(world, plan, routes):
+    declare = partial(TenantConsumer, begin_for=lambda name: world.tenants[name].database.begin)
+    return _consumer(world, plan, routes, declare)
+
+
+def _consumer(world, plan, routes, declare):
     options = dict(plan.options)
     options["versions"] = _VERSIONS.get(options["versions"])
     options["rate_limit"] = options["rate_limit"] and f"{options['rate_limit']}/s"
@@ -77,21 +116,16 @@ def _consumer(world, app, plan):
     if plan.handler["transaction"] and not (world.plan.is_async and world.in_memory):
         # Interrupting such a transaction needs a real thread, or closes the shared connection.
         options["timeout"] = handler_options["timeout"] = None
-    tenant = world.plan.tenant
-    consumer = Consumer(
+    consumer = declare(
         plan.name,
-        begin=world.database.begin,
-        store=app.store,
         broker=None if world.plan.routes[plan.route] == "local" else "default",
-        routes=app.routes,
+        routes=routes,
         retry=RetryPolicy(max_attempts=4, backoff=_BACKOFF),
         errors={IgnoredError: "ignore"},
         probe=_BACKOFF,
         lease=LEASE,
         poll=_THIRD,
         clock=world.clock,
-        tenant=tenant,
-        handlers=Handlers().of_tenant(tenant) if tenant else Handlers(),
         **options,
     )
     handler = _Handler(world, plan)
@@ -113,7 +147,7 @@ class _Handler:
     def __init__(self, world, plan):
         self._world = world
         self._plan = plan
-        self._last_transaction = None
+        self._last_transactions = {}
 
     async def handle_batch(self, orders, batch):
         for order, context in zip(orders, batch.each, strict=True):
@@ -121,29 +155,32 @@ class _Handler:
 
     async def handle(self, order, context):
         world = self._world
+        tenant = world.tenants[context.tenant]
         run = Run(context.consumer, order.label, process.get(), world.clock.elapsed())
         if self._plan.handler["transaction"]:
-            run.continues_batch = self._last_transaction == world.database.transactions
-            self._last_transaction = world.database.transactions
-        world.journal.runs.append(run)
+            run.continues_batch = (
+                self._last_transactions.get(tenant) == tenant.database.transactions
+            )
+            self._last_transactions[tenant] = tenant.database.transactions
+        tenant.journal.runs.append(run)
         try:
             writing = context.put(Effect(context.consumer, order.label))
-            put = world.journal.puts.get(context.message.id)
+            put = tenant.journal.puts.get(context.message.id)
             if world.plan.is_async:
                 await writing
-                await self._behave(put)
+                await self._behave(tenant, put)
             else:
-                await_only(self._behave(put))
+                await_only(self._behave(tenant, put))
         finally:
             run.ended = min(run.ended, world.clock.elapsed())
 
-    async def _behave(self, put):
+    async def _behave(self, tenant, put):
         world = self._world
         if put is None or put.consumer != self._plan.name:
             return
-        behaviour = "works" if put.label in world.fixed else put.behaviour
+        behaviour = "works" if put.label in tenant.fixed else put.behaviour
         if behaviour not in {"fails", "kills", "ignored"}:
-            world.fixed.add(put.label)
+            tenant.fixed.add(put.label)
         seconds = 11 if behaviour == "hangs-once" else put.seconds
         # On a database, an open transaction also keeps the leases from being renewed.
         must_be_short = self._plan.handler["transaction"] and not world.in_memory
@@ -156,5 +193,5 @@ class _Handler:
             case "ignored":
                 raise IgnoredError
             case "kills" | "kills-once":
-                world.journal.crashes.append(((put.consumer, put.label), world.clock.elapsed()))
+                world.crashes.append(((put.consumer, put.label), world.clock.elapsed()))
                 await world.processes.kill_current()

@@ -3,11 +3,12 @@
 import asyncio
 import sqlite3
 import threading
-from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, nullcontext
 from copy import copy
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from unittest.mock import patch
 
 import asyncmy
 import asyncpg
@@ -35,7 +36,22 @@ _POSTGRESQL_ERRORS = {
 }
 
 
-class Memory(ExitStack):
+class _Backend(ExitStack):
+    def __init__(self):
+        super().__init__()
+        self._databases = [self]
+
+    def databases(self, count):
+        """Return this many separate databases of its kind."""
+        while len(self._databases) < count:
+            self._databases.append(self.enter_context(type(self)()))
+        return self._databases[:count]
+
+    def with_lanes(self, _count):
+        return nullcontext()
+
+
+class Memory(_Backend):
     """The fastest one; unlike the others, its store can work during a handler's transaction."""
 
     errors = _POSTGRESQL_ERRORS
@@ -45,6 +61,15 @@ class Memory(ExitStack):
         self.store = MemoryStore(clock=clock)
         self.begin = self.begin_async = self.store.begin
         return self.store
+
+    @contextmanager
+    def with_lanes(self, count):
+        """With fewer lanes, keys share a lane more often, and renewals are cheaper."""
+        modules = ("lane", "stores.balancing", "stores.memory.leases", "consumer.inbox_worker")
+        with ExitStack() as stack:
+            for module in modules:
+                stack.enter_context(patch(f"postroom.{module}.LANES", count))
+            yield
 
     def back_up(self):
         """Return a function that restores the current contents."""
@@ -59,7 +84,7 @@ class Memory(ExitStack):
         return work
 
 
-class _Real(ExitStack):
+class _Real(_Backend):
     """Does its I/O on a second event loop, while the first one and its clock stand still."""
 
     def __enter__(self):

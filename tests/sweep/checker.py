@@ -10,8 +10,13 @@ _STANDSTILL = 30
 _IDLE_SAMPLES = 5
 
 
-def problems_in(plan, journal):
+def problems_in(plan, journals):
     """Yield each violation as `kind: detail`."""
+    for journal in journals:
+        yield from _problems_of_tenant(plan, journal)
+
+
+def _problems_of_tenant(plan, journal):
     yield from (f"error: {error}" for error in journal.errors)
     left = journal.samples[-1].unfinished
     if left:

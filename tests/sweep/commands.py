@@ -7,7 +7,6 @@ from datetime import timedelta
 from postroom.errors import BrokerError, DuplicateRisk, MessageNotFound, StoreError
 from postroom.message import State
 from postroom.operations import Operations, Selection
-from tests.sweep.application import create_app
 from tests.sweep.faults import process
 from tests.sweep.journal import Pause
 
@@ -16,12 +15,13 @@ _ORDER_WARNINGS = {"out_of_order", "overtakes_dead", "unordered_mode"}
 
 
 class Operator:
-    def __init__(self, world, archive):
-        self._world = world
-        self._journal = world.journal
-        self._archive = None if world.in_memory else archive
-        self._operations = Operations(create_app(world))
-        self._plans = {consumer.name: consumer for consumer in world.plan.consumers}
+    def __init__(self, tenant, app, archive):
+        self._tenant = tenant
+        self._trace = tenant.world.trace
+        self._journal = tenant.journal
+        self._archive = None if tenant.world.in_memory else archive
+        self._operations = Operations(app)
+        self._plans = {consumer.name: consumer for consumer in tenant.plan.consumers}
         self.lock = asyncio.Lock()
         """Held during each command."""
 
@@ -33,7 +33,7 @@ class Operator:
             try:
                 yield self._operations
             except (StoreError, BrokerError, DuplicateRisk, MessageNotFound) as error:
-                self._world.trace("REFUSED", repr(error))
+                self._trace("REFUSED", repr(error))
             finally:
                 process.reset(token)
 
@@ -44,32 +44,32 @@ class Operator:
 
     def _read_warnings(self, result, pairs):
         codes = {notice.code for notice in result.warnings}
-        self._world.trace("RESULT", sorted(pairs), sorted(codes))
+        self._trace("RESULT", sorted(pairs), sorted(codes))
         if codes & _ORDER_WARNINGS:
             self._journal.unordered |= pairs
 
     async def pause(self, consumer, seconds, whole_route):
-        world = self._world
+        tenant = self._tenant
         route = self._plans[consumer].route
-        if whole_route and world.plan.routes[route] != "local":
+        if whole_route and tenant.plan.routes[route] != "local":
             target = {"route": route}
         else:
             target = {"consumer": consumer}
         async with self._command() as operations:
             await operations.pause(**target, actor=_ACTOR)
             if "consumer" in target:
-                self._journal.pauses.append(Pause(consumer, None, world.clock.elapsed()))
+                self._journal.pauses.append(Pause(consumer, None, tenant.clock.elapsed()))
         await asyncio.sleep(seconds)
         await self._resume(**target)
 
     async def resume_all(self):
-        for pause in await self._world.store.pauses():
+        for pause in await self._tenant.store.pauses():
             consumer = pause.route.partition("inbox:")[2]
             await (self._resume(consumer) if consumer else self._resume(route=pause.route))
 
     async def _resume(self, consumer=None, route=None):
         async with self._command() as operations:
-            self._world.end_pauses(consumer, None)
+            self._tenant.end_pauses(consumer, None)
             await operations.resume(consumer, route=route, actor=_ACTOR)
 
     async def retry_waiting(self, consumer):
@@ -79,12 +79,12 @@ class Operator:
     async def replay_dead(self, consumer, *, by_token=False):
         """Fix the handler for the dead letters, and replay them."""
         async with self._command() as operations:
-            if not (ids := await self._world.dead_ids(consumer)):
+            if not (ids := await self._tenant.dead_ids(consumer)):
                 return
-            pairs = self._world.pairs(ids, consumer)
+            pairs = self._tenant.pairs(ids, consumer)
             for put in map(self._journal.puts.get, ids):
                 if put.consumer == consumer:
-                    self._world.fixed.add(put.label)
+                    self._tenant.fixed.add(put.label)
             selection = Selection(consumer=consumer, ids=ids)
             try:
                 if by_token:
@@ -99,15 +99,15 @@ class Operator:
 
     async def discard_dead(self, consumer):
         async with self._command() as operations:
-            if ids := (await self._world.dead_ids(consumer))[:1]:
-                self._give_up(self._world.pairs(ids, consumer))
+            if ids := (await self._tenant.dead_ids(consumer))[:1]:
+                self._give_up(self._tenant.pairs(ids, consumer))
                 selection = Selection(consumer=consumer, ids=ids)
                 await operations.discard_dead(selection).apply(actor=_ACTOR)
 
     async def discard_waiting(self, consumer):
         async with self._command() as operations:
-            if ids := (await self._world.stored_ids(consumer, State.WAITING, State.HELD))[:1]:
-                self._give_up(self._world.pairs(ids, consumer))
+            if ids := (await self._tenant.stored_ids(consumer, State.WAITING, State.HELD))[:1]:
+                self._give_up(self._tenant.pairs(ids, consumer))
                 selection = Selection(consumer=consumer, ids=ids)
                 await operations.discard_waiting(selection).apply(actor=_ACTOR)
 
@@ -117,16 +117,16 @@ class Operator:
 
     async def release(self, consumer):
         async with self._command() as operations:
-            if ids := await self._world.stored_ids(consumer, State.DEAD):
-                self._journal.unordered |= self._world.pairs(ids, consumer)
+            if ids := await self._tenant.stored_ids(consumer, State.DEAD):
+                self._journal.unordered |= self._tenant.pairs(ids, consumer)
                 await operations.release(Selection(consumer=consumer, ids=ids)).apply(actor=_ACTOR)
 
     async def replay_sent(self, position, count):
         async with self._command() as operations:
-            published = dict.fromkeys(message.id for message in self._world.broker.published)
+            published = dict.fromkeys(message.id for message in self._tenant.published())
             if not (ids := from_position(list(published), position)[:count]):
                 return
-            self._world.note_resent(ids)
+            self._tenant.note_resent(ids)
             selection = Selection(ids=ids)
             try:
                 await operations.replay_sent(selection).apply(actor=_ACTOR)
@@ -135,9 +135,9 @@ class Operator:
 
     async def reprocess(self, consumer, position):
         async with self._command() as operations:
-            handled = await self._world.stored_ids(consumer, State.SENT)
+            handled = await self._tenant.stored_ids(consumer, State.SENT)
             if ids := from_position(handled, position)[:1]:
-                self._journal.reprocessed.update(self._world.pairs(ids, consumer))
+                self._journal.reprocessed.update(self._tenant.pairs(ids, consumer))
                 selection = Selection(consumer=consumer, ids=ids)
                 await operations.reprocess(selection).apply(actor=_ACTOR)
 
@@ -145,9 +145,9 @@ class Operator:
         """Prune by the retention; then by this age, if no duplicate can be on its way."""
         async with self._command() as operations:
             await operations.prune().apply(actor=_ACTOR)
-            if not await self._world.wait_until_quiet():
+            if not await self._tenant.wait_until_quiet():
                 return
-            self._world.note_pruned()
+            self._tenant.note_pruned()
             age = timedelta(seconds=seconds)
             prune = operations.prune(
                 sent_older_than=age, inbox_older_than=age, archive=self._archive
@@ -160,7 +160,7 @@ class Operator:
                 await operations.erase(f"key-{key}", unsent=unsent).apply(actor=_ACTOR)
             finally:
                 puts = self._journal.puts
-                self._give_up(self._world.pairs(i for i in puts if puts[i].key == f"key-{key}"))
+                self._give_up(self._tenant.pairs(i for i in puts if puts[i].key == f"key-{key}"))
 
     async def reconcile(self, *, is_drained=False):
         journal = self._journal

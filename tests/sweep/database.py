@@ -46,6 +46,8 @@ class FaultyDatabase:
         """How many have begun."""
         self._open_blocks = {}
         """By process: the context manager of its open transaction."""
+        self._connection = None
+        """That of the latest transaction."""
         self._waiters = []
         self._subjects = {}
         """The first message id of each statement, and the statement, to keep its `id` in use."""
@@ -120,7 +122,8 @@ class FaultyDatabase:
             block = backend.begin_async() if self._is_async else Awaited(backend.begin())
             self._open_blocks[process.get()] = block
             self.transactions += 1
-            return await self._perform(block.__aenter__())
+            self._connection = await self._perform(block.__aenter__())
+            return self._connection
 
         async def commit():
             block = self._open_blocks.pop(process.get())
@@ -164,22 +167,30 @@ class FaultyDatabase:
             lasting_effect=False,
         )
 
-    @contextmanager
-    def intercepting(self):
-        """Intercept the statements that Postroom runs on any connection."""
-        original = clients._client
 
-        def wrapped(cls):
-            client = original(cls)
-            awaited = client.awaited() if isinstance(client, clients.SyncClient) else client
-            run = partial(self._run, awaited)
-            if not self._is_async:
-                return client._replace(run=lambda *args: await_only(run(*args)))
-            return awaited._replace(
-                run=run, require=lambda connection: self._perform(awaited.require(connection))
-            )
+@contextmanager
+def intercepting(*databases):
+    """Intercept the statements that Postroom runs on any connection."""
+    original = clients._client
 
-        for cached in (clients.sync_client, clients.async_client, _awaited):
-            cached.cache_clear()
-        with patch.object(clients, "_client", wrapped):
-            yield
+    def database_of(connection):
+        return next((other for other in databases if other._connection is connection), databases[0])
+
+    def wrapped(cls):
+        client = original(cls)
+        awaited = client.awaited() if isinstance(client, clients.SyncClient) else client
+
+        def run(connection, statement):
+            return database_of(connection)._run(awaited, connection, statement)
+
+        def require(connection):
+            return database_of(connection)._perform(awaited.require(connection))
+
+        if databases[0]._is_async:
+            return awaited._replace(run=run, require=require)
+        return client._replace(run=lambda *args: await_only(run(*args)))
+
+    for cached in (clients.sync_client, clients.async_client, _awaited):
+        cached.cache_clear()
+    with patch.object(clients, "_client", wrapped):
+        yield

@@ -4,7 +4,7 @@ Each seed enables only some actions and handler behaviours, so that rare combina
 """
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 CONSUMER_OPTIONS = {
@@ -21,6 +21,7 @@ CONSUMER_OPTIONS = {
     "confirm_commits": (None, True, False),
     "rate_limit": (None, 2, 5),
 }
+RELAY_OPTIONS = {"batch": (500, 1, 4), "overlap": (2, 1)}
 HANDLER_OPTIONS = {"transaction": (True, False), "inbox": (True, False), "timeout": (None, 8)}
 """The first value of each option is its default, and is chosen more often."""
 BEHAVIOURS = ("fails-once", "fails", "retry-after", "ignored", "hangs-once", "kills-once", "kills")
@@ -32,10 +33,12 @@ COMMANDS = (
 _THEMES = (
     ("kill", "freeze", "restart", "fail", "pause"),
     ("kills", "kills-once", "pause"),
-    ("pause", "purge", "replay_sent", "duplicate", "prune", "reconcile"),
+    ("pause", "purge", "replay_sent", "reconcile"),
+    ("prune", "replay_sent", "duplicate", "purge"),
     ("fails", "fails-once", "retry-after", "fail", "replay_dead", "retry_waiting", "duplicate"),
 )
 """Actions and behaviours that affect each other; a seed takes most of one group."""
+_SIZES = (1, 1, 1, 1, 2, 2, 2, 3)
 _CALLS = (
     *("begin", "commit", "commit", "sql.mark", "sql.keep", "sql.start", "sql.insert"),
     *("store.lease", "store.read", "store.settle", "store.settle", "store.hold", "store.sweep"),
@@ -59,16 +62,21 @@ class Plan:
     is_async: bool
     holds_keys: bool
     """Whether the broker delivers a key's next message only after the previous one has ended."""
-    tenant: str | None
     routes: dict
     """By name: `broker`, `local` or `both`."""
     consumers: list
+    tenants: tuple = (None,)
+    """Their names; None stands for a single outbox."""
+    relay: dict = field(default_factory=dict)
+    lanes: int = 64
+    """Applies to the memory store."""
 
 
 class Step(NamedTuple):
     at: float
     action: str
     arguments: dict
+    tenant: str | None = None
 
 
 def generate(seed):
@@ -79,33 +87,51 @@ def generate(seed):
     actions = [name for name in (*FAULTS, *COMMANDS) if name in theme or rng.random() < 0.08]
     behaviours = [name for name in BEHAVIOURS if name in theme or rng.random() < 0.1]
     behaviours += ["works"] * rng.randint(1, 3)
-    length = rng.choice((3, 10, 30))
-    steps = [
-        Step(round(rng.uniform(0, length), 2), "put", _put(rng, plan, behaviours))
-        for _ in range(rng.randint(2, 7))
-    ]
+    length = rng.choice((1, 3, 10, 20))
+    steps = []
+    for _ in range(rng.randint(1, 6)):
+        at = round(rng.uniform(0, length), 2)
+        steps.append(Step(at, "put", _put(rng, plan, behaviours), rng.choice(plan.tenants)))
+    actions = [name for name in actions for _ in range(rng.randint(1, 6 if name == "fail" else 3))]
+    rng.shuffle(actions)
     for action in actions:
-        for _ in range(rng.randint(1, 6 if action == "fail" else 3)):
-            at = rng.choice(steps).at + rng.choice((0.05, 1, 10)) * rng.uniform(-0.3, 1.5)
-            steps.append(Step(round(max(at, 0), 2), action, _arguments(rng, plan, action)))
-    return plan, sorted(steps, key=lambda step: step.at)
+        anchor = rng.choice((steps[-1], rng.choice(steps)))
+        steps.append(_step_near(anchor, rng, plan, action))
+    steps.sort(key=lambda step: step.at)
+    shift = max(-steps[0].at, 0)
+    return plan, [step._replace(at=round(step.at + shift, 2)) for step in steps]
+
+
+def _step_near(anchor, rng, plan, action):
+    """Return a step that is likely to meet the anchor: close in time, and on the same consumer."""
+    at = anchor.at + rng.choice((0.05, 1, 1, 10)) * rng.uniform(-0.3, 1.5)
+    consumer = anchor.arguments.get("consumer")
+    if consumer is None or rng.random() < 0.2:
+        consumer = rng.choice(plan.consumers).name
+    arguments = _arguments(rng, plan, action, consumer)
+    if action in {"pause", "fail"} and rng.random() < 0.5:
+        at = anchor.at - arguments["seconds"] * rng.random()  # it is in effect at the anchor
+    return Step(at, action, arguments, anchor.tenant)
 
 
 def _plan(rng):
     holds_keys = rng.random() < 0.5
     routes = {name: rng.choice(("broker", "broker", "local", "both")) for name in ("r0", "r1")}
+    tenants = rng.choice([(None,)] * 5 + [("acme", "globex")])
     consumers = []
-    for number in range(rng.choice((1, 1, 2, 2, 3))):
+    for number in range(rng.choice(_SIZES)):
         route = rng.choice(list(routes))
-        may_use_broker_mode = holds_keys and routes[route] == "broker"
+        may_use_broker_mode = holds_keys and routes[route] == "broker" and None in tenants
         consumers.append(_consumer(rng, f"c{number}", route, may_use_broker_mode))
     return Plan(
-        processes=rng.choice((1, 1, 2, 2, 3)),
+        processes=rng.choice(_SIZES),
         is_async=rng.random() < 0.5,
         holds_keys=holds_keys,
-        tenant=rng.choice((None, None, "acme")),
         routes={consumer.route: routes[consumer.route] for consumer in consumers},
         consumers=consumers,
+        tenants=tenants,
+        relay=_choose(rng, RELAY_OPTIONS),
+        lanes=rng.choice((3, 3, 3, 3, 8, 8, 8, 64)),
     )
 
 
@@ -134,21 +160,23 @@ def _choose(rng, options):
 
 def _put(rng, plan, behaviours):
     """The behaviour applies to one of the messages, and the duration to all, in one consumer."""
-    count = rng.choice((1, 1, 3, 3, 3, 6, 6, 30))
+    consumer = rng.choice(plan.consumers)
+    is_stream = rng.random() < (0.15 if consumer.options["rate_limit"] else 0.03)
+    count = 30 if is_stream else rng.choice((1, 1, 3, 3, 3, 6))
     return {
-        "consumer": rng.choice(plan.consumers).name,
+        "consumer": consumer.name,
         "count": count,
-        "interval": 0.2 if count == 30 else rng.choice((0, 0, 0.2)),
+        "interval": 0.2 if is_stream else rng.choice((0, 0, 0.2)),
         "keys": rng.choice(("a", "a", "b", "ab", "abcdef", "")),
         "behaviour": (rng.randrange(count), rng.choice(behaviours)),
-        "seconds": 0.01 if count == 30 else rng.choice((0.01, 0.01, 0.01, 0.4, 3, 7)),
+        "seconds": 0.01 if is_stream else rng.choice((0, 0, 0.01, 0.01, 0.4, 0.4, 3, 7)),
         "variant": rng.choice(("plain",) * 6 + ("expiring", "expiring", "scheduled", "rollback")),
     }
 
 
-def _arguments(rng, plan, action):
+def _arguments(rng, plan, action, consumer_name):
     process = {"number": rng.randrange(plan.processes), "seconds": rng.choice((1.1, 4, 14))}
-    consumer = {"consumer": rng.choice(plan.consumers).name}
+    consumer = {"consumer": consumer_name}
     seconds = {"seconds": rng.choice((3, 12))}
     message = {"position": round(rng.random(), 2)}
     return {

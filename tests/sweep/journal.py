@@ -1,4 +1,4 @@
-"""What happened in one history, as plain data for the checker. Times are seconds from its start."""
+"""What happened to one tenant, as plain data for the checker. Times are seconds from the start."""
 
 import math
 from collections import Counter

@@ -7,7 +7,7 @@ import sys
 import time
 from collections import deque
 from contextlib import ExitStack, contextmanager
-from datetime import datetime
+from datetime import datetime, timedelta
 from secrets import token_hex
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -28,6 +28,7 @@ _PATCHED = tuple(
         "message",
         "observe",
         "operations",
+        "outboxes",
         "relay",
     )
 )
@@ -36,6 +37,19 @@ _TICK = 0.00001
 
 
 class LoopClock(ManualClock):
+    """Counts in floats, because the loop reads and advances it at every turn."""
+
+    _seconds = 0.0
+
+    def now(self):
+        return self._now + timedelta(0, self._seconds)
+
+    def elapsed(self):
+        return self._seconds
+
+    def advance(self, by):
+        self._seconds += by
+
     async def sleep(self, seconds):
         await asyncio.sleep(seconds)
 

@@ -2,15 +2,16 @@
 
 import asyncio
 import re
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from itertools import count
 
-from postroom import Postroom, events
-from tests.sweep.application import create_app
+from postroom import Outboxes, Postroom, events
+from tests.sweep.application import create_service
 from tests.sweep.faults import process
 from tests.sweep.journal import Pause
 
+_REFUSAL = re.compile("injected (refusal|AUTH)")
 _HEARTBEAT_TIMEOUT = 5
 """Seconds after which the broker disconnects a frozen process."""
 
@@ -18,7 +19,7 @@ _HEARTBEAT_TIMEOUT = 5
 @dataclass
 class _Process:
     name: str
-    app: Postroom
+    app: Postroom | Outboxes
     stop: asyncio.Event = field(default_factory=asyncio.Event)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     is_frozen: bool = False
@@ -33,13 +34,12 @@ class _Process:
 class Processes:
     def __init__(self, world):
         self._world = world
-        self._journal = world.journal
         self._current = {}
         """By number; each restart gets a new name."""
 
     async def supervise(self, number):
         for generation in count():
-            app = create_app(self._world, [self._observe])
+            app = create_service(self._world, [self._observe])
             started = self._current[number] = _Process(f"p{number}.{generation}", app)
             self._world.start(self._serve(started))
             await started.ended.wait()
@@ -68,7 +68,9 @@ class Processes:
         world = self._world
         loop = asyncio.get_running_loop()
         # On a database, a frozen statement would be interrupted, which needs a real thread.
-        async with nullcontext() if world.in_memory else world.database.lock:
+        async with AsyncExitStack() as locks:
+            for tenant in () if world.in_memory else world.tenants.values():
+                await locks.enter_async_context(tenant.database.lock)
             target = self._current[number]
         if not target.is_running:
             return
@@ -88,7 +90,7 @@ class Processes:
         target.stop.set()
         began = self._world.clock.elapsed()
         await target.ended.wait()
-        self._journal.faults.append(("restart", began, self._world.clock.elapsed() + seconds))
+        self._world.faults.append(("restart", began, self._world.clock.elapsed() + seconds))
 
     async def _serve(self, started):
         process.set(started.name)
@@ -100,7 +102,7 @@ class Processes:
                     group.create_task(app.run_consumer(consumer, started.stop))
         except* Exception as errors:
             # A refusal at the start means a wrong setup, which ends the process.
-            if not re.search("injected (refusal|AUTH)", repr(errors)):
+            if not _REFUSAL.search(repr(errors)):
                 raise
             self._world.note_fault("kill")
         finally:
@@ -113,18 +115,24 @@ class Processes:
         asyncio.get_running_loop().suspend(target.name)
         target.ended.set()
         self._world.broker.disconnect(target.name)
-        await self._world.database.disconnect(target.name)
-        for period in (*self._journal.runs, *self._journal.pauses):
-            if period.process == target.name:
-                period.ended = min(period.ended, self._world.clock.elapsed())
+        for tenant in self._world.tenants.values():
+            await tenant.database.disconnect(target.name)
+            for period in (*tenant.journal.runs, *tenant.journal.pauses):
+                if period.process == target.name:
+                    period.ended = min(period.ended, self._world.clock.elapsed())
 
     def _observe(self, event):
         world = self._world
         world.trace_event(event)
+        tenant = world.tenants.get(event.outbox)
+        if isinstance(event, events.OutboxFailed):  # it is restarted within the process
+            if not _REFUSAL.search(event.error):
+                world.errors.append(event.error)
+            world.note_fault("kill", event.delay.total_seconds())
         if isinstance(event, events.DeadLettered):
-            world.note_dead(event.consumer, event.message, event.error)
+            tenant.note_dead(event.consumer, event.message, event.error)
         if isinstance(event, events.OperatorPaused | events.OperatorResumed):
             consumer = event.route.removeprefix("inbox:")
-            world.end_pauses(consumer, process.get())
+            tenant.end_pauses(consumer, process.get())
             if isinstance(event, events.OperatorPaused):
-                self._journal.pauses.append(Pause(consumer, process.get(), world.clock.elapsed()))
+                tenant.journal.pauses.append(Pause(consumer, process.get(), world.clock.elapsed()))

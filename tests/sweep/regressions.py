@@ -44,13 +44,11 @@ def pause(at, seconds=20):
 
 def play(consumers, steps, *, route="local", processes=1):
     routes = {plan.route: route for plan in consumers}
-    plan = Plan(
-        processes, is_async=True, holds_keys=True, tenant=None, routes=routes, consumers=consumers
-    )
-    journal = world.play(Memory(), 1, plan, steps, verbose="--trace" in sys.argv)
-    problems = list(checker.problems_in(plan, journal))
+    plan = Plan(processes, is_async=True, holds_keys=True, routes=routes, consumers=consumers)
+    journals = world.play(Memory(), 1, plan, steps, verbose="--trace" in sys.argv)
+    problems = list(checker.problems_in(plan, journals))
     assert not problems, problems[:3]
-    return journal
+    return journals[0]
 
 
 def first_start(journal, label):

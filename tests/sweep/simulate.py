@@ -1,6 +1,7 @@
 """The simulation: play random histories of whole deployments, and check the guarantees."""
 
 import argparse
+import gc
 import time
 
 from tests.sweep import checker, history, world
@@ -39,8 +40,8 @@ def _check(backend, seed, options):
 
     def problems_of(numbers, *, verbose=False):
         chosen = [steps[number] for number in numbers]
-        journal = world.play(backend, seed, plan, chosen, verbose=verbose)
-        problems = list(checker.problems_in(plan, journal))
+        journals = world.play(backend, seed, plan, chosen, verbose=verbose)
+        problems = list(checker.problems_in(plan, journals))
         return {problem.partition(":")[0]: problem for problem in reversed(problems)}
 
     numbers = options.steps or list(range(len(steps)))
@@ -61,6 +62,8 @@ def main():
     options = _arguments()
     played = failed = 0
     with BACKENDS[options.store]() as backend:
+        gc.freeze()
+        gc.set_threshold(200_000)  # frequent collections took a tenth of the time
         began = time.monotonic()
         while played < options.count and (options.keep_going or not failed):
             failed += not _check(backend, options.seed + played, options)

@@ -20,6 +20,10 @@ from tests.sweep.test_sweep import DATABASES
 
 FIXED_SEEDS = range(1, 21)
 NOT_VARIED = {
+    "begin": "is the database",
+    "store": "is the database",
+    "tenant": "is set by TenantConsumer",
+    "handlers": "is set by TenantConsumer",
     "ids": "needs the messages of another system",
     "idle_poll": "applies only to a shared pool",
     "limits": "is set by the application",

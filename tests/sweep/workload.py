@@ -21,7 +21,7 @@ from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
 from postroom.store import Addressed, Query, inbox_route
 from tests.sweep.broker import FaultyBroker
-from tests.sweep.database import FaultyDatabase
+from tests.sweep.database import FaultyDatabase, intercepting
 from tests.sweep.faults import Injector, process
 from tests.sweep.loop import LoopClock, virtual_time
 
@@ -67,7 +67,7 @@ def run(backend, setup, seed, fault=None, *, verbose=False):
     clock = LoopClock()
     workload = Workload(backend, clock, setup, fault, verbose)
     try:
-        with workload.database.intercepting(), virtual_time(clock, seed) as runner:
+        with intercepting(workload.database), virtual_time(clock, seed) as runner:
             runner.run(workload.run())
     finally:
         backend.finish()

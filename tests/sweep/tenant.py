@@ -1,0 +1,259 @@
+"""One database of a deployment, with its producer, its operator and its journal."""
+
+import asyncio
+import json
+import math
+from collections import Counter
+from contextlib import suppress
+from datetime import timedelta
+from itertools import cycle, islice
+
+from sqlalchemy.util import greenlet_spawn
+
+from postroom.message import Message, State
+from postroom.store import Query, consumer_of, inbox_route
+from tests.sweep.application import LEDGER, create_app
+from tests.sweep.commands import Operator, from_position
+from tests.sweep.database import FaultyDatabase
+from tests.sweep.history import COMMANDS
+from tests.sweep.journal import Journal, Put, Sample
+
+_ALL = 10_000
+_NO_PROGRESS = 150
+"""Seconds after which work counts as stuck."""
+_UNSENT = Query(states=[state for state in State if state is not State.SENT])
+
+
+class _RollBack(Exception):
+    pass
+
+
+class Tenant:
+    """The name is None in a deployment with a single outbox."""
+
+    def __init__(self, world, name, backend):
+        self.world = world
+        self.name = name
+        self.plan = world.plan
+        self.clock = world.clock
+        self.journal = Journal(faults=world.faults, crashes=world.crashes, errors=world.errors)
+        self.database = FaultyDatabase(
+            backend, backend.open(self.clock), world.injector, is_async=self.plan.is_async
+        )
+        self.store = self.database.store()
+        suffix = f"@{name}" if name else ""
+        self.groups = {consumer.name: consumer.name + suffix for consumer in self.plan.consumers}
+        self.fixed = set()
+        """The labels of the messages whose handler works from now on."""
+        self._backend = backend
+        self._versions = Counter()
+        self._pruned_ids = set()
+
+    def start(self, archive):
+        self._producer = create_app(self)
+        self._operator = Operator(self, self._producer, archive)
+        self.world.start(self._watch())
+
+    def action(self, name):
+        return getattr(self._operator, name) if name in COMMANDS else getattr(self, f"_{name}")
+
+    async def recover(self):
+        """Do what the manual asks after an incident, until only expired messages are dead."""
+        await self._operator.resume_all()
+        if self.journal.purged and await self._drain():
+            await self._operator.reconcile(is_drained=True)
+        replayed = {}
+        while await self._drain():
+            dead = {name: await self.dead_ids(name) for name in self.groups}
+            if dead == replayed or not any(dead.values()):
+                break
+            for name in dead:
+                await self._operator.replay_dead(name)
+            replayed = dead
+
+    # Steps
+
+    async def _put(self, *, consumer, count, interval, keys, behaviour, seconds, variant):
+        route = next(plan.route for plan in self.plan.consumers if plan.name == consumer)
+        special, behaviour = behaviour
+        puts = []
+        for index, key in enumerate(islice(cycle(keys or [None]), count)):
+            own = behaviour if index == special else "works"
+            puts.append(
+                Put(next(self.world.labels), route, key and f"key-{key}", consumer, own, seconds)
+            )
+        for together in [[put] for put in puts] if interval else [puts]:
+            with suppress(_RollBack):
+                await self._commit(together, variant)
+            await asyncio.sleep(interval)
+
+    async def _commit(self, puts, variant):
+        async with self.database.transaction() as connection:
+            versions = self._versions.copy()
+            times, options = self._timing(variant)
+            messages = []
+            for put in puts:
+                versions[put.route, put.key] += 1
+                version = put.key and versions[put.route, put.key]
+                payload = json.dumps({"label": put.label}).encode()
+                messages.append(
+                    Message(
+                        type=put.route, payload=payload, key=put.key, version=version, **options
+                    )
+                )
+            if self.plan.is_async:
+                await self._producer.outbox.put(connection, *messages)
+            else:
+                await greenlet_spawn(self._producer.sync_outbox.put, connection, *messages)
+            if variant == "rollback":
+                raise _RollBack
+            self._versions = versions
+            for put, message in zip(puts, messages, strict=True):
+                self.journal.puts[message.id] = put._replace(**times)
+                self.world.trace("PUT", put.label, put.key, put.behaviour)
+
+    def _timing(self, variant):
+        """Return the times of a put, for the journal and for the message."""
+        elapsed, now = self.clock.elapsed(), self.clock.now()
+        if variant == "scheduled":
+            return {"due_at": elapsed + 5}, {"deliver_at": now + timedelta(seconds=5)}
+        if variant == "expiring":
+            return {"expires_at": elapsed + 1}, {"expires_at": now + timedelta(seconds=1)}
+        return {}, {}
+
+    async def _duplicate(self, position):
+        # A duplicate that arrives after its id was pruned may repeat its effect.
+        recent = [message for message in self.published() if message.id not in self._pruned_ids]
+        if messages := from_position(recent, position)[:3]:
+            self.note_resent(message.id for message in messages)
+            await self.world.broker.publish(messages, timeout=None)
+
+    async def _purge(self, consumer):
+        lost = self.world.broker.purge(self.groups[consumer])
+        self.journal.purged |= self.pairs((message.id for message in lost), consumer)
+
+    async def _restore(self, seconds):
+        """Take a backup; later stop all processes, and restore it."""
+        if not self.world.in_memory:
+            return
+        journal = self.journal
+        async with self._operator.lock:
+            restore = self._backend.back_up()
+            saved = set(journal.puts)
+            await asyncio.sleep(seconds)
+            for number in range(self.plan.processes):
+                await self.world.processes.kill(number, 1)
+            async with self.database.lock:
+                restore()
+        journal.given_up |= self.pairs(journal.puts.keys() - saved)
+        journal.purged |= self.pairs(saved)
+        journal.unordered |= self.pairs(journal.puts)  # the broker is ahead of the database
+
+    # Observation
+
+    def published(self):
+        puts = self.journal.puts
+        return [message for message in self.world.broker.published if message.id in puts]
+
+    async def _watch(self):
+        while True:
+            self.journal.samples.append(await self._sample())
+            await asyncio.sleep(1)
+
+    async def _sample(self):
+        unfinished, has_ready_rows, parked = set(), set(), set()
+        rows = await self.store.find(_UNSENT, limit=_ALL)
+        # A row that waits for a parked version may have arrived before it.
+        for row in sorted(rows, key=lambda row: "waits for version" in (row.error or "")):
+            consumer = consumer_of(row.route)
+            key = row.route, row.message.key
+            if row.state is State.DEAD:
+                self.note_dead(consumer, row.message, row.error)
+                if row.blocks and row.message.key:
+                    parked.add(key)
+            elif consumer != LEDGER and key not in parked:
+                unfinished.add(f"{self.journal.puts[row.message.id].label} in {row.route}")
+                if row.state is State.READY:
+                    has_ready_rows.add(consumer)
+        for letter in await self.world.broker.dead_letters(limit=_ALL):
+            if letter.group in self.groups.values():
+                self.note_dead(letter.group.partition("@")[0], letter.message, letter.reason)
+        for queue in await self.world.broker.queues():
+            size = queue.ready + queue.out + queue.delayed
+            if size and queue.group in self.groups.values():
+                unfinished.add(f"{size} in the queue of {queue.group}")
+        is_healthy = bool(unfinished) and self.world.processes.are_healthy()
+        now = self.clock.elapsed()
+        return Sample(now, frozenset(unfinished), is_healthy, frozenset(has_ready_rows))
+
+    async def _drain(self):
+        """Wait until only dead letters and their parked keys are left; False if work is stuck."""
+        samples = self.journal.samples
+        while True:
+            await asyncio.sleep(1.01)  # on the virtual clock, past the next sample of `_watch`
+            if not samples[-1].unfinished:
+                return True
+            if self.journal.errors:
+                return False
+            if len(samples) > _NO_PROGRESS and all(
+                sample.unfinished == samples[-1].unfinished for sample in samples[-_NO_PROGRESS:]
+            ):
+                return False
+
+    async def wait_until_quiet(self):
+        """Return whether no message has moved for a few seconds; gives up after a while."""
+        quiet_seconds = 0
+        for _ in range(20):
+            published = len(self.published())
+            await asyncio.sleep(1)
+            is_handling = any(run.ended == math.inf for run in self.journal.runs)
+            has_work = (await self._sample()).unfinished or published < len(self.published())
+            is_quiet = not (is_handling or has_work) and self.world.processes.are_running()
+            quiet_seconds = quiet_seconds + 1 if is_quiet else 0
+            if quiet_seconds == 4:
+                return True
+        return False
+
+    async def stored_ids(self, consumer, *states):
+        rows = await self.store.find(Query(route=inbox_route(consumer), states=states), limit=_ALL)
+        return [row.message.id for row in rows]
+
+    async def dead_ids(self, consumer):
+        """Return the consumer's dead letters, except those that expired."""
+        query = Query(route=inbox_route(consumer), states=[State.DEAD])
+        rows = await self.store.find(query, limit=_ALL)
+        letters = await self.world.broker.dead_letters(self.groups[consumer], limit=_ALL)
+        messages = [dead.message for dead in (*rows, *letters)]
+        return sorted({message.id for message in messages if message.expires_at is None})
+
+    # The journal
+
+    def pairs(self, ids, consumer=None):
+        """Return the journal's names for these messages in one consumer, or in all of theirs."""
+        return {
+            (plan.name, put.label)
+            for put in map(self.journal.puts.get, ids)
+            for plan in self.plan.consumers
+            if plan.route == put.route and consumer in {None, plan.name}
+        }
+
+    def note_dead(self, consumer, message, reason):
+        for pair in self.pairs([message.id], consumer):
+            self.journal.dead.setdefault(pair, reason)
+
+    def note_resent(self, ids):
+        """A copy of a lost message arrives at the end of its queue."""
+        self.journal.unordered |= self.pairs(ids) & self.journal.purged
+
+    def note_pruned(self):
+        self._pruned_ids = {message.id for message in self.published()}
+        self.journal.given_up |= self.journal.purged
+
+    def end_pauses(self, consumer, process_name):
+        for pause in self.journal.pauses:
+            if (pause.consumer, pause.process) == (consumer, process_name):
+                pause.ended = min(pause.ended, self.clock.elapsed())
+
+    async def note_effects(self):
+        rows = await self.store.find(Query(route=inbox_route(LEDGER)), limit=_ALL)
+        self.journal.effects = [tuple(json.loads(row.message.payload).values()) for row in rows]
