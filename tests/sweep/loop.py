@@ -142,6 +142,7 @@ class _VirtualLoop(asyncio.SelectorEventLoop):
             for task in tasks:
                 task.cancel()
             await asyncio.sleep(1)
+        self.tasks.clear()
 
     def run_in_executor(self, _executor, function, *args):
         future = self.create_future()

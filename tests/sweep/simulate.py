@@ -41,6 +41,7 @@ def _check(backend, seed, options):
     def problems_of(numbers, *, verbose=False):
         chosen = [steps[number] for number in numbers]
         journals = world.play(backend, seed, plan, chosen, verbose=verbose)
+        gc.collect()
         problems = list(checker.problems_in(plan, journals))
         return {problem.partition(":")[0]: problem for problem in reversed(problems)}
 
@@ -63,7 +64,7 @@ def main():
     played = failed = 0
     with BACKENDS[options.store]() as backend:
         gc.freeze()
-        gc.set_threshold(200_000)  # frequent collections took a tenth of the time
+        gc.disable()  # one collection after each history is cheaper
         began = time.monotonic()
         while played < options.count and (options.keep_going or not failed):
             failed += not _check(backend, options.seed + played, options)
