@@ -7,6 +7,7 @@ from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import count
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -14,7 +15,8 @@ from postroom import Consumer, Message, Postroom, Settings
 from postroom._internal.erasing import Subject
 from postroom.connections import run, sqlite3_transactions
 from postroom.drivers import open_store
-from postroom.errors import DeliveryLost, InvalidOperation, StoreUnavailable
+from postroom.errors import DeliveryLost, InvalidOperation, StoreError, StoreUnavailable
+from postroom.events import DeskActed
 from postroom.lab.servers.postgresql import installed
 from postroom.observe.failures import notes_id
 from postroom.operations import ErasedCounts, Operations, Selection
@@ -350,6 +352,28 @@ async def test_no_trace_is_left_in_the_embedded_broker(embedded, tmp_path):
     (letter,) = await embedded.broker.dead_letters()
     assert letter.reason == "clashes with [erased]"
     assert [record.count for record in await embedded.outbox.store.audit(limit=9)] == [1, 4]
+
+
+async def test_a_broker_change_that_cannot_be_audited_is_a_warning(embedded, monkeypatch):
+    await publish(embedded, message("queued"))
+    monkeypatch.setattr(embedded.outbox.store, "record", AsyncMock(side_effect=StoreError("full")))
+
+    result = await embedded.erase(unsent="discard").apply(actor="ops")
+
+    assert (result.count, result.complete) == (1, True)
+    assert result.warnings[-1].code == "not_audited"
+
+
+async def test_observers_learn_of_the_batches_before_a_failure(site, monkeypatch):
+    await site.outbox.park()
+    monkeypatch.setattr(erase, "_BATCH", 2)
+    fail_second_batch = AsyncMock(side_effect=[2, StoreUnavailable("down")])
+    monkeypatch.setattr(site.outbox.store, "erase_rows", fail_second_batch)
+
+    with pytest.raises(StoreUnavailable):
+        await site.erase(unsent="discard").apply(actor="ops")
+
+    assert [event.count for event in site.events if isinstance(event, DeskActed)] == [2]
 
 
 async def test_queued_messages_are_discarded_only_on_request(embedded):

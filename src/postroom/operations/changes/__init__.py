@@ -1,6 +1,7 @@
 """The one pipeline of all changes: `select`, `guard`, `execute` and `track`.
 
-`change` takes a selection through it, and `exact` a token. `pacing` executes a replay slowly.
+`pipeline` runs the steps for `change`, `prune` and `erase`; `exact` takes a token through them.
+`pacing` executes a replay slowly.
 """
 
 from postroom.operations.changes.change import Change

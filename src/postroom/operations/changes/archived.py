@@ -9,10 +9,8 @@ from itertools import islice
 from pathlib import Path
 
 from postroom._internal.clock import to_micros
-from postroom._internal.observers import Observers
 from postroom._internal.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
-from postroom.events import DeskActed
 from postroom.message import Entry
 from postroom.operations.archive.files import (
     decode_line,
@@ -22,6 +20,7 @@ from postroom.operations.archive.files import (
     read_file,
 )
 from postroom.operations.archive.writing import archivable
+from postroom.operations.changes.execute import announce
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import age_risk, duplicate_window, require_bounds
 from postroom.operations.changes.model import ReplayProgress
@@ -60,8 +59,7 @@ class ArchivePlan:
         store, done = archivable(self.sources.main.store), 0
         async for rows in self.batches():
             done += await store.restore(rows, actor=actor)
-        if done:
-            Observers(self.sources.postroom.observers).emit(DeskActed(action="replay", count=done))
+        announce(self.sources, "replay", done)
         if done < self.count:
             text = f"skipped {counted(self.count - done, 'message')} that the outbox already has"
             self.sources.warnings.append(Notice(code="skipped", message=text))

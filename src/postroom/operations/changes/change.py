@@ -6,10 +6,10 @@ from typing import Protocol
 from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
 from postroom.errors import InvalidOperation
-from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.forecast import ConsumerForecast, Replayed, forecast
 from postroom.operations.changes.guard import enforce
 from postroom.operations.changes.model import ChangeResult, ReplayProgress
+from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.notices import Notice
 from postroom.operations.selection import ALL, Selection, checked_limit
 from postroom.operations.sources import Sources
@@ -41,7 +41,7 @@ class Plan(Protocol):
         ...
 
 
-class Change:
+class Change(Pipeline[Plan, ChangeResult]):
     """A change of messages, made by a method of `Operations`; nothing happens before `apply`.
 
     `preview` and `apply` run the same checks. Before they change anything, they raise
@@ -64,15 +64,10 @@ class Change:
         self._route = selection.route
         self._limit = ALL if limit is None else checked_limit(limit, minimum=0)
         self._allow_duplicates = allow_duplicates
-        self._previewed: Plan | None = None
 
     async def preview(self) -> ChangeResult:
         """Count exactly what `apply` would change now; changes nothing and takes no write lock."""
-        self._previewed = None
-        plan = await self._make_plan(self._limit)
-        await self._guard(plan)
-        self._previewed = plan
-        return self._result(plan, plan.count)
+        return await self._preview()
 
     async def forecast(self) -> Sequence[ConsumerForecast]:
         """Return what each consumer would do with the messages of a replay, sorted by name.
@@ -91,20 +86,21 @@ class Change:
         After a `preview`, it changes at most as many messages as that counted. It commits in
         batches, so a StoreError or BrokerError can leave it partly applied.
         """
-        checked_actor(actor)
-        plan, self._previewed = self._previewed, None
-        if plan is None:
-            plan = await self._make_plan(self._limit)
-        else:
-            await plan.sources.open()  # the outbox may have been closed in between
-            await plan.refresh()
-        await self._guard(plan)
-        return self._result(plan, await plan.run(actor))
+        return await self._apply(actor)
+
+    async def _select(self, previewed: Plan | None, actor: str, *, dry_run: bool) -> Plan:
+        del actor, dry_run
+        if previewed is None:
+            return await self._make_plan(self._limit)
+        await previewed.sources.open()  # the outbox may have been closed in between
+        await previewed.refresh()
+        return previewed
 
     async def _guard(self, plan: Plan) -> None:
         plan.sources.warnings += enforce(await plan.risk(), allow_duplicates=self._allow_duplicates)
 
-    def _result(self, plan: Plan, count: int) -> ChangeResult:
+    async def _execute(self, plan: Plan, actor: str, *, dry_run: bool) -> ChangeResult:
+        count = plan.count if dry_run else await plan.run(actor)
         sources, known = plan.sources, [route.name for route in self._postroom.routes]
         name = self._route
         if not count and name is not None and name not in known and consumer_of(name) is None:

@@ -15,19 +15,18 @@ from typing import Literal, cast
 from postroom._internal.arguments import check_arguments
 from postroom._internal.erasing import ERASED, BrokerCopy, Erasable, ErasableBroker, KeyRow, Subject
 from postroom._internal.external import VERIFIED_ONLY, Replicating
-from postroom._internal.observers import Observers
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
-from postroom.events import DeskActed
 from postroom.message import State
 from postroom.observe.failures import notes_id
 from postroom.operations.archive.files import files_in, folder_of, read_file
-from postroom.operations.changes.execute import checked_actor
+from postroom.operations.changes.execute import announce, audit_broker_change
+from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.notices import Notice, broker_title, counted
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database, Sources
-from postroom.store import AuditWriter, Pausable, Query, Store, driver_of
+from postroom.store import Pausable, Query, Store, driver_of
 
 Unsent = Literal["discard", "keep"]
 
@@ -82,7 +81,7 @@ class EraseResult:
     warnings: Sequence[Notice]
 
 
-class Erasure:
+class Erasure(Pipeline["_Run", EraseResult]):
     """The removal of one key, made by `Operations.erase`; nothing happens before `apply`."""
 
     def __init__(
@@ -113,17 +112,10 @@ class Erasure:
         self._consumers = consumers
         self._outboxes = outboxes or {}
         self._archive = None if archive is None else Path(archive).expanduser()
-        self._previewed_ids: frozenset[str] | None = None
 
     async def preview(self) -> EraseResult:
         """Count what `apply` would remove now; changes nothing and takes no write lock."""
-        self._previewed_ids = None
-        run = await self._select("", dry_run=True)
-        await run.erase_messages()
-        await run.erase_records()
-        self._previewed_ids = run.subject.ids
-        kept = 0 if self._unsent == "discard" else run.unsent + run.queued
-        return run.result(run.unsent, remaining=kept)
+        return await self._preview()
 
     async def apply(self, *, actor: str) -> EraseResult:
         """Erase the key in short transactions, and audit that under `actor`; safe to repeat.
@@ -131,22 +123,9 @@ class Erasure:
         Raises InvalidOperation first if there are unsent messages, and `unsent` was not given.
         After a `preview`, it discards no unsent message that was put since.
         """
-        run = await self._select(checked_actor(actor), dry_run=False)
-        require_choice(unsent := run.unsent, self._unsent)
-        await run.each(partial(run.erase_traces, only_by_id=True))
-        await run.erase_messages()
-        await run.read_messages()
-        left = run.message_ids
-        # `reconcile` still needs the audit records of the messages that are left.
-        run.subject = replace(run.subject, ids=run.subject.ids.difference(left))
-        await run.erase_records()
-        result = run.result(unsent, remaining=len(left))
-        if result.count:
-            Observers(self._postroom.observers).emit(DeskActed(action="erase", count=result.count))
-        return result
+        return await self._apply(actor)
 
-    async def _select(self, actor: str, *, dry_run: bool) -> "_Run":
-        previewed_ids, self._previewed_ids = self._previewed_ids, None
+    async def _select(self, previewed: "_Run | None", actor: str, *, dry_run: bool) -> "_Run":
         sources = Sources(self._postroom, self._consumers)
         outboxes: dict[str | None, Database] = {
             name: Database(store, f"outbox {name}") for name, store in self._outboxes.items()
@@ -160,8 +139,31 @@ class Erasure:
         await run.read_messages()
         await run.each(run.read_ids)
         if self._unsent == "discard":
-            run.discardable = run.subject.ids if previewed_ids is None else previewed_ids
+            run.discardable = (previewed or run).subject.ids
         return run
+
+    async def _guard(self, run: "_Run") -> None:
+        if not run.dry_run:  # a preview shows the unsent messages, so that the caller can choose
+            require_choice(run.unsent, self._unsent)
+
+    async def _execute(self, run: "_Run", _actor: str, *, dry_run: bool) -> EraseResult:
+        unsent = run.unsent
+        if dry_run:
+            await run.erase_messages()
+            await run.erase_records()
+            kept = 0 if self._unsent == "discard" else unsent + run.queued
+            return run.result(unsent, remaining=kept)
+        try:
+            await run.each(partial(run.erase_traces, only_by_id=True))
+            await run.erase_messages()
+            await run.read_messages()
+            left = run.message_ids
+            # `reconcile` still needs the audit records of the messages that are left.
+            run.subject = replace(run.subject, ids=run.subject.ids.difference(left))
+            await run.erase_records()
+        finally:  # the batches before a failure are committed
+            announce(run.sources, "erase", run.count)
+        return run.result(unsent, remaining=len(left))
 
     def _search_archive(self, archive: Path) -> dict[Path, list[str]]:
         """Return the ids of the key's messages in each file."""
@@ -209,13 +211,17 @@ class _Run:
         self.archived: Mapping[Path, Sequence[str]] | None = None
         """The ids of the key's messages by file; None if no archive was given."""
         self._copies: dict[str, Sequence[BrokerCopy]] = {}
-        self._sources = sources
+        self.sources = sources
         self._outboxes = outboxes
         self._actor = actor
-        self._dry_run = dry_run
+        self.dry_run = dry_run
         self._counts: dict[Database | str, Counter[str]] = defaultdict(Counter)
         """By database, or by the name of a broker."""
         self._kept_mentions = 0
+
+    @property
+    def count(self) -> int:
+        return sum(counts.total() for counts in self._counts.values())
 
     @property
     def unsent(self) -> int:
@@ -243,19 +249,19 @@ class _Run:
         await self.each(self.erase_traces)
 
     async def each(self, step: Callable[[Database, Erasable], Awaitable[None]]) -> None:
-        for database in self._sources.databases:
-            if isinstance(database.store, Erasable) and not self._sources.incomplete:
-                with self._sources.tolerating(database):
+        for database in self.sources.databases:
+            if isinstance(database.store, Erasable) and not self.sources.incomplete:
+                with self.sources.tolerating(database):
                     await step(database, database.store)
 
     async def read_rows(self, database: Database, store: Erasable) -> None:
-        if self._dry_run or not isinstance(store, Replicating):
+        if self.dry_run or not isinstance(store, Replicating):
             rows = await self._key_rows(database.store)
         else:
             # Kafka is read only for a key that has unverified rows.
             rows = await self._key_rows(store.limited_to(VERIFIED_ONLY))
             if any(row.unconfirmed for row in rows):
-                rows = await self._key_rows(await self._sources.verified(database, self._actor))
+                rows = await self._key_rows(await self.sources.verified(database, self._actor))
         self.rows[database] = rows
         if any(row.unconfirmed for row in rows):
             text = (
@@ -266,7 +272,7 @@ class _Run:
 
     async def _key_rows(self, store: Store) -> Sequence[KeyRow]:
         erasable = cast("Erasable", store)
-        return await erasable.key_rows(self.subject.key, actor=self._actor, dry_run=self._dry_run)
+        return await erasable.key_rows(self.subject.key, actor=self._actor, dry_run=self.dry_run)
 
     async def read_ids(self, _database: Database, store: Erasable) -> None:
         ids = {*self.subject.ids, *self.message_ids}.union(*(self.archived or {}).values())
@@ -299,7 +305,7 @@ class _Run:
                 query = Query(route=route, key=self.subject.key, ids=batch, states=states)
                 self._counts[database]["messages"] += (
                     len(batch)
-                    if self._dry_run
+                    if self.dry_run
                     else await store.erase_rows(self.subject, query, actor=self._actor)
                 )
 
@@ -307,7 +313,7 @@ class _Run:
         self, database: Database, store: Erasable, *, only_by_id: bool = False
     ) -> None:
         counts = await store.erase_traces(
-            self.subject, only_by_id=only_by_id, actor=self._actor, dry_run=self._dry_run
+            self.subject, only_by_id=only_by_id, actor=self._actor, dry_run=self.dry_run
         )
         if not self.subject.mentions:
             self._kept_mentions += counts.pop("mentions", 0)
@@ -317,9 +323,9 @@ class _Run:
             self._warn("pause_reason", "the reason of a pause contains the key until it is resumed")
 
     async def _each_broker(self, step: Callable[[str, ErasableBroker], Awaitable[None]]) -> None:
-        for name, broker in self._sources.postroom.brokers.items():
-            if isinstance(broker, ErasableBroker) and not self._sources.incomplete:
-                with self._sources.tolerating(name):
+        for name, broker in self.sources.postroom.brokers.items():
+            if isinstance(broker, ErasableBroker) and not self.sources.incomplete:
+                with self.sources.tolerating(name):
                     await step(name, broker)
 
     async def _read_copies(self, name: str, broker: ErasableBroker) -> None:
@@ -344,27 +350,31 @@ class _Run:
         for outbox, copies in by_outbox.items():
             for start in range(0, len(copies), _BATCH):
                 batch = copies[start : start + _BATCH]
-                count = len(batch) if self._dry_run else await broker._erase_copies(batch)  # noqa: SLF001
+                count = len(batch) if self.dry_run else await broker._erase_copies(batch)  # noqa: SLF001
                 await self._record(name, outbox, "messages", count)
 
     async def _erase_mentions(self, name: str, broker: ErasableBroker) -> None:
         if name not in self._copies:
             return
-        only_count = self._dry_run or not self.subject.mentions
+        only_count = self.dry_run or not self.subject.mentions
         count = await broker._erase_mentions(self.subject, dry_run=only_count)  # noqa: SLF001
         if self.subject.mentions:
-            await self._record(name, self._sources.postroom.name, "mentions", count)
+            await self._record(name, self.sources.postroom.name, "mentions", count)
         else:
             self._kept_mentions += count
 
     async def _record(self, broker: str, outbox: str | None, kind: str, count: int) -> None:
         """Count a change of a broker, and audit it in the outbox's database."""
         self._counts[broker][kind] += count
-        database = self._outboxes[outbox]
-        if count and not self._dry_run and isinstance(database.store, AuditWriter):
-            detail = f"{kind} in {broker_title(broker)}"
-            with self._sources.tolerating(database):
-                await database.store.record("erase", actor=self._actor, detail=detail, count=count)
+        if not self.dry_run:
+            self.sources.warnings += await audit_broker_change(
+                self._outboxes[outbox],
+                "erase",
+                actor=self._actor,
+                detail=f"{kind} in {broker_title(broker)}",
+                count=count,
+                noun="record",
+            )
 
     def _report_archive(self) -> int:
         """Name each file that has the key; return the number of its messages in them."""
@@ -378,7 +388,7 @@ class _Run:
         return sum(map(len, self.archived.values()))
 
     def result(self, unsent: int, *, remaining: int) -> EraseResult:
-        sources = self._sources
+        sources = self.sources
         unsupported = [
             *(home.title for home in sources.databases if not isinstance(home.store, Erasable)),
             *(
@@ -409,7 +419,7 @@ class _Run:
         }
         titles.update((name, broker_title(name)) for name in self._copies)
         return EraseResult(
-            count=sum(counts.total() for counts in self._counts.values()),
+            count=self.count,
             databases=[
                 ErasedCounts(database=title, **self._counts[server])
                 for server, title in titles.items()
@@ -423,4 +433,4 @@ class _Run:
         )
 
     def _warn(self, code: str, message: str) -> None:
-        self._sources.warnings.append(Notice(code=code, message=message))
+        self.sources.warnings.append(Notice(code=code, message=message))

@@ -7,10 +7,13 @@ from typing import Protocol, runtime_checkable
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import nearest_moment
+from postroom._internal.observers import Observers
+from postroom.desk import Desk
 from postroom.errors import (
     InvalidOperation,
     StoreError,
 )
+from postroom.events import DeskActed
 from postroom.message import State
 from postroom.operations.changes.model import (
     Action,
@@ -25,7 +28,7 @@ from postroom.operations.notices import (
     Notice,
     counted,
 )
-from postroom.operations.sources import Sources
+from postroom.operations.sources import Database, Sources
 
 
 @runtime_checkable
@@ -39,6 +42,24 @@ def checked_actor(actor: str) -> str:
     if not actor.strip():
         raise InvalidOperation("actor is empty", fix='name who makes the change, as in "web:alice"')
     return actor
+
+
+def announce(sources: Sources, action: str, count: int) -> None:
+    """Tell the observers of a change that no `Desk` has told them of."""
+    if count:
+        Observers(sources.postroom.observers).emit(DeskActed(action=action, count=count))
+
+
+async def audit_broker_change(
+    database: Database, action: str, *, actor: str, detail: str, count: int, noun: str
+) -> list[Notice]:
+    """Record a change of a broker; a failure is only a warning, because it cannot be undone."""
+    try:
+        await Desk(database.store, actor=actor).record(action, detail=detail, count=count)
+    except StoreError as error:
+        text = f"the {action} of {counted(count, noun)} was not audited: {error}"
+        return [Notice(code="not_audited", message=text)]
+    return []
 
 
 @dataclass(slots=True)
@@ -109,11 +130,13 @@ class Executor:
             sources.warnings.append(Notice(code="replay_unlocked", message=risk))
         ids = [ref.id for ref in refs]
         detail = {"broker": source.server, "consumer": source.consumer, "ids": ids}
-        try:
-            await sources.desk(sources.main, self.actor).record(
-                self.action, detail=json.dumps(detail, ensure_ascii=False), count=count
-            )
-        except StoreError as error:  # only a warning, because the change cannot be undone
-            text = f"the {self.action} of {counted(count, 'dead letter')} was not audited: {error}"
-            sources.warnings.append(Notice(code="not_audited", message=text))
+        announce(sources, self.action, count)
+        sources.warnings += await audit_broker_change(
+            sources.main,
+            self.action,
+            actor=self.actor,
+            detail=json.dumps(detail, ensure_ascii=False),
+            count=count,
+            noun="dead letter",
+        )
         return count

@@ -5,11 +5,9 @@ from dataclasses import dataclass
 from typing import Literal
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.observers import Observers
 from postroom._internal.redact import redacted
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
-from postroom.events import DeskActed
-from postroom.operations.changes.execute import checked_actor
+from postroom.operations.changes.execute import announce, checked_actor
 from postroom.operations.notices import Notice, pause_ignored
 from postroom.operations.selection import ignoring_pauses, live_relays, pauses_of, quick_stats
 from postroom.operations.sources import Database, Sources
@@ -59,7 +57,7 @@ async def change_pause(
     warnings = await _warnings(sources, database, route) if action == "pause" else []
     change = store.pause if action == "pause" else store.resume
     if changed := await change(route, actor=actor, reason=reason):
-        Observers(sources.postroom.observers).emit(DeskActed(action=action, count=1))
+        announce(sources, action, 1)
     pause = (await pauses_of(store)).get(route)
     return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
 

@@ -14,8 +14,8 @@ from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
 from postroom.errors import InvalidOperation
 from postroom.operations.archive.writing import archive_sent
-from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.guard import enforce, prune_risk
+from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.notices import Notice
 from postroom.operations.sources import Database, Sources
 from postroom.store import Store
@@ -32,7 +32,7 @@ class PruneResult:
     warnings: Sequence[Notice] = ()
 
 
-class Prune:
+class Prune(Pipeline[Sources, PruneResult]):
     """A deletion of old rows, made by `Operations.prune`; nothing happens before `apply`.
 
     `preview` and `apply` both raise DuplicateRisk before they change anything.
@@ -67,20 +67,25 @@ class Prune:
 
         It does not read Kafka, so the count can differ for rows of external routes.
         """
-        return await self._run("", dry_run=True)
+        return await self._preview()
 
     async def apply(self, *, actor: str) -> PruneResult:
         """Delete the rows in short transactions, and record it in the audit log under `actor`."""
-        return await self._run(checked_actor(actor), dry_run=False)
+        return await self._apply(actor)
 
-    async def _run(self, actor: str, *, dry_run: bool) -> PruneResult:
+    async def _select(self, previewed: Sources | None, actor: str, *, dry_run: bool) -> Sources:
+        del previewed, actor, dry_run  # the ages alone select the rows
+        return await Sources(self._postroom, self._consumers).open()
+
+    async def _guard(self, sources: Sources) -> None:
         kept = self._postroom.settings.retention.sent if self._sent is None else self._sent
         risk = prune_risk(sent=kept, inbox=self._inbox)
-        sources = await Sources(self._postroom, self._consumers).open()
         sources.warnings += enforce(risk, allow_duplicates=self._allow_duplicates)
         if self._archive is not None and self._postroom.settings.retention.automatic:
             text = "retention.automatic is true, so relays delete sent rows without archiving them"
             sources.warnings.append(Notice(code="not_archived", message=text))
+
+    async def _execute(self, sources: Sources, actor: str, *, dry_run: bool) -> PruneResult:
         counts = await sources.each(lambda home: self._prune(sources, home, actor, dry_run=dry_run))
         sent, inbox = map(sum, zip(*counts.values(), strict=True))
         return PruneResult(sent=sent, inbox=inbox, warnings=sources.notices)

@@ -10,12 +10,11 @@ from typing import cast
 
 from postroom._internal.clock import to_micros
 from postroom._internal.cloudevents import event_of
-from postroom._internal.observers import Observers
 from postroom._internal.reconciling import Reconcilable
 from postroom.chain import OUTBOX
 from postroom.consumer import Consumer
-from postroom.events import DeskActed
 from postroom.message import Entry, Message
+from postroom.operations.changes.execute import announce
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.model import ReplayProgress
 from postroom.operations.groups import published_topic
@@ -65,8 +64,7 @@ class RepairPlan:
                 with self.sources.tolerating(self.sources.inbox(consumer.name)):
                     async for count in self._repair(consumer, actor):
                         done += count
-        if done:
-            Observers(self.sources.postroom.observers).emit(DeskActed(action="repair", count=done))
+        announce(self.sources, "repair", done)
         if done < self.count and not self.sources.incomplete:
             skipped = counted(self.count - done, "message")
             text = (
