@@ -35,6 +35,7 @@ from postroom._internal.observers import Observers, Subscribers, naming
 from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
 from postroom.broker import Broker, Introduced, TopicsIntroduced
+from postroom.checks.backlog import Backlogs
 from postroom.checks.broker import implicit_broker
 from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
 from postroom.checks.finding import Finding
@@ -486,7 +487,8 @@ class Postroom:
 
     def _desk(self, actor: str) -> Desk:
         verifier = Verifier(self.store, self.routes, self.brokers, self.name)
-        return VerifyingDesk(self.store, verifier, actor=actor, observers=self.observers)
+        backlogs = Backlogs(self.store, self.routes, self.brokers)
+        return VerifyingDesk(self.store, verifier, backlogs, actor=actor, observers=self.observers)
 
     async def _prune(self) -> None:
         retention = self.settings.retention

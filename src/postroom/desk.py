@@ -93,7 +93,8 @@ class Desk:
         Inbox retention pauses while a consumer is idle. A message that is redelivered after a long
         outage is therefore still detected as a duplicate, even if pruning runs first. A consumer
         that has recorded a longer retention than `inbox` keeps its rows for that long. Handlers
-        with `inbox=False` count as active when they change key versions.
+        with `inbox=False` count as active when they change key versions. An application's desk
+        prunes their versions by calendar time if no message waits for the consumer.
         """
         old = {status.consumer: status.old_before for status in await self.inboxes(window=inbox)}
         longer = await longer_retentions(self._store, filter(old.get, old), than=inbox)
@@ -122,11 +123,18 @@ class Desk:
             window = longer.get(name, retention)
             if inbox_cutoffs.get(name) is not None:
                 continue
-            if newest := await store.last_version_change(name, before=now):
-                cutoffs[name] = await _start_of_activity(store, name, newest, window)
-            elif name not in inbox_cutoffs:  # it has only start counts
+            newest = await store.last_version_change(name, before=now)
+            has_ids = name in inbox_cutoffs
+            if not has_ids and (newest is None or await self._is_drained(name, now - window)):
                 cutoffs[name] = now - window
+            elif newest is not None:
+                cutoffs[name] = await _start_of_activity(store, name, newest, window)
         return cutoffs
+
+    async def _is_drained(self, consumer: str, before: datetime) -> bool:
+        """Return whether no older message waits for it; only an application's desk can tell."""
+        del consumer, before
+        return False
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
         """Return each consumer's inbox status; rows beyond `window` of active time are old."""

@@ -19,6 +19,7 @@ from postroom._internal.external import (
 )
 from postroom._internal.redact import redacted
 from postroom.broker import APPLY, Broker
+from postroom.checks.backlog import Backlogs
 from postroom.checks.finding import Finding
 from postroom.desk import Desk
 from postroom.errors import BrokerError, RefusedForNow
@@ -158,16 +159,28 @@ def _warning(rows: Unverified, reason: str, fix: str) -> Finding:
 
 
 class VerifyingDesk(Desk):
-    """The desk of an application, which can read Kafka before it prunes."""
+    """The desk of an application, which can read its brokers before it prunes."""
 
     def __init__(
-        self, store: Store, verifier: Verifier, *, actor: str, observers: Iterable[Observer]
+        self,
+        store: Store,
+        verifier: Verifier | None,
+        backlogs: Backlogs,
+        *,
+        actor: str,
+        observers: Iterable[Observer],
     ) -> None:
         """Like `Desk`; the verifier's findings go to the observers as warnings."""
         super().__init__(store, actor=actor, observers=observers)
         self._verifier = verifier
+        self._backlogs = backlogs
+
+    async def _is_drained(self, consumer: str, before: datetime) -> bool:
+        return await self._backlogs.is_drained(consumer, self._store, before)
 
     async def _store_to_prune(self) -> Store:
+        if self._verifier is None:  # the caller has verified the store
+            return self._store
         store, findings = await self._verifier.before_prune(self._actor)
         for finding in findings:
             warning = Warned(about=finding.about, problem=finding.problem, cure=finding.fix)

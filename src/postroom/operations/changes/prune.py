@@ -10,6 +10,8 @@ from postroom._internal.clock import LONGEST, span
 from postroom._internal.external import Replicating
 from postroom._internal.pruning import VersionAges
 from postroom.app import Postroom
+from postroom.checks.backlog import Backlogs
+from postroom.checks.published import VerifyingDesk
 from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
 from postroom.errors import InvalidOperation
@@ -98,7 +100,9 @@ class Prune(Pipeline[Sources, PruneResult]):
         age, archived = kept.sent if by_retention else self._sent, 0
         if age is not None and not dry_run:
             database = replace(database, store=await sources.verified(database, actor))
-        desk, store, warnings = sources.desk(database, actor), database.store, sources.warnings
+        app, store, warnings = self._postroom, database.store, sources.warnings
+        backlogs = Backlogs(app.store, app.routes, app.brokers)
+        desk = VerifyingDesk(store, None, backlogs, actor=actor, observers=app.observers)
         if self._archive is not None and age is not None and not dry_run:
             before, age = began - age, None
             archived = await archive_sent(
@@ -107,6 +111,8 @@ class Prune(Pipeline[Sources, PruneResult]):
         if by_retention:
             sent, inbox = await desk.prune_old(sent=age, inbox=kept.inbox, dry_run=dry_run)
             warnings += await _idle_consumers(desk, kept.inbox)
+            if not dry_run:
+                warnings += await _kept_versions(store, kept.inbox)
         else:
             now = datetime.now(UTC)
             inbox_before, notices = await self._inbox_cutoffs(store, now)
@@ -160,6 +166,27 @@ class Prune(Pipeline[Sources, PruneResult]):
             "until a prune finds that they are published; `postroom doctor` checks the connector"
         )
         return [Notice(code="not_confirmed", message=message, level="note")]
+
+
+async def _kept_versions(store: Store, retention: timedelta) -> list[Notice]:
+    """Name the idle consumers without inbox rows whose old key versions a prune has left."""
+    if not isinstance(store, VersionAges):
+        return []
+    now = await store.now()
+    consumers = set(await store.consumers_with_state(before=now - retention))
+    if consumers:
+        consumers -= {status.consumer for status in await store.inboxes(window=retention)}
+    longer = await longer_retentions(store, consumers, than=retention)
+    notices = []
+    for name in sorted(consumers):
+        newest = await store.last_version_change(name, before=now)
+        if newest is not None and now - newest > longer.get(name, retention):
+            message = (
+                f"{name} has changed no key version for {span(now - newest)} and may have "
+                "messages waiting, so its versions are kept"
+            )
+            notices.append(Notice(code="consumer_idle", message=message, level="note"))
+    return notices
 
 
 async def _idle_consumers(desk: Desk, retention: timedelta) -> list[Notice]:
