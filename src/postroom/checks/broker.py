@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 from postroom._internal.clock import span
 from postroom.broker import (
@@ -15,7 +15,7 @@ from postroom.broker import (
     SizeLimited,
 )
 from postroom.checks.finding import CONSUMER_PATH, Finding
-from postroom.checks.store import file_of
+from postroom.checks.store import duplicate_risk, file_of
 from postroom.errors import (
     BrokerUnavailable,
     ListingUnavailable,
@@ -32,14 +32,20 @@ _HEADER_OVERHEAD = 4096
 
 
 async def broker_retention(
-    name: str, broker: Broker, topics: Collection[str], retention: Retention
+    name: str,
+    broker: Broker,
+    topics: Collection[str],
+    retention: Retention,
+    pruned_before: datetime | None = None,
 ) -> Finding | None:
     """Compare how long handled ids are kept with how long the broker can deliver them again."""
     if not isinstance(broker, Rewindable) or not topics:
         return None
     redeliverable = await broker.kept_for(sorted(topics))
-    if redeliverable is None or redeliverable <= retention.inbox:
+    if redeliverable is None:
         return None
+    if redeliverable <= retention.inbox:
+        return _pruned_early(name, redeliverable, pruned_before)
     keeps = f"it keeps messages for {span(redeliverable)} and can deliver them again"
     fix = f'set inbox = "{span(redeliverable)}" under [retention]'
     if broker.features.retention_is_ttl:
@@ -51,6 +57,21 @@ async def broker_retention(
         f"sent messages in the outbox for {span(retention.sent)}): an older duplicate takes effect "
         "a second time",
         fix=fix,
+    )
+
+
+def _pruned_early(name: str, redeliverable: timedelta, cutoff: datetime | None) -> Finding | None:
+    """Only a warning, because the ids cannot be restored and the risk ends by itself."""
+    now = datetime.now(UTC)
+    if cutoff is None or cutoff + redeliverable <= now:
+        return None
+    return Finding(
+        about=f"broker {name}",
+        problem=f"it can deliver messages again for {span(redeliverable)}, but a prune has deleted "
+        "younger ids of handled messages: their duplicates take effect a second time",
+        fix=f"rewind no group for {span(cutoff + redeliverable - now)}, and prune with an inbox "
+        f"age of at least {span(redeliverable)}",
+        severity="warning",
     )
 
 
@@ -84,8 +105,10 @@ def missing_queues(
         )
 
 
-async def old_letters(broker: Broker, retention: Retention) -> AsyncIterator[Finding]:
-    """Yield the groups whose oldest dead letter is older than the inbox retention."""
+async def old_letters(
+    broker: Broker, retention: Retention, pruned_before: datetime | None
+) -> AsyncIterator[Finding]:
+    """Yield the groups with a dead letter older than the inbox retention or a prune's cutoff."""
     if not isinstance(broker, Keeper):
         return
     now = datetime.now(UTC)
@@ -97,14 +120,12 @@ async def old_letters(broker: Broker, retention: Retention) -> AsyncIterator[Fin
             oldest = await broker.dead_letters(group, limit=1)
         except BrokerUnavailable:
             continue  # a monitoring user may not read them; their count is reported anyway
-        for one in oldest:
-            age = now - (made_at(one.message.id) or one.died_at)
-            if age > retention.inbox:
+        for letter in oldest:
+            created_at = made_at(letter.message.id) or letter.died_at
+            if risk := duplicate_risk(created_at, now, retention, pruned_before):
                 yield Finding(
                     about=f"group {group}",
-                    problem=f"its oldest dead letter is {span(age)} old, and ids of handled "
-                    f"messages are kept for {span(retention.inbox)}: a duplicate may have taken "
-                    "effect",
+                    problem=f"its oldest dead letter is {risk}",
                     fix="inspect it before a replay",
                     command=("dead", "list", "--from", group),
                 )

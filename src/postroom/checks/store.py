@@ -1,6 +1,7 @@
 """Checks of a database, and of the file of a store or broker."""
 
 import shutil
+from datetime import datetime
 from pathlib import Path
 
 from postroom._internal.clock import span
@@ -23,15 +24,33 @@ _MAX_LAG_BYTES = 2**30
 """The size of unconfirmed write-ahead log from which a replication slot is reported."""
 
 
-async def old_dead(store: Store, retention: Retention, route: str | None = None) -> Finding | None:
-    """Report a dead message in the database that is older than the inbox retention."""
+def duplicate_risk(
+    created_at: datetime, now: datetime, retention: Retention, pruned_before: datetime | None
+) -> str | None:
+    """Describe the age of a dead message if consumers may no longer have its id."""
+    if now - created_at > retention.inbox:
+        limit = f"ids of handled messages are kept for {span(retention.inbox)}"
+    elif pruned_before is not None and created_at < pruned_before:
+        limit = "a prune has deleted ids of handled messages of that age"
+    else:
+        return None
+    return f"{span(now - created_at)} old, and {limit}: a duplicate may have taken effect"
+
+
+async def old_dead(
+    store: Store,
+    retention: Retention,
+    route: str | None = None,
+    *,
+    pruned_before: datetime | None = None,
+) -> Finding | None:
+    """Report a dead row that is older than the inbox retention or the cutoff of a prune."""
     for entry in await store.find(Query(states=(State.DEAD,), route=route), limit=1):
-        age = await store.now() - (entry.created_at or await store.now())
-        if age > retention.inbox:
+        now = await store.now()
+        if risk := duplicate_risk(entry.created_at or now, now, retention, pruned_before):
             return Finding(
                 about=f"route {entry.route}",
-                problem=f"its oldest dead message is {span(age)} old, and ids of handled "
-                f"messages are kept for {span(retention.inbox)}: a duplicate may have taken effect",
+                problem=f"its oldest dead message is {risk}",
                 fix="inspect it before a replay",
                 command=("dead", "list", "--route", entry.route),
             )

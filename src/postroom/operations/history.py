@@ -7,14 +7,14 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 
 from postroom._internal.clock import to_micros
 from postroom._internal.positions import POSITIONS_KEPT
 from postroom._internal.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
 from postroom.operations.selection import ALL
-from postroom.operations.sources import Sources
+from postroom.operations.sources import Database, Sources
 from postroom.store import AuditRecord, Retaining, Store, consumer_of
 
 _PAGE = 200
@@ -132,3 +132,27 @@ class AuditHistory:
         oldest = next((inbox.first_at for inbox in inboxes if inbox.consumer == name), now)
         assumed = min(oldest, now - retention) + await self._skew(sources) + _INBOX_PRECISION
         return to_micros(max(assumed, cutoffs.get(name, _NEVER), cutoffs.get("", _NEVER)))
+
+
+class PruneCutoff(NamedTuple):
+    """A prune has deleted the ids from before a time, which is by the outbox's clock."""
+
+    before: datetime
+    consumer: str
+    """Empty for all consumers of the database."""
+    database: Database
+
+    def covers(self, consumer: str, home: Database) -> bool:
+        """Return whether it applies to this consumer's inbox."""
+        return self.database is home and self.consumer in {"", consumer}
+
+
+async def prune_cutoffs(sources: Sources) -> list[PruneCutoff]:
+    """Return the recorded cutoffs of all databases that are up, the latest first."""
+
+    async def recorded(store: Store) -> list[tuple[str, datetime]]:
+        return list((await AuditHistory(store).inbox_cutoffs(sources)).items())
+
+    records = await sources.optional("the cutoffs of prunes", recorded)
+    cutoffs = [PruneCutoff(before, name, database) for database, (name, before) in records]
+    return sorted(cutoffs, key=lambda cutoff: (cutoff.before, cutoff.consumer), reverse=True)

@@ -12,7 +12,7 @@ from postroom.operations.changes.order import overtaken
 from postroom.operations.changes.refs import MessageRef
 from postroom.operations.dead.scan import Scope
 from postroom.operations.dead.sources import NEVER, BrokerSource
-from postroom.operations.history import AuditHistory
+from postroom.operations.history import prune_cutoffs
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import Selection, scan_rows
 from postroom.operations.sources import Sources
@@ -74,13 +74,8 @@ async def duplicate_window(sources: Sources) -> DuplicateWindow:
 
     The retention stands in for the databases that were not named.
     """
-
-    async def recorded(store: Store) -> list[tuple[datetime, str]]:
-        cutoffs = await AuditHistory(store).inbox_cutoffs(sources)
-        return [(cutoff, name) for name, cutoff in cutoffs.items()]
-
-    prunes = await sources.optional("the cutoffs of prunes", recorded)
-    cutoff, consumer = max((prune for _, prune in prunes), default=(NEVER, ""))
+    cutoffs = await prune_cutoffs(sources)
+    cutoff, consumer = (cutoffs[0].before, cutoffs[0].consumer) if cutoffs else (NEVER, "")
     retention = sources.postroom.settings.retention.inbox
     assumed = await sources.main.store.now() - retention
     if cutoff <= assumed:

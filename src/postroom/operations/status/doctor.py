@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Self
 
 from postroom._internal.redact import redacted
@@ -23,6 +24,7 @@ from postroom.errors import (
     TopologyMissing,
 )
 from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
+from postroom.operations.history import PruneCutoff, prune_cutoffs
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status.health import unconsumed_queues
@@ -113,6 +115,7 @@ class Checker:
         self._checked: list[str] = []
         self._findings: list[Finding] = []
         self._health: Sequence[Finding] = ()
+        self._cutoffs: Sequence[PruneCutoff] = ()
 
     def report(
         self, outbox: str | None = None, paths: Mapping[str, str] | None = None
@@ -159,12 +162,7 @@ class Checker:
         """Check the stores, consumers and brokers, and read the status."""
         postroom, sources = self._postroom, self._sources
         postroom.know(consumer.group for consumer in sources.consumers)
-        for database in sources.databases:
-            name = f"of {database.owner}" if database.owner else redacted(postroom.settings.store)
-            if not database.down:
-                await self._collect(
-                    f"store {name}", self._store_findings(f"store {name}", database)
-                )
+        await self._check_stores()
         self._checked += [
             f"store of {consumer.name}"
             for consumer in sources.consumers
@@ -179,10 +177,44 @@ class Checker:
             suffix = "" if name == DEFAULT_BROKER else f"S__{name.upper()}"
             own = [consumer for consumer in sources.consumers if consumer.broker == name]
             findings = self._broker_findings(name, broker, own)
+            self._checked.append(f"broker {name}")
             await self._collect(f"broker {name}", findings, variable=f"{PREFIX}BROKER{suffix}")
         if self._passive:
             self._findings += _skipped(postroom, sources.consumers)
         return self
+
+    async def _check_stores(self) -> None:
+        sources = self._sources
+        usable: dict[str, Database] = {}
+        for database in (database for database in sources.databases if not database.down):
+            url = redacted(self._postroom.settings.store)
+            name = f"store of {database.owner}" if database.owner else f"store {url}"
+            self._checked.append(name)
+            if await self._collect(name, self._store_findings(name, database)):
+                usable[name] = database
+            elif database is not sources.main:
+                database.down = True
+        # A prune in a consumer's database concerns the dead rows of the outbox too.
+        if sources.main in usable.values():
+            self._cutoffs = await prune_cutoffs(sources)
+        for notice in sources.notices:
+            fix = "the checks assume retention.inbox instead"
+            self._add(Finding(about="pruning", problem=notice.message, fix=fix, severity="note"))
+        for name, database in usable.items():
+            await self._collect(name, self._old_rows(database))
+
+    async def _old_rows(self, database: Database) -> AsyncIterator[Finding | None]:
+        store, retention = database.store, self._postroom.settings.retention
+        yield await store_checks.old_dead(store, retention, pruned_before=self._pruned_before())
+        yield await store_checks.unpruned(store, retention)
+
+    def _pruned_before(self, consumers: Sequence[Consumer] = ()) -> datetime | None:
+        """Return the latest cutoff for these consumers or, as the replay guards do, for any."""
+        homes = {consumer.name: self._sources.inbox(consumer.name) for consumer in consumers}
+        for cutoff in self._cutoffs:
+            if not homes or any(cutoff.covers(name, home) for name, home in homes.items()):
+                return cutoff.before
+        return None
 
     async def _read_status(self) -> None:
         reader = StatusReader(self._postroom, self._sources.consumers, passive=self._passive)
@@ -202,8 +234,8 @@ class Checker:
 
     async def _collect(
         self, name: str, findings: AsyncIterator[Finding | None], *, variable: str = ""
-    ) -> None:
-        self._checked.append(name)
+    ) -> bool:
+        """Add the findings; return whether all checks could run."""
         try:
             async for finding in findings:
                 self._add(finding)
@@ -211,6 +243,8 @@ class Checker:
             down = isinstance(error, StoreUnavailable)
             fix = _FIX_STORE if down else fix_for(error, broker=variable)
             self._add(Finding(about=name, problem=error.reason, fix=fix))
+            return False
+        return True
 
     async def _store_findings(self, name: str, database: Database) -> AsyncIterator[Finding | None]:
         postroom, store = self._postroom, database.store
@@ -233,8 +267,6 @@ class Checker:
         named = [consumer.name for consumer in consumers if consumer.name in self._sources.homes]
         self._findings += consumer_checks.successors(inboxes, now)
         self._findings += consumer_checks.possible_renames(inboxes, named, now)
-        yield await store_checks.old_dead(store, postroom.settings.retention)
-        yield await store_checks.unpruned(store, postroom.settings.retention)
         for consumer in consumers if self._probe else ():
             mismatch = await consumer_checks.database_mismatch(consumer)
             yield mismatch or await consumer_checks.missing_commit(consumer)
@@ -252,14 +284,17 @@ class Checker:
             broker.know_topics(await self._published_topics(name), group=None)
         yield await broker_checks.server_size_limit(name, broker, settings.limits)
         topics = {topic for consumer in consumers for topic in consumer.topics}
-        yield await broker_checks.broker_retention(name, broker, topics, settings.retention)
+        yield await broker_checks.broker_retention(
+            name, broker, topics, settings.retention, self._pruned_before(consumers)
+        )
         yield await broker_checks.compacted(name, broker, topics)
         note, readable = None, not self._passive or can_browse(broker)
+        old_letters = broker_checks.old_letters(broker, settings.retention, self._pruned_before())
         for check in (
             _missing_queues(broker, consumers),
             *(consumer_checks.subscription(consumer, broker) for consumer in consumers),
             diagnosed(about, broker),
-            *([broker_checks.old_letters(broker, settings.retention)] if readable else ()),
+            *([old_letters] if readable else ()),
         ):
             try:
                 async for one in check:

@@ -55,7 +55,7 @@ async def build_timeline(
     if not evidence.found:
         raise _not_found(evidence, message_id, steps)
     waits = await _waits(postroom, evidence)
-    outcomes, message = outcomes_of(postroom, evidence), evidence.message
+    outcomes, message = await outcomes_of(postroom, evidence), evidence.message
     return Timeline(
         id=evidence.id,
         message=message,

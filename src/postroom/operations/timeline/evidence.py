@@ -20,6 +20,7 @@ from postroom.operations.groups import (
     consumer_of_group,
     published_topic,
 )
+from postroom.operations.history import PruneCutoff
 from postroom.operations.notices import Notice
 from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.search_scan import CLOCK_SKEW, newest, newest_near
@@ -75,6 +76,8 @@ class Evidence:
     pauses: list[tuple[Database, Pause]] = field(default_factory=list)
     audit: list[AuditRecord] = field(default_factory=list)
     """Oldest first; they may be about any message."""
+    cutoffs: Sequence[PruneCutoff] = ()
+    """Read only if a consumer has no record of the message."""
     topic: str | None = None
     """The message's topic in the broker."""
     cause: list[Entry] = field(default_factory=list)

@@ -8,9 +8,11 @@ from postroom import ids
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.consumer import Consumer
-from postroom.message import Message, State
+from postroom.message import Message, State, made_at
+from postroom.operations.history import prune_cutoffs
 from postroom.operations.notices import broker_title, counted, first_line
 from postroom.operations.selection import live_relays
+from postroom.operations.sources import Database
 from postroom.operations.timeline.evidence import Evidence
 from postroom.operations.timeline.interventions import discard_at_mark, interventions
 from postroom.operations.timeline.waits import (
@@ -36,7 +38,7 @@ class ConsumerOutcome:
     """When it was handled, discarded or became dead."""
 
 
-def outcomes_of(postroom: Postroom, evidence: Evidence) -> list[ConsumerOutcome]:
+async def outcomes_of(postroom: Postroom, evidence: Evidence) -> list[ConsumerOutcome]:
     """Return the outcome at each consumer that has a record of the message or subscribes to it."""
     routes = [*(one.route for _, one in evidence.rows), *(one.route for one in evidence.failures)]
     names = {
@@ -45,9 +47,10 @@ def outcomes_of(postroom: Postroom, evidence: Evidence) -> list[ConsumerOutcome]
         *(one.group for _, one in evidence.letters),
         *_subscribers(postroom, evidence),
     }
-    return [
-        _recorded(evidence, name) or _unrecorded(postroom, evidence, name) for name in sorted(names)
-    ]
+    recorded = {name: _recorded(evidence, name) for name in sorted(names)}
+    if evidence.audit and None in recorded.values():
+        evidence.cutoffs = await prune_cutoffs(evidence.sources)
+    return [outcome or _unrecorded(postroom, evidence, name) for name, outcome in recorded.items()]
 
 
 def broker_waits(evidence: Evidence, outcomes: Sequence[ConsumerOutcome]) -> Iterator[Wait]:
@@ -134,7 +137,7 @@ def _unrecorded(postroom: Postroom, evidence: Evidence, name: str) -> ConsumerOu
 
 def _why_unknown(postroom: Postroom, evidence: Evidence, name: str) -> str | None:
     """Return why a missing inbox row does not show that the message is unhandled."""
-    home, consumer, row = evidence.home(name), evidence.named(name), evidence.outbox_row
+    home, consumer = evidence.home(name), evidence.named(name)
     if home is None:
         return "its inbox was not searched; name the consumer to include its database"
     if home.down:
@@ -145,10 +148,21 @@ def _why_unknown(postroom: Postroom, evidence: Evidence, name: str) -> str | Non
         return "its inbox could not be read" if lookup else cannot
     if consumer is not None and (why := _why_unrecorded(consumer, evidence.message)):
         return why
-    sent = None if row is None else row.settled_at
-    if sent is not None and datetime.now(UTC) - sent > postroom.settings.retention.inbox:
+    if _may_be_pruned(postroom, evidence, name, home):
         return "its inbox row may have been pruned"
     return None
+
+
+def _may_be_pruned(postroom: Postroom, evidence: Evidence, name: str, home: Database) -> bool:
+    row = evidence.outbox_row
+    sent = None if row is None else row.settled_at
+    if sent is not None and datetime.now(UTC) - sent > postroom.settings.retention.inbox:
+        return True
+    # A resend renews the time of sending but not the inbox row, so use the time it became due.
+    times = (row.created_at, row.message.deliver_at) if row else (made_at(evidence.id),)
+    due = max(filter(None, times), default=None)
+    cutoffs = (cutoff.before for cutoff in evidence.cutoffs if cutoff.covers(name, home))
+    return any(due is None or due < before for before in cutoffs)
 
 
 def _why_unrecorded(consumer: Consumer, message: Message | None) -> str | None:
