@@ -8,6 +8,7 @@ from typing import Literal
 
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.cloudevents import is_source
+from postroom._internal.combinations import warn_once
 from postroom.message import Message
 from postroom.retry import RetryPolicy
 from postroom.store import consumer_of, inbox_route
@@ -83,6 +84,7 @@ class Route:
                 f"cloudevents: {self.cloudevents!r} is not a valid event source; use a URI without "
                 "spaces, such as https://example.com/shop"
             )
+        self._check_parking()
         if not self.external:
             return
         for option in ("at_most_once", "cloudevents", "per_outbox"):
@@ -93,6 +95,21 @@ class Route:
                 "external: a route with consumers publishes nothing; add publish = true, or "
                 "remove external"
             )
+
+    def _check_parking(self) -> None:
+        if self.on_dead != "park" or not self.uses_broker:
+            return
+        if self.at_most_once:
+            cause = "at_most_once drops a refused message and sends the next"
+        elif self.pipelined_keys:
+            cause = "pipelined_keys sends later messages before an earlier one is refused"
+        else:
+            return
+        warn_once(
+            f"route {self.name}",
+            f"on_dead='park' cannot prevent a gap in a key, because {cause}",
+            "remove one of the two options",
+        )
 
 
 class Routes:

@@ -8,6 +8,7 @@ from typing import Any, Literal, Self, TypedDict, TypeVar
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
+from postroom._internal.combinations import warn_once
 from postroom._internal.durations import Duration, convert_durations
 from postroom.consumer.failures import BEGIN_HINT, Action, FailurePolicy
 from postroom.consumer.handlers import (
@@ -178,6 +179,27 @@ class ConsumerOptions:
             check_span("retention", self.retention)
         if self.timeout is not None:
             check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
+        self._check_parking()
+
+    def _check_parking(self) -> None:
+        about = f"consumer {self.name}"
+        if self.on_dead == "park":
+            if self.mode == "broker":
+                warn_once(
+                    about,
+                    "on_dead='park' does not stop a key at a dead letter in the broker, where "
+                    "mode='broker' keeps them",
+                    "leave out `mode` or `on_dead`",
+                )
+            return
+        for route in self.routes or ():
+            if route.on_dead == "park" and self.name in route.consumers and not route.uses_broker:
+                warn_once(
+                    about,
+                    f"keys continue past its dead letters: on_dead='park' of route {route.name} "
+                    "applies to publishing, and that route publishes nothing",
+                    "move on_dead='park' to the consumer",
+                )
 
     def _check_rate_limit(self) -> None:
         if isinstance(self.rate_limit, str):

@@ -16,6 +16,9 @@ class ImmediateConsumer(Consumer):
     def _check_routes(self) -> None:
         pass
 
+    def _check_parking(self) -> None:
+        pass  # the test helpers chose its mode
+
     def broker_copy_check(self) -> Callable[[Message], bool]:
         """Take no delivery for a copy."""
         return lambda _: False
