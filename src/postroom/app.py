@@ -87,10 +87,14 @@ _OPEN_BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(second
 
 
 class _FirstCommit(asyncio.Event):
-    """An observer that is set once a consumer has committed a message."""
+    """An observer that is set once a consumer has committed a message with an inbox row."""
+
+    def __init__(self, consumer: Consumer) -> None:
+        super().__init__()
+        self._handlers = consumer.handlers
 
     def __call__(self, event: Event) -> None:
-        if isinstance(event, Committed):
+        if isinstance(event, Committed) and self._handlers.uses_inbox(event.message):
             self.set()
 
     def _ignores(self, kind: type[Event]) -> bool:
@@ -508,7 +512,7 @@ class Postroom:
 
         The consumer is first configured by `prepare`.
         """
-        effect, stop = _FirstCommit(), stop or asyncio.Event()
+        effect, stop = _FirstCommit(consumer), stop or asyncio.Event()
         if self._patient and not await unless_stopped(self.prepare(consumer), stop):
             return  # it was still waiting for its database
         consumer = (await self.prepare(consumer)).within(observers=[effect])

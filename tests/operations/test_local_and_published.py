@@ -9,6 +9,7 @@ import pytest
 
 from postroom import Backoff, Consumer, Message, Postroom, RetryPolicy, Route, Settings, events, ids
 from postroom.checks.broker import implicit_broker
+from postroom.checks.consumer import mismatch_after_commit
 from postroom.cli.commands.workers import _check_routes
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Result
@@ -126,6 +127,27 @@ async def test_a_local_subscriber_handles_each_message_once_and_in_order(service
         await service.reaches({"orders": "sent"})
 
     assert service.seen() == service.seen("remote") == [one.id for one in messages]
+
+
+@pytest.mark.soak_except("sqlite")
+@pytest.mark.parametrize(("batch", "transaction"), [(1, True), (10, True), (1, False)])
+async def test_a_handler_without_an_inbox_skips_the_brokers_copy(service, batch, transaction):
+    messages = [order(key="a") for _ in range(3)]
+    handled = []
+    consumer = Consumer("mail", begin=service.begin, store=service.store, batch=batch, poll=0.02)
+
+    @consumer.on("order", inbox=False, transaction=transaction)
+    def handle(message):
+        handled.append(message.id)
+
+    async with service.postroom() as postroom, postroom.running_consumer(consumer):
+        service.put(postroom, *messages)
+        await service.reaches({"orders": "ready"})
+        await relay_once(postroom)
+        await until(lambda: service.count(events.Acknowledged) == 3)
+        await service.reaches({"orders": "sent"})
+
+    assert handled == [message.id for message in messages]
 
 
 async def test_the_brokers_copy_neither_revives_nor_hurries_a_local_row(service):
@@ -300,3 +322,22 @@ async def test_mysql_counts_the_scheduled_rows_that_are_due(server):
                 await execute(store.move([message.id], datetime.now(UTC) - DAY))
                 assert await execute(store.overdue(message.id, BOTH.places)) == 2
                 assert await execute(store.overdue(message.id, ["other"])) == 0
+
+
+@pytest.mark.soak_except("sqlite")
+async def test_a_handler_without_an_inbox_is_not_taken_for_another_database(service, monkeypatch):
+    first_commits = []
+
+    def record(consumer, first_commit):
+        first_commits.append(first_commit)
+        return mismatch_after_commit(consumer, first_commit)
+
+    monkeypatch.setattr("postroom.app.mismatch_after_commit", record)
+    consumer = Consumer("mail", begin=service.begin, store=service.store, broker=None, poll=0.02)
+    consumer.on("order", inbox=False)(lambda _message: None)
+    async with service.postroom() as postroom, postroom.running_consumer(consumer):
+        service.put(postroom, order())
+        await service.reaches({"orders": "ready"})
+
+    assert not [event for event in service.events if isinstance(event, events.Warned)]
+    assert not first_commits[0].is_set()

@@ -83,6 +83,10 @@ class _Runtime:
         """Build the components; no more handlers can be registered after this."""
         options.check()
         options.handlers.complete = True
+        if options.handlers.skips_inbox and options.broker is not None and not stepping:
+            # Only its inbox row shows that the broker's copy of a local message was handled.
+            handlers = options.handlers.with_inbox_for(options.broker_copy_check())
+            options = replace(options, handlers=handlers)
         self._options = options
         self._stop = stop
         self._observers = Observers(options.observers)

@@ -231,6 +231,7 @@ class Handlers:
         """Whether a handler has `transaction=False`."""
         self.skips_inbox = False
         """Whether a handler has `inbox=False`."""
+        self._needs_inbox: Callable[[Message], bool] = lambda _: False
         self.complete = False
         """Whether a consumer has started; it reads topics and handler kinds only once."""
         self.middleware: list[Middleware] = []
@@ -255,7 +256,13 @@ class Handlers:
     def uses_inbox(self, message: Message) -> bool:
         """Return whether the message gets an inbox row."""
         registration = self._find(message) if self.skips_inbox else None
-        return registration is None or registration.inbox
+        return registration is None or registration.inbox or self._needs_inbox(message)
+
+    def with_inbox_for(self, needs_inbox: Callable[[Message], bool]) -> "Handlers":
+        """Return the same handlers, with inbox rows for these messages despite `inbox=False`."""
+        handlers = copy.copy(self)
+        handlers._needs_inbox = needs_inbox  # noqa: SLF001 - a copy of this object
+        return handlers
 
     def without_inbox(self) -> "Handlers":
         """Return the same handlers with `inbox=False`."""
