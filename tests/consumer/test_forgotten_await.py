@@ -1,12 +1,16 @@
 """A write that a handler does not await is committed, or the attempt fails."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
+import sqlalchemy as sa
+from sqlalchemy.orm import Mapped, mapped_column, registry
+from sqlalchemy.util import await_only
 
-from postroom import Consumer, Postroom, events
+from postroom import Backoff, Consumer, Postroom, RetryPolicy, events
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
 from postroom.errors import InvalidMessage
 from tests.consumer.conftest import Invoiced, OrderPlaced
@@ -116,3 +120,75 @@ async def test_an_error_in_a_task_fails_the_attempt_unless_it_is_caught(simple, 
 
     error = await first_error(simple, consumer)
     assert ("has no message type" in error) == (ending != "caught")
+
+
+@registry().mapped
+class Effect:
+    __tablename__ = "effect"
+    consumer: Mapped[str] = mapped_column(primary_key=True)
+    customer: Mapped[str]
+    number: Mapped[int]
+
+
+def put_in_listener(billing, moment, write):
+    def listen(_order, context):
+        session = context.connection.sync_session
+        sa.event.listen(session, moment, lambda *_: write(context), once=True)
+        session.add(Effect(consumer="hook", customer="ann", number=1))
+
+    billing.invoke = listen
+    return billing.consumer(retry=RetryPolicy(backoff=Backoff(initial="1m")))
+
+
+@pytest.mark.parametrize("billing", ["async session"], indirect=True)
+@pytest.mark.parametrize("moment", ["before_commit", "before_flush"])
+@pytest.mark.parametrize("write", ["context", "bound", "task"])
+async def test_a_listener_that_does_not_await_fails_the_attempt(billing, moment, write):
+    app = Postroom(store=billing.store, broker=billing.broker)
+    tasks = []
+
+    def put(context):
+        if write == "task":
+            tasks.append(asyncio.create_task(context.put(object())))
+        else:
+            WRITES[write](app, context)
+
+    error = await first_error(billing, put_in_listener(billing, moment, put))
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+    assert __file__ in error
+    assert "not awaited before the commit" in error
+    assert billing.effects() == []
+    assert await invoices(billing) == []
+
+
+@pytest.mark.parametrize("billing", ["async session"], indirect=True)
+@pytest.mark.parametrize("write", ["await_only", "app"])
+async def test_a_listener_can_put(billing, write):
+    app = Postroom(store=billing.store, broker=billing.broker)
+
+    def put(context):
+        if write == "app":
+            app.put(context.connection, INVOICE)
+        else:
+            await_only(app.outbox.put(context.connection, INVOICE))
+
+    assert await first_error(billing, put_in_listener(billing, "before_commit", put)) == ""
+    assert len(await invoices(billing)) == 2
+
+
+@pytest.mark.parametrize("billing", ["async connection"], indirect=True)
+async def test_a_begin_that_does_not_await_fails_the_attempt(billing):
+    consumer = billing.consumer()
+    contexts = {}
+    billing.invoke = lambda _order, context: contexts.update({context.connection: context})
+
+    @asynccontextmanager
+    async def begin():
+        async with consumer.begin() as connection:
+            yield connection
+            if connection in contexts:
+                contexts[connection].put(INVOICE)
+
+    assert "not awaited" in await first_error(billing, replace(consumer, begin=begin))
+    assert billing.effects() == []

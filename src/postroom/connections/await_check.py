@@ -1,11 +1,12 @@
 """Notice a write that was called without `await`; Python only issues a warning.
 
-In a handler, such a write fails the attempt. Elsewhere it is logged.
+In a handler, or a SQLAlchemy hook before its commit, it fails the attempt. Elsewhere it is logged.
 """
 
 import asyncio
 import logging
 import sys
+import threading
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from contextvars import ContextVar, Token
@@ -13,10 +14,16 @@ from functools import update_wrapper
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, TypeVar, cast
 
+from postroom.connections.detect import unwrapped
+
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 _log = logging.getLogger("postroom.outbox")
 _current = ContextVar["AwaitCheck | None"]("postroom_await_check", default=None)
 _NOT_AWAITED = "%s() at %s:%d was never awaited and wrote nothing; add `await`"
+_NOT_AWAITED_IN_HOOK = (
+    "%s() at %s:%d was not awaited before the commit, so nothing was committed; add `await`, or in "
+    "a listener use app.put(session, ...), which needs none"
+)
 _FORWARDING_MODULES = frozenset({"postroom.app", "postroom.consumer.handlers"})
 """Their callers are the ones that must await."""
 
@@ -68,6 +75,10 @@ class AwaitCheck:
         if token is not None:
             _current.reset(token)
 
+    def add(self, call: _Call, coroutine: Coroutine[Any, Any, Any]) -> None:
+        """Collect a call that has not started yet."""
+        self.unfinished[call] = coroutine
+
     def require_started(self, calls: Iterable[_Call] | None = None) -> None:
         """Raise TypeError if one of the calls, by default of all, has not started."""
         sites = []
@@ -104,6 +115,75 @@ class AwaitCheck:
                 raise error
 
 
+class HookAwaitCheck(AwaitCheck):
+    """Collects the calls that a transaction makes outside its handlers, as in commit hooks.
+
+    Only SQLAlchemy lets it refuse the commit after the last hook.
+    """
+
+    __slots__ = ("_callers", "_owner", "_remove_check", "_sites", "connection")
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.connection: object = None
+        self._owner = running_task_or_thread()
+        self._callers: dict[_Call, object] = {}
+        self._sites: dict[_Call, tuple[str, str, int]] = {}
+        self._remove_check: Callable[[], None] | None = None
+
+    def __exit__(self, *_: object) -> None:
+        """Stop collecting."""
+        super().__exit__()
+        self.connection = self._owner = None
+        self._callers.clear()
+        self._sites.clear()
+        remove_check, self._remove_check = self._remove_check, None
+        if remove_check is not None:
+            remove_check()
+
+    def add(self, call: _Call, coroutine: Coroutine[Any, Any, Any]) -> None:
+        """Collect a call of the transaction's own task or thread, or of a listener."""
+        caller = running_task_or_thread()
+        # `async_sessionmaker.begin` commits in another task; its listeners run in a greenlet.
+        if call.site is None or not (caller == self._owner or _in_greenlet()):
+            return
+        connection = unwrapped(self.connection)
+        if not _is_sqlalchemy(connection):
+            return
+        from postroom.connections.sqlalchemy_sessions import check_commit
+
+        super().add(call, coroutine)
+        self._callers[call] = caller
+        self._sites[call] = call.site
+        if self._remove_check is None:  # only now, because few transactions have such a call
+            self._remove_check = check_commit(connection, self._require_finished)
+
+    def _require_finished(self) -> None:
+        failed_in_tasks = [call for call, _, task in self.failures if task != self._callers[call]]
+        lost = [*self.unfinished, *failed_in_tasks]
+        with suppress(TypeError):  # this closes the calls, so that no task starts them later
+            self.require_started()
+        if lost:
+            raise TypeError(_NOT_AWAITED_IN_HOOK % self._sites[lost[0]])
+
+
+def _in_greenlet() -> bool:
+    greenlet = sys.modules.get("greenlet")
+    return greenlet is not None and greenlet.getcurrent().parent is not None
+
+
+def _is_sqlalchemy(connection: object) -> bool:
+    return any(base.__module__.startswith("sqlalchemy.") for base in type(connection).__mro__)
+
+
+def running_task_or_thread() -> object:
+    """Return a value that identifies the caller's task or, outside an event loop, its thread."""
+    try:
+        return asyncio.current_task() or threading.get_ident()
+    except RuntimeError:
+        return threading.get_ident()
+
+
 class _Method:
     """A proxy, so that `inspect` and `unittest.mock` still see a coroutine function."""
 
@@ -126,11 +206,13 @@ class _Method:
             caller = caller.f_back or caller
         call = _Call((name, caller.f_code.co_filename, caller.f_lineno), args)
         # A handler's context names its check, because a thread may lack the context variable.
-        check = getattr(args[0], "_await_check", None) or _current.get()
+        check = getattr(args[0], "_await_check", None)
+        if check is None or check.token is None:
+            check = _current.get()
         coroutine = self._run(call, kwargs, check)
         cast("Any", coroutine).__qualname__ = name
         if check is not None and check.token is not None:
-            check.unfinished[call] = coroutine
+            check.add(call, coroutine)
         return coroutine
 
     async def _run(self, call: _Call, kwargs: dict[str, Any], check: AwaitCheck | None) -> Any:

@@ -198,6 +198,33 @@ def _check_outer(connection: Connection) -> None:
         )
 
 
+def check_commit(target: Any, check: Callable[[], None]) -> Callable[[], None]:
+    """Let `check` refuse the commit of a session or connection, after the session's listeners.
+
+    Returns a function that removes the check.
+    """
+    if callable(target):  # a scoped session
+        target = target()
+    target = getattr(target, "sync_session", target)
+    target = getattr(target, "sync_connection", target)
+    connections = connections_of(target) if isinstance(target, Session) else {target}
+
+    def before_commit(connection: Connection) -> None:
+        try:
+            check()
+        except Exception:
+            connection.connection.rollback()  # as in `_check_outer`
+            raise
+
+    def remove() -> None:
+        for connection in connections:
+            event.remove(connection, "commit", before_commit)
+
+    for connection in connections:
+        event.listen(connection, "commit", before_commit)
+    return remove
+
+
 def joins_connection(session: Session) -> bool:
     """Return whether it is bound to a connection, whose owner may commit without the session."""
     return any(isinstance(bind, Connection) for bind in (session.bind, *_binds(session).values()))

@@ -20,6 +20,7 @@ from typing import Any, Protocol, TypeVar, cast
 
 from postroom.chain import caused_by
 from postroom.connections.at_once import Awaited, at_once
+from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
 from postroom.connections.interrupts import (
     closed_sessions,
     discard_if_read_only,
@@ -44,7 +45,6 @@ from postroom.consumer.scope import (
     ScopedOutbox,
     ScopedSyncOutbox,
     connections_in_use,
-    running_task_or_thread,
 )
 from postroom.consumer.threads import ThreadJob, ThreadPool, Timeout
 from postroom.errors import HandlerTimeout, SettingsError
@@ -187,11 +187,13 @@ class _Executor:
         span: ProcessSpan,
     ) -> T:
         scope = ContextScope()
+        hook_check = HookAwaitCheck()
         try:
-            with nullcontext() if cause is None else caused_by(cause), span.current():
+            with nullcontext() if cause is None else caused_by(cause), span.current(), hook_check:
                 async with self.commits.wrap(self._begin()) as connection:
                     try:
                         transaction = wrap(connection, scope)
+                        hook_check.connection = connection
                         connections_in_use.add(id(connection))
                         try:
                             result = await work(transaction)

@@ -1,14 +1,12 @@
 """Keep a handler's context from being used after its transaction."""
 
-import asyncio
 import logging
-import threading
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
 from typing import Any
 
 from postroom.connections import AsyncConnection, SyncConnection
-from postroom.connections.await_check import AwaitCheck
+from postroom.connections.await_check import AwaitCheck, running_task_or_thread
 from postroom.errors import NoTransaction
 from postroom.outbox import Outbox, SyncOutbox
 
@@ -67,14 +65,6 @@ def guard_connection(cls: Any, scope_of: Callable[[Any], ContextScope | None]) -
         return connection
 
     cls.connection = property(read, slot.__set__)
-
-
-def running_task_or_thread() -> object:
-    """Return a value that identifies the caller's task or, outside an event loop, its thread."""
-    try:
-        return asyncio.current_task() or threading.get_ident()
-    except RuntimeError:
-        return threading.get_ident()
 
 
 class ScopedSyncOutbox(SyncOutbox):

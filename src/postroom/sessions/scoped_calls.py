@@ -18,8 +18,8 @@ from sqlalchemy.ext.asyncio import async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 from sqlalchemy.util import ScopedRegistry, greenlet_spawn
 
+from postroom.connections.await_check import running_task_or_thread
 from postroom.connections.call_scope import CallScope
-from postroom.consumer.scope import running_task_or_thread
 from postroom.sessions.pending import PendingMessages
 from postroom.sessions.targets import sync_session
 
