@@ -8,8 +8,10 @@ from uuid import uuid4
 
 import pytest
 
+from postroom import Postroom, Settings
 from postroom.errors import StoreUnavailable
 from postroom.lane import LANES
+from postroom.operations import Operations
 from postroom.outcome import Retry, Settled
 from postroom.stores.postgresql.database import Patience
 from tests.stores.pgbouncer import pooled
@@ -212,6 +214,25 @@ async def test_another_role_names_the_session_until_it_may_end_it(sandbox, role,
         await sandbox.sql(f"grant pg_signal_backend to {role}")
         assert len(await lease(store)) == LANES
         assert await store.diagnose() == []
+
+
+@pytest.mark.soak
+async def test_log_health_and_doctor_name_the_session_of_another_role(sandbox, role, caplog):
+    store = await sandbox.store(url=url_as(sandbox, role), impatient=True, timed=False)
+    app = Postroom(Settings(broker="memory:"), store=store)
+
+    async with app, app.running_relay(), new_role(sandbox) as other:
+        await until(lambda: app.health.report().ready)
+        async with frozen_renewal(sandbox, url_as(sandbox, other)) as pid:
+            session = f"session {pid} of '{other}'"
+
+            await until(lambda: session in " ".join(app.health.report().reasons))
+            assert session in caplog.text
+            diagnosis = await Operations(app).checks()
+            assert any(session in finding.problem for finding in diagnosis.findings)
+
+            await sandbox.sql("select pg_terminate_backend($1)", pid)
+            await until(lambda: app.health.report().ready)
 
 
 async def test_a_role_that_may_not_list_sessions_keeps_working(sandbox, role, caplog):
