@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import threading
+from unittest.mock import Mock
 
 import pytest
 
@@ -82,6 +83,23 @@ async def test_more_than_fits_into_a_transaction_goes_out_in_order(
         for key in range(5):
             of_key = [name for name in found if int(name) % 5 == key]
             assert of_key == sorted(of_key, key=int)
+
+
+async def test_concurrent_publishes_each_wait_for_the_connection_once(
+    client: Client, redis_url: str, prefix: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Tenants share the connection, and their timeouts include the wait for it."""
+    monkeypatch.setattr("postroom.brokers.redis.publisher.LAYOUT_MAX_AGE", float("inf"))
+    broker = await opened(client, redis_url)
+    connection = broker._publishing_client
+    acquire = Mock(wraps=connection._connection_until)
+    monkeypatch.setattr(connection, "_connection_until", acquire)
+    names = [str(number) for number in range(100)]
+
+    await asyncio.gather(*(outcome(broker, message(name)) for name in names))
+
+    assert await ids(redis_url, f"{prefix}:{TOPIC}") == names
+    assert acquire.call_count < 1.5 * len(names)
 
 
 async def test_streams_are_trimmed_only_when_asked(

@@ -124,6 +124,8 @@ class Client:
 
     async def ready(self, until: float) -> None:
         """Ensure that a connection is open. Raises BrokerUnavailable."""
+        if self._connection is not None and self._lock.locked():
+            return  # its user checks it; waiting would put the caller in the queue twice
         async with self._connection_until(until):
             pass
 

@@ -127,14 +127,17 @@ class Publisher:
         self._last_layouts: dict[str, Layout] = {}
         """The topics that had partitions when they were last read."""
         self._last = ""
+        self._preparing = asyncio.Lock()
+        """Lets concurrent publishes share a read of the layouts, and keeps them in order."""
 
     async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
         """Send the messages and return one result for each; nothing is sent after `until`."""
         batch, layouts = Batch([message.key for message in messages]), {}
+        began = asyncio.get_running_loop().time()
         try:
-            await self._client.ready(until)
-            async with respond_by(self._client.place, until):
-                layouts = await self._read_layouts({message.topic for message in messages})
+            async with respond_by(self._client.place, until), self._preparing:
+                await self._client.ready(until)
+                layouts = await self._read_layouts({message.topic for message in messages}, began)
         except BrokerUnavailable as error:
             batch.failure = error
         todo = self._encode_all(messages, batch, layouts)
@@ -172,9 +175,9 @@ class Publisher:
                 f"{self._client.place} cannot confirm as `replicas` and `fsync` require: {missing}"
             )
 
-    async def _read_layouts(self, topics: set[str]) -> dict[str, int]:
+    async def _read_layouts(self, topics: set[str], now: float) -> dict[str, int]:
         """Return the partitioned topics. Without the option, others are checked periodically."""
-        now, options = asyncio.get_running_loop().time(), self._publish_options
+        options = self._publish_options
         if now - self._partitions_at > LAYOUT_MAX_AGE:
             self._partitions, self._partitions_at = {}, now
         if options.partitions is None:
