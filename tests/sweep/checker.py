@@ -71,11 +71,13 @@ class _ConsumerRules:
         return may_be_stale and self._may_be_late(put)
 
     def repeats(self):
+        arrives_twice = self._plan.routes[self._consumer.route] == "both"
+        has_inbox = self._consumer.handler["inbox"] or arrives_twice
         for label, count in self._effects.items():
             allowed = 1 + self._journal.reprocessed[self._name, label]
             if label not in self._puts:
                 yield f"never committed: {label} in {self._name}"
-            elif count > allowed and self._consumer.handler["inbox"]:
+            elif count > allowed and has_inbox:
                 yield f"repeated: {label} in {self._name}"
 
     def order(self):
