@@ -335,6 +335,20 @@ async def test_the_console_repairs_only_what_it_has_shown(shop):
     ]
 
 
+@pytest.mark.parametrize(("arrival", "warnings"), [("a2", 1), ("b1", 0)])
+async def test_a_repair_warns_of_a_message_that_overtook_it_since_the_report(
+    shop, arrival, warnings
+):
+    await shop.lose("a1")
+    report = await shop.report()
+    await shop.send(arrival)
+    await shop.consume()
+
+    result = await shop.operations.repair(report).apply(actor="ops")
+
+    assert [notice.code for notice in result.warnings].count("out_of_order") == warnings
+
+
 async def test_a_repair_of_queued_messages_keeps_the_order_and_repeats_nothing(shop):
     await shop.lose("a1", "a2")
     await shop.send("a3", "b1")

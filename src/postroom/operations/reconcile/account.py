@@ -163,6 +163,22 @@ class Account:
             if has_arrived:
                 self.candidates.note_arrived(row)
 
+    async def warn_of_new_arrivals(self, repaired: Candidates) -> None:
+        """Warn if a later message of a repaired key has arrived since the comparison."""
+        self.candidates = repaired
+        for history in self._histories:
+            await history.update()
+        later = None
+        async for row, has_arrived in self._arrivals(await self._rank_candidates()):
+            if has_arrived and repaired.would_overtake(row):
+                later = later or row.id
+        if later is not None:
+            self._warn(
+                "out_of_order",
+                f"message {later} arrived after the comparison, and may have overtaken repaired "
+                "messages of its key; pause the consumer during a repair to prevent that",
+            )
+
     async def _check_repair_order(self, order: OriginalOrder) -> None:
         """Prepare the warnings about unknown positions, and about replays that are under way."""
         if not (candidates := self.candidates):

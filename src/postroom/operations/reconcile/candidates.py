@@ -93,6 +93,11 @@ class Candidates:
             (row.id, row.key, row.rank),
         )
 
+    def would_overtake(self, row: Ranked) -> bool:
+        """Return whether `note_arrived` would record anything new."""
+        sql = "select 1 from candidate where key = ? and rank < ? and overtaken_by is null"
+        return self._file.execute(sql, [row.key, row.rank]).fetchone() is not None
+
     def remove(self, ids: Iterable[str], *, arrived: bool = False) -> int:
         """Remove these messages; if they have `arrived`, they overtake earlier ones."""
         rows = [{"id": message_id} for message_id in ids]

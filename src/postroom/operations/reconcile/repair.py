@@ -20,6 +20,7 @@ from postroom.operations.changes.model import ReplayProgress
 from postroom.operations.groups import published_topic
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
+from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.candidates import Candidates, MissingMessage
 from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.selection import known_consumers, quick_stats, scan_rows
@@ -75,12 +76,16 @@ class RepairPlan:
 
     async def _repair(self, consumer: Consumer, actor: str) -> AsyncIterator[int]:
         missing, store = self.missing[consumer.name], self.sources.inbox(consumer.name).store
+        outbox = self.sources.main.store
+        histories = [AuditHistory(store), AuditHistory(outbox)]
+        now = await outbox.now()
         # The report may be old.
-        missing.remove_due_before(await AuditHistory(store).pruned_before(self.sources, consumer))
-        missing.remove_expired(to_micros(await self.sources.main.store.now()))
+        missing.remove_due_before(await histories[0].pruned_before(self.sources, consumer))
+        missing.remove_expired(to_micros(now))
         for page in missing.pages(_BATCH):
             messages = await self._messages(page)
             yield await cast("Reconcilable", store).redeliver(consumer.name, messages, actor=actor)
+        await Account(self.sources, consumer, histories, now).warn_of_new_arrivals(missing)
 
     async def _messages(self, page: Sequence[MissingMessage]) -> list[Message]:
         ids = [message.id for message in page]
