@@ -88,3 +88,17 @@ async def test_an_invalid_rate_is_refused(simple, rate):
 async def test_options_that_would_break_the_limit_are_refused(simple, options):
     with pytest.raises(SettingsError, match="rate_limit"):
         simple.consumer(rate_limit="5/s", **options)
+
+
+def test_tokens_held_through_a_stall_are_refused_but_steady_delays_are_not():
+    clock = LoopClock()
+    limiter = RateLimiter(MemoryStore(clock=clock), "mail", RateLimit(5))
+
+    def start(at, acquired_at):
+        clock.advance(at - clock.elapsed())
+        return limiter.count_start(acquired_at)
+
+    with virtual_time(clock, 1):
+        assert [start(7, 0), start(8, 1)] == [False, False]
+        assert [start(14, 7.5), start(15, 8.5)] == [True, True]
+        assert [start(16, 16), start(30, 17)] == [True, False]

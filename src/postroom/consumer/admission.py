@@ -5,6 +5,7 @@ checked again after all waits, and a refusal counts no attempt.
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -60,12 +61,14 @@ class StoredAdmission(Admission):
     extra_runner: Callable[[], AbstractContextManager[None]]
     """Starts another runner for the duration of the block."""
     _has_token: bool = False
+    _acquired_at: float = 0
 
     async def take_token(self, *, has_message: bool = False) -> bool:
         """Wait for the rate limit; return False if no handler can start any more."""
         if self.limiter is None:
             return True
         self._has_token = await self.acquire_token(self.limiter, has_message)
+        self._acquired_at = time.monotonic()
         return self._has_token
 
     async def require_token(self) -> None:
@@ -83,7 +86,7 @@ class StoredAdmission(Admission):
         """Also spend the token."""
         self.require_open()
         self._has_token = False
-        if self.limiter is not None and not self.limiter.count_start():
+        if self.limiter is not None and not self.limiter.count_start(self._acquired_at):
             raise NotAdmittedError(NOT_ADMITTED.reason)
 
     async def wait_without_slot(self, wait: Callable[[], Awaitable[None]]) -> None:

@@ -21,6 +21,8 @@ from postroom.store import TokenBuckets
 
 _DEFAULT_BURST = timedelta(milliseconds=50)
 """Makes up for late timers and round trips at high rates."""
+_STALL = 1.0
+"""Seconds between a token and its start from which the wait counts as a stall."""
 _POLL = 0.2
 """Seconds after which a wait notices a stop."""
 _RATE = re.compile(r"\s*([0-9_.]+)\s*(?:/|per)\s*([0-9]?)(.+)", re.IGNORECASE)
@@ -77,6 +79,8 @@ class RateLimiter:
         self._returned = asyncio.Event()
         self._next_start = -math.inf
         """When the next handler would start if all starts were evenly spaced."""
+        self._stall_ended: float | None = None
+        """When the first token came back from a stall; None while tokens are on time."""
         self._starting = threading.Lock()
 
     async def acquire(self, demand: Callable[[], int]) -> bool:
@@ -104,16 +108,26 @@ class RateLimiter:
             self._due.appendleft(now)
             self._returned.set()
 
-    def count_start(self) -> bool:
+    def count_start(self, acquired_at: float) -> bool:
         """Return False if delayed tokens would now start more handlers at once than a burst."""
         interval = self._interval.total_seconds()
         tolerance = (self._burst - 1) * interval + self._lifetime
         with self._starting:
             now = time.monotonic()
-            if now < self._next_start - tolerance:
+            if self._is_from_stall(acquired_at, now) or now < self._next_start - tolerance:
                 return False
             self._next_start = max(self._next_start, now) + interval
             return True
+
+    def _is_from_stall(self, acquired_at: float, now: float) -> bool:
+        """The tokens that all processes held through a stall would add to the new ones."""
+        if now - acquired_at <= max(_STALL, self._lifetime):
+            self._stall_ended = None
+            return False
+        # Later tokens are accepted, or a database that is always this slow would stop all work.
+        if self._stall_ended is None:
+            self._stall_ended = now
+        return acquired_at < self._stall_ended
 
     async def reserve(self, wanted: int) -> None:
         """Ask the store for tokens; raises StoreError."""
