@@ -12,11 +12,12 @@ _IDLE_SAMPLES = 5
 
 def problems_in(plan, journals):
     """Yield each violation as `kind: detail`."""
+    all_runs = [run for journal in journals for run in journal.runs]
     for journal in journals:
-        yield from _problems_of_tenant(plan, journal)
+        yield from _problems_of_tenant(plan, journal, all_runs)
 
 
-def _problems_of_tenant(plan, journal):
+def _problems_of_tenant(plan, journal, all_runs):
     yield from (f"error: {error}" for error in journal.errors)
     left = journal.samples[-1].unfinished
     if left:
@@ -25,7 +26,7 @@ def _problems_of_tenant(plan, journal):
     if any(not checked and not warned for checked, warned in journal.comparisons):
         yield "empty check: reconcile passed, and had checked nothing"
     for consumer in plan.consumers:
-        rules = _ConsumerRules(plan, consumer, journal)
+        rules = _ConsumerRules(plan, consumer, journal, all_runs)
         yield from () if left else rules.losses()
         for rule in (rules.repeats, rules.order, rules.dead_letters, rules.starts, rules.pauses):
             yield from rule()
@@ -45,7 +46,9 @@ def _health(journal):
 
 
 class _ConsumerRules:
-    def __init__(self, plan, consumer, journal):
+    def __init__(self, plan, consumer, journal, all_runs):
+        self._all_runs = all_runs
+        """Those of all tenants: after a crash, a process runs its suspects one at a time."""
         self._plan = plan
         self._consumer = consumer
         self._name = consumer.name
@@ -169,7 +172,7 @@ class _ConsumerRules:
             *((began, ended + _RECOVERY) for _, began, ended in journal.faults),
             *((at, at + _RECOVERY) for _, at in journal.crashes),
             *((pause.began, pause.ended + LEASE) for pause in journal.pauses),
-            *((run.began, run.ended) for run in journal.runs if run.ended - run.began > 0.1),
+            *((run.began, run.ended) for run in self._all_runs if run.ended - run.began > 0.1),
             (0, LEASE * (self._plan.processes - 1)),  # the first rebalance
         ]
         return not any(began <= end and start <= ended for began, ended in waits)

@@ -54,16 +54,19 @@ class FaultyDatabase:
         self._statements = []
         """The names and subjects of the open transaction's statements."""
 
-    def store(self):
-        """Return the store as one process sees it."""
+    def store(self, view=None):
+        """Return the store, or a view of it, as one process sees it."""
+        store = view or self._store
         members = {}
-        for name in dir(self._store):
+        for name in dir(store):
             if not name.startswith("_"):
-                member = getattr(self._store, name)
+                member = getattr(store, name)
                 is_io = inspect.iscoroutinefunction(member)
-                members[name] = partial(self._call_store, name) if is_io else member
+                members[name] = partial(self._call_store, store, name) if is_io else member
         for name in ("mark", "start", "keep"):
             members[name] = partial(self._build, name)
+        if "limited_to" in members:
+            members["limited_to"] = lambda horizon: self.store(store.limited_to(horizon))
         self._waiters.append(committed := asyncio.Event())
         members["wait"] = partial(self._wait, committed)
         members["open"] = members["close"] = partial(asyncio.sleep, 0)
@@ -84,10 +87,11 @@ class FaultyDatabase:
         self._subjects[_identity(statement)] = subject if len(subject) <= 2 else "probe", statement
         return statement
 
-    async def _call_store(self, name, *args, **options):
+    async def _call_store(self, store, name, *args, **options):
         async def work():
-            async with nullcontext() if isinstance(self._backend, Memory) else self.lock:
-                result = await self._backend.perform(getattr(self._store, name)(*args, **options))
+            has_transaction = name == "redeliver" or not isinstance(self._backend, Memory)
+            async with self.lock if has_transaction else nullcontext():
+                result = await self._backend.perform(getattr(store, name)(*args, **options))
             if name in _WAKING and result != 0:
                 self._wake()
             return result

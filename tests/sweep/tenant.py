@@ -48,6 +48,7 @@ class Tenant:
         self._backend = backend
         self._versions = Counter()
         self._pruned_ids = set()
+        self._resent_ids = set()
 
     def start(self, archive):
         self._producer = create_app(self)
@@ -131,6 +132,9 @@ class Tenant:
     async def _purge(self, consumer):
         lost = self.world.broker.purge(self.groups[consumer])
         self.journal.purged |= self.pairs((message.id for message in lost), consumer)
+        unsent = await self.store.find(_UNSENT, limit=_ALL)
+        unpublished = {row.message.id for row in unsent if consumer_of(row.route) is None}
+        self.note_resent(self._resent_ids & unpublished)
 
     async def _restore(self, seconds):
         """Take a backup; later stop all processes, and restore it."""
@@ -173,18 +177,34 @@ class Tenant:
                     parked.add(key)
             elif consumer != LEDGER and key not in parked:
                 unfinished.add(f"{self.journal.puts[row.message.id].label} in {row.route}")
-                if row.state is State.READY:
+                if row.state is State.READY and not self._may_expire_in_gap(consumer, row.message):
                     has_ready_rows.add(consumer)
         for letter in await self.world.broker.dead_letters(limit=_ALL):
             if letter.group in self.groups.values():
                 self.note_dead(letter.group.partition("@")[0], letter.message, letter.reason)
-        for queue in await self.world.broker.queues():
-            size = queue.ready + queue.out + queue.delayed
-            if size and queue.group in self.groups.values():
-                unfinished.add(f"{size} in the queue of {queue.group}")
+        unfinished |= await self._unfinished_in_broker()
         is_healthy = bool(unfinished) and self.world.processes.are_healthy()
         now = self.clock.elapsed()
         return Sample(now, frozenset(unfinished), is_healthy, frozenset(has_ready_rows))
+
+    async def _unfinished_in_broker(self):
+        unfinished = set()
+        queues = await self.world.broker.queues()
+        published_routes = {message.type for message in self.published()}
+        for plan in self.plan.consumers:
+            has_queue = any(queue.group == self.groups[plan.name] for queue in queues)
+            if plan.route in published_routes and not has_queue:
+                unfinished.add(f"{plan.name} has yet to subscribe")
+        for queue in queues:
+            size = queue.ready + queue.out + queue.delayed
+            if size and queue.group in self.groups.values():
+                unfinished.add(f"{size} in the queue of {queue.group}")
+        return unfinished
+
+    def _may_expire_in_gap(self, consumer, message):
+        """After a version has expired, the next ones wait for it, and need no token."""
+        versions = {plan.name: plan.options["versions"] for plan in self.plan.consumers}
+        return versions.get(consumer) == "park-gaps" and message.key and message.expires_at
 
     async def _drain(self):
         """Wait until only dead letters and their parked keys are left; False if work is stuck."""
@@ -243,6 +263,8 @@ class Tenant:
 
     def note_resent(self, ids):
         """A copy of a lost message arrives at the end of its queue."""
+        ids = set(ids)
+        self._resent_ids |= ids
         self.journal.unordered |= self.pairs(ids) & self.journal.purged
 
     def note_pruned(self):

@@ -18,7 +18,7 @@ from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
 
-FIXED_SEEDS = range(1, 21)
+FIXED_SEEDS = range(1, 201, 50)
 NOT_VARIED = {
     "begin": "is the database",
     "store": "is the database",
@@ -46,10 +46,11 @@ def run(module, *arguments, code=0, **environment):
 
 
 @pytest.mark.slow
-def test_fixed_seeds():
-    count = len(FIXED_SEEDS)
+@pytest.mark.parametrize("seed", FIXED_SEEDS)
+def test_fixed_seeds(seed):
+    output = run("simulate", f"--seed={seed}", f"--count={FIXED_SEEDS.step}")
 
-    assert run("simulate", f"--count={count}").startswith(f"{count} histories, 0 failed")
+    assert output.startswith(f"{FIXED_SEEDS.step} histories, 0 failed")
 
 
 @pytest.mark.slow
