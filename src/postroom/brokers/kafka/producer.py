@@ -16,6 +16,7 @@ from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.config import request_timeout_ms
 from postroom.brokers.kafka.errors import describe, error_of, is_refusal
 from postroom.brokers.kafka.mapping import Record
+from postroom.brokers.kafka.ownership import Owner
 from postroom.errors import BrokerUnavailable
 
 _SLICE = 0.1
@@ -71,7 +72,7 @@ class BatchProducer:
         """Whether this producer is unusable and must be replaced."""
         self._reports_complete = True
         """Whether no delivery report was lost, so that a record without one is confirmed."""
-        self._producer = _producer(
+        self._owner = _producer(
             {
                 "linger.ms": 5,
                 "partitioner": "murmur2_random",
@@ -96,6 +97,14 @@ class BatchProducer:
             }
         )
 
+    @property
+    def _producer(self) -> Producer:
+        return self._owner.client
+
+    @property
+    def _produce(self) -> Callable[..., None]:
+        return self._owner.client.produce
+
     def send(
         self, records: Sequence[Record], *, until: float, stopped: Callable[[], bool]
     ) -> list[Report]:
@@ -113,11 +122,10 @@ class BatchProducer:
     def destroy(self) -> None:
         """Destroy the producer; blocks until its threads have ended."""
         self.broken = True
-        del self._producer
+        self._owner.destroy()
 
     def _enqueue(self, records: Sequence[Record], failures: _Failures, until: float) -> int:
         """Queue the records in librdkafka; return how many were passed to it."""
-        produce: Callable[..., None] = self._producer.produce
         for number, record in enumerate(records):
             report = partial(_failed, failures, number)
             topic, key, value, headers, _ = record
@@ -125,7 +133,7 @@ class BatchProducer:
                 if time.monotonic() >= until:
                     return number
                 try:
-                    produce(topic, value, key, on_delivery=report, headers=headers)
+                    self._produce(topic, value, key, on_delivery=report, headers=headers)
                 except BufferError:
                     if self.broken:
                         return number
@@ -142,8 +150,7 @@ class BatchProducer:
         return len(records)
 
     def _wait(self, until: float, stopped: Callable[[], bool]) -> None:
-        producer = self._producer
-        while len(producer) and not stopped():
+        while len(self._producer) and not stopped():
             left = until - time.monotonic()
             if left <= 0:
                 return
@@ -203,9 +210,9 @@ class BatchProducer:
         return reports
 
 
-def _producer(config: dict[str, Any]) -> Producer:
+def _producer(config: dict[str, Any]) -> Owner[Producer]:
     try:
-        return Producer(config)
+        return Owner(Producer(config))
     except KafkaException as error:
         reason = describe(error_of(error))
         if "linger.ms" in reason:

@@ -291,13 +291,17 @@ class Publisher:
                 self._idle.append(producer)
                 return
         # Destroying a producer joins its threads, which must not delay the results.
-        with suppress(RuntimeError):  # closing: `close` waits for this thread anyway
+        try:
             self._threads.submit(producer.destroy)
+        except RuntimeError:  # closing: `close` waits for this thread anyway
+            producer.destroy()
 
     def _shut_down(self) -> None:
         self._threads.shutdown(wait=True)
         with self._lock:
-            self._idle.clear()
+            producers, self._idle = self._idle, []
+        for producer in producers:
+            producer.destroy()
 
 
 def _precheck(

@@ -7,13 +7,16 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from traceback import clear_frames
 from typing import Any, TypeVar
+from weakref import WeakSet
 
 from confluent_kafka import KafkaError, KafkaException, TopicCollection, Uuid
 from confluent_kafka.admin import AclOperation, AdminClient, ConfigResource, NewTopic, ResourceType
 
 from postroom.broker import APPLY
 from postroom.brokers.kafka.errors import ConnectionState, describe, error_of
+from postroom.brokers.kafka.ownership import Owner
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForNow
 
 T = TypeVar("T")
@@ -60,9 +63,14 @@ class _Client:
         self._polling: asyncio.Task[None] | None = None
         settings: dict[str, Any] = {**config, "error_cb": self.state.record_error}
         try:
-            self.admin = AdminClient(settings)
+            self.owner = Owner(AdminClient(settings))
         except KafkaException as error:
+            clear_frames(error.__traceback__)  # they refer to the client
             raise BrokerUnavailable(describe(error_of(error))) from error
+
+    @property
+    def admin(self) -> AdminClient:
+        return self.owner.client
 
     async def poll(self, until: float) -> None:
         """Run the client's callbacks; in a thread if one of them may wait for a token."""
@@ -105,7 +113,8 @@ class TopicAdmin:
         self._config = config
         self._client: _Client | None = None
         self._starting: asyncio.Task[str] | None = None
-        self._closing: set[asyncio.Task[None]] = set()
+        self._retired: WeakSet[Owner[AdminClient]] = WeakSet()
+        """Replaced clients that a request or an exception still refers to."""
         self._cache: dict[str, Topic] = {}
 
     async def close(self) -> None:
@@ -113,8 +122,11 @@ class TopicAdmin:
         self._cache.clear()
         if self._starting is not None:
             await self._starting
-        self._drop()
-        await asyncio.gather(*self._closing)
+        owners = list(self._retired)
+        if self._client is not None:
+            owners.append(self._client.owner)
+        self._client = None
+        await asyncio.gather(*(asyncio.to_thread(owner.destroy) for owner in owners))
 
     async def ping(self, timeout: float) -> None:
         """Return once a broker responds. Raises BrokerUnavailable."""
@@ -271,7 +283,8 @@ class TopicAdmin:
     async def _get_client(self, timeout: float) -> _Client:
         """Return the admin client, replacing it first if it has been unresponsive for too long."""
         if self._client is not None and self._client.unresponsive:
-            self._drop()
+            self._retired.add(self._client.owner)
+            self._client = None
         if self._client is None and "oauth_cb" not in self._config:
             self._client = _Client(self._config)
         if self._client is not None:
@@ -295,19 +308,11 @@ class TopicAdmin:
             raise BrokerUnavailable(reason or f"{self._place}: oauth_cb returned no token in time")
         return self._client
 
-    def _drop(self) -> None:
-        if self._client is None:
-            return
-        clients, self._client = [self._client], None
-        # Dropping the last reference joins the client's threads, so do it off the event loop.
-        closing = asyncio.ensure_future(asyncio.to_thread(clients.clear))
-        self._closing.add(closing)
-        closing.add_done_callback(self._closing.discard)
-
     async def _submit(self, call: Callable[[], T]) -> T:
         try:
             return call()
         except (KafkaException, ValueError, RuntimeError) as error:
+            clear_frames(error.__traceback__)  # they refer to the client
             raise BrokerUnavailable(describe(error_of(error))) from error
 
     async def _await_result(

@@ -1,8 +1,10 @@
 """Inspect Kafka with the client library alone, without joining a consumer group."""
 
+import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from traceback import clear_frames
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import unquote, urlsplit
 
@@ -22,6 +24,7 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
+from postroom.brokers.kafka.ownership import Owner
 from postroom.lab.brokers.urls import host_and_port
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.kafka import answers
@@ -45,21 +48,28 @@ class Reader:
     """Admin access to one Kafka cluster. All requests raise Unavailable on failure."""
 
     def __init__(self, url: str) -> None:
-        """Prepare the client, which connects on first use."""
+        """Prepare the settings; each request connects anew."""
         self._nodes = nodes_of(url)
         self._servers = ",".join(f"{host}:{port}" for host, port in self._nodes)
         self._config = _config(url, self._servers)
-        self._admin: AdminClient | None = None
+        self._owner: Owner[AdminClient] | None = None
 
     @contextmanager
     def requesting(self) -> Iterator[AdminClient]:
-        """Yield the admin client; fail fast if the server is unreachable."""
+        """Yield an admin client for this block; fail fast if the server is unreachable."""
         if not any(answers(*node) for node in self._nodes):
             raise Unavailable(f"Kafka: no response from {self._servers}")
         try:
-            self._admin = self._admin or AdminClient(self._config)
-            yield self._admin
+            admin = AdminClient(self._config)
+            self.close()
+            self._owner = Owner(admin)
+            # A proxy, because an exception can leave the caller's frame in a reference cycle.
+            try:
+                yield weakref.proxy(admin)
+            finally:
+                del admin
         except (KafkaException, TimeoutError) as error:
+            clear_frames(error.__traceback__)  # they refer to the client
             raise Unavailable(f"Kafka: {str(error) or type(error).__name__}") from error
 
     def committed(
@@ -97,7 +107,9 @@ class Reader:
 
     def close(self) -> None:
         """Disconnect."""
-        self._admin = None
+        owner, self._owner = self._owner, None
+        if owner is not None:
+            owner.destroy()
 
 
 class TopicReader:
