@@ -12,6 +12,8 @@ from postroom.stores.postgresql.transaction import Transaction
 
 Seen = dict[str, list[dict[str, Any]]]
 """The plans of a query, by its name."""
+NO_AUTOVACUUM = "alter table postroom_outbox set (autovacuum_enabled = off)"
+"""Keeps statistics, and so plans, from changing at a random point of a test."""
 
 
 @pytest.fixture

@@ -15,7 +15,7 @@ from postroom.store import Failure, Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sqlite import SqliteStore
-from tests.stores.explaining import buffers, nodes
+from tests.stores.explaining import NO_AUTOVACUUM, buffers, nodes
 
 ROWS = 12_000
 FILL = f"""
@@ -91,6 +91,7 @@ async def test_sqlite_does_not_read_all_sent_rows(sqlite_store, clock, statistic
 
 
 async def test_postgresql_does_not_read_all_sent_rows(sandbox, monkeypatch):
+    await sandbox.sql(NO_AUTOVACUUM)
     await sandbox.sql(FILL)
     fetch, plans = Transaction.fetch, []
 

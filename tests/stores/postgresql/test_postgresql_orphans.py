@@ -9,7 +9,7 @@ from postroom.lane import Lane
 from postroom.outcome import Dead, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore, settling, sweeping
-from tests.stores.explaining import Seen, buffers, seen
+from tests.stores.explaining import NO_AUTOVACUUM, Seen, buffers, nodes, seen
 from tests.stores.postgresql.fixtures import (
     ALL,
     Plant,
@@ -30,6 +30,16 @@ PAST = """
 insert into postroom_outbox (id, lane, type, topic, payload)
 select n::text, n % 64, 't', 't', convert_to(repeat('x', 100), 'UTF8')
 from generate_series(1, 30000) as n
+"""
+ROWS_IN_STATES = """
+insert into postroom_outbox
+    (id, lane, key, type, topic, payload, state, blocks, due_at, settled_at, expires_at)
+select upper(left(state, 1)) || n, n % 64, n::text, 't', 't', '', past.*
+from generate_series(1, $1) as n, (
+    values ('ready', false, null, null, null), ('waiting', true, 1, null, null),
+        ('dead', true, null, 1, 1)
+) as past (state)
+where state = any ($2)
 """
 KEYS = "abcdef"
 planted = pytest.mark.parametrize("plants", [(), (UNTOLD,)], ids=["as it is", "untold"])
@@ -132,17 +142,49 @@ async def test_without_a_reason_nothing_is_searched(sandbox: StoreFixture, seen:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("plants", [(), (FROM_THE_START,)], ids=["as it is", "from the start"])
+@pytest.mark.parametrize("maintenance", ["select from", "vacuum", "analyze"])
 async def test_a_release_does_not_walk_over_what_vacuum_must_keep(
-    sandbox: StoreFixture, seen: Seen, plants: Sequence[Plant]
+    sandbox: StoreFixture, seen: Seen, plants: Sequence[Plant], maintenance: str
 ) -> None:
+    await sandbox.sql(NO_AUTOVACUUM)
     store = await sandbox.store(*plants)
     async with sandbox.connected() as other, other.transaction(isolation="repeatable_read"):
         await other.fetch("select from postroom_lane")
         await sandbox.sql(PAST)
         await sandbox.sql("delete from postroom_outbox")
+        await sandbox.sql(f"{maintenance} postroom_outbox")
         lanes = await parked(sandbox, store)
         await act(sandbox, "release")
 
         assert await freed(store, lanes) == len(KEYS)
 
     assert (buffers(seen["release"][-1]) > 1_500) is bool(plants)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("state", ["ready", "waiting", "dead"])
+async def test_a_table_of_only_dead_tuples_is_not_searched_by_the_index_of_ids(
+    sandbox: StoreFixture, seen: Seen, state: str
+) -> None:
+    await sandbox.sql(NO_AUTOVACUUM)
+    store = await sandbox.store()
+    async with sandbox.connected() as other, other.transaction(isolation="repeatable_read"):
+        await other.fetch("select from postroom_lane")
+        await sandbox.sql(ROWS_IN_STATES, 30_000, [state])
+        await sandbox.sql("delete from postroom_outbox")
+        await sandbox.sql("vacuum postroom_outbox")
+        lanes = await parked(sandbox, store)
+        await act(sandbox, "release")
+        await sandbox.sql(ROWS_IN_STATES, 1, ["waiting", "dead"])
+        store._progress = exhausted()
+        await freed(store, lanes)
+
+    queries_by_id = {
+        query
+        for query, plans in seen.items()
+        for plan in plans
+        for node in nodes(plan)
+        if node.get("Index Name") == "postroom_outbox_id_route_key"
+    }
+    assert {"read", "look", "release", "promote-waiting", "expired-parked"} <= seen.keys()
+    assert queries_by_id == set()

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from postroom._internal.clock import to_micros
-from tests.stores.explaining import Seen, buffers, seen
+from tests.stores.explaining import NO_AUTOVACUUM, Seen, buffers, seen
 from tests.stores.postgresql.fixtures import (
     SECOND,
     StoreFixture,
@@ -29,6 +29,7 @@ MANY = 3_000
 async def test_rows_that_were_due_before_are_not_walked_over_each_time(
     sandbox: StoreFixture, seen: Seen
 ) -> None:
+    await sandbox.sql(NO_AUTOVACUUM)
     store = await sandbox.store()
     store._progress = exhausted()
     lanes = await lease(store)

@@ -15,7 +15,7 @@ import pytest
 from postroom.lane import Lane
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.low_water_marks import Marks
-from tests.stores.explaining import Seen, buffers, seen
+from tests.stores.explaining import NO_AUTOVACUUM, Seen, buffers, seen
 from tests.stores.postgresql.fixtures import lease, sent
 from tests.support.postgresql import Sandbox, sandbox
 from tests.support.servers import Server
@@ -40,6 +40,7 @@ from generate_series(1, %s) as n
 @pytest.mark.parametrize("server", SERVERS)
 async def test_field_02_dead_tuples(server: Server, seen: Seen, *, keep: bool) -> None:
     with sandbox(server.url) as place, psycopg.connect(server.url) as analyst:
+        place.query(NO_AUTOVACUUM)
         analyst.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         analyst.execute("select count(*) from pg_class")
         store = PostgresqlStore(server.url, schema=place.schema)

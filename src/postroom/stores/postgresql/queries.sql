@@ -10,6 +10,22 @@ coalesce(
 -- name: blocks
 blocks;
 
+-- name: costly
+-- Always true, and estimated at 500 comparisons. If VACUUM or ANALYZE found only dead rows, every
+-- index scan is estimated at one page, even a search for a route through all of (id, route).
+-- `condition or costly` decides for the partial index on that condition, because only there does
+-- the planner drop the clause.
+(seq < any (array_fill(0, array[1000]))) is not null;
+
+-- name: by-ready-index
+state = 'ready' and (state = 'ready' or {costly});
+
+-- name: by-due-index
+due_at is not null and (due_at is not null or {costly});
+
+-- name: by-parked-index
+settled_at is not null and blocks and expires_at is not null and (blocks or {costly});
+
 -- name: clock
 select {now};
 
@@ -411,7 +427,7 @@ found as materialized (
     select asked.place as lane_place, asked.mark, asked.nudges, ready.*
     from asked left join lateral (
         select * from postroom_outbox as entry
-        where entry.state = 'ready' and entry.route = asked.route
+        where {by-ready-index} and entry.route = asked.route
             and entry.lane = asked.number and entry.seq + 0 > asked.mark - :lookback
             and entry.seq not in (select unnest(cast(:skip as bigint[])))
         order by entry.seq + 0 limit :per_lane
@@ -440,7 +456,7 @@ blocked as (
         select {name-of-key} as name, (
             select blocker.seq from postroom_outbox as blocker
             where {blocking} and {hash-of-blocker} = hashtextextended(entry.key, 0)
-                and blocker.route = entry.route and blocker.key = entry.key
+                and blocker.route || '' = entry.route and blocker.key = entry.key
             order by blocker.seq + 0 limit 1
         ) as head
         from (
@@ -553,7 +569,7 @@ select array(select seq from settled), array(
     where (
         select true from postroom_outbox as blocker
         where {blocking} and {hash-of-blocker} = hashtextextended(gone.key, 0)
-            and blocker.route = :route and blocker.key = gone.key
+            and blocker.route || '' = :route and blocker.key = gone.key
         limit 1
     )
 );
@@ -577,13 +593,13 @@ first as materialized (
     from passed cross join lateral (
         select blocker.seq, blocker.state from postroom_outbox as blocker
         where {blocking} and {hash-of-blocker} = hashtextextended(passed.key, 0)
-            and blocker.route = :route and blocker.key = passed.key
+            and blocker.route || '' = :route and blocker.key = passed.key
         order by blocker.seq + 0 limit 1
     ) as head
     where head.state = 'held' and not exists (
         select from (
             select ready.key from postroom_outbox as ready
-            where ready.state = 'ready' and ready.route = :route and ready.lane = passed.lane
+            where {by-ready-index} and ready.route = :route and ready.lane = passed.lane
                 and ready.seq + 0 > greatest(passed.seq, head.seq - 2000)
                 and ready.seq + 0 < head.seq
             order by ready.seq + 0 limit 200
@@ -598,7 +614,7 @@ free as materialized (
         from (
             select blocker.seq, blocker.state from postroom_outbox as blocker
             where {blocking} and {hash-of-blocker} = hashtextextended(first.key, 0)
-                and blocker.route = :route and blocker.key = first.key
+                and blocker.route || '' = :route and blocker.key = first.key
             order by blocker.seq + 0 limit :chunk
         ) as near
     ) as chunk
@@ -644,11 +660,11 @@ nudged as (
 -- The only query of a sweep that finds nothing to do.
 select ours.number,
     (select entry.due_at from postroom_outbox as entry
-     where entry.route = :route and entry.lane = ours.number and entry.due_at >= ours.since
+     where {by-due-index}
+        and entry.route = :route and entry.lane = ours.number and entry.due_at >= ours.since
      order by entry.due_at limit 1) as due_at,
     (select entry.expires_at from postroom_outbox as entry
-     where entry.settled_at is not null and entry.blocks and entry.expires_at is not null
-        and entry.route = :route and entry.lane = ours.number
+     where {by-parked-index} and entry.route = :route and entry.lane = ours.number
      order by entry.expires_at limit 1) as parked_until,
     (select cast(sum(lane.orphaned) as bigint) from postroom_lane as lane
      where lane.route = :route and lane.number = any (cast(:numbers as smallint[]))) as orphaned,
@@ -664,8 +680,7 @@ select parked.key, parked.lane, parked.seq
 from unnest(cast(:numbers as smallint[])) as ours (number)
 cross join lateral (
     select entry.key, entry.lane, entry.seq from postroom_outbox as entry
-    where entry.settled_at is not null and entry.blocks and entry.expires_at is not null
-        and entry.route = :route and entry.lane = ours.number
+    where {by-parked-index} and entry.route = :route and entry.lane = ours.number
         and entry.expires_at <= (select {now})
     limit :limit
 ) as parked
@@ -694,7 +709,7 @@ with recursive blocked (hash, number) as (
 select blocked.hash, head.key, head.lane, head.state
 from blocked left join lateral (
     select blocker.key, blocker.lane, blocker.state from postroom_outbox as blocker
-    where {blocking} and {hash-of-blocker} = blocked.hash and blocker.route = :route
+    where {blocking} and {hash-of-blocker} = blocked.hash and blocker.route || '' = :route
     order by blocker.seq + 0 limit 1
 ) as head on true;
 
@@ -732,7 +747,8 @@ found as materialized (
     from unnest(cast(:numbers as smallint[]), cast(:since as bigint[])) as ours (number, since)
     cross join lateral (
         select entry.seq, entry.due_at from postroom_outbox as entry
-        where entry.route = :route and entry.lane = ours.number and entry.due_at >= ours.since
+        where {by-due-index}
+            and entry.route = :route and entry.lane = ours.number and entry.due_at >= ours.since
             and entry.due_at <= (select {now}) and entry.state = cast(:state as text)
         order by entry.due_at, entry.seq limit :limit
     ) as near
@@ -752,7 +768,7 @@ where seq = any (cast(:seq as bigint[])) and state = 'dead' and blocks;
 
 -- name: ready-below
 select entry.seq from postroom_outbox as entry
-where entry.state = 'ready' and entry.route = :route and entry.lane = :number
+where {by-ready-index} and entry.route = :route and entry.lane = :number
     and entry.seq + 0 <= :mark
 order by entry.seq + 0 limit 1;
 
@@ -765,7 +781,7 @@ from unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as asked (rou
 join postroom_lane as lane on lane.route = asked.route and lane.number = asked.number
 cross join lateral (
     select from postroom_outbox as entry
-    where entry.state = 'ready' and entry.route = lane.route and entry.lane = lane.number
+    where {by-ready-index} and entry.route = lane.route and entry.lane = lane.number
         and entry.seq + 0 <= lane.mark
     order by entry.seq + 0 limit 1
 ) as hidden
