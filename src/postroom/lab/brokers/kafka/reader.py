@@ -3,7 +3,7 @@
 import weakref
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from traceback import clear_frames
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -11,7 +11,6 @@ from urllib.parse import unquote, urlsplit
 from confluent_kafka import (
     OFFSET_BEGINNING,
     Consumer,
-    ConsumerGroupTopicPartitions,
     KafkaException,
     TopicPartition,
 )
@@ -24,6 +23,7 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
+from postroom.brokers.kafka.offsets import committed_offsets
 from postroom.brokers.kafka.ownership import Owner
 from postroom.lab.brokers.urls import host_and_port
 from postroom.lab.errors import Unavailable
@@ -76,19 +76,16 @@ class Reader:
         self, groups: Sequence[str], topic: str, partitions: int
     ) -> Sequence[Mapping[int, int]]:
         """Return each group's committed offsets, by partition."""
-        asked = [TopicPartition(topic, number) for number in range(partitions)]
-        with self.requesting() as admin:
-            answers = [
-                answer
-                for group in groups
-                for answer in admin.list_consumer_group_offsets(
-                    [ConsumerGroupTopicPartitions(group, asked)]
-                ).values()
-            ]
-            return [
-                {one.partition: max(one.offset, 0) for one in result_of(answer).topic_partitions}
-                for answer in answers
-            ]
+        keys = [(topic, number) for number in range(partitions)]
+        positions = []
+        # The admin client's request for these offsets can crash the process.
+        with self.requesting():
+            for group in groups:
+                config = {**self._config, "group.id": group, "enable.auto.commit": "false"}
+                with closing(Consumer(config)) as consumer:
+                    offsets = committed_offsets(consumer, keys, TIMEOUT)
+                positions.append({key[1]: max(offset, 0) for key, offset in offsets.items()})
+        return positions
 
     def configure(self, topic: str, **settings: str) -> None:
         """Change settings of a topic."""
