@@ -26,51 +26,51 @@ class Bug(NamedTuple):
 
 BUGS = {
     "relay-deletes-before-publishing": Bug(
-        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost", seed=13
+        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost", seed=31
     ),
     "relay-publishes-newest-first": Bug(
         "relay/dispatcher.py",
         "send(todo.send, batch.lanes)",
         "send(todo.send[::-1], batch.lanes)",
-        "lost",
-        seed=3,
+        "reordered",
+        seed=6,
     ),
     "rows-pass-a-waiting-head": Bug(
-        "relay/plan.py", "if entry.behind or (", "if (", "reordered", seed=14
+        "relay/plan.py", "if entry.behind or (", "if (", "reordered", seed=5
     ),
     "delivery-passes-a-stored-message": Bug(
         "consumer/deduplication.py",
         "key = None if is_head else message.key",
         "key = None",
-        "reordered",
-        seed=105,
+        "lost",
+        seed=143,
     ),
     "no-inbox-row": Bug(
         "consumer/deduplication.py",
         "if self._options.handlers.uses_inbox(message):",
         "if False:",
         "repeated",
-        seed=8,
+        seed=12,
     ),
     "acknowledge-in-an-outage": Bug(
-        "consumer/ack.py", "delivery.release()", "delivery.ack()", "lost", seed=3
+        "consumer/ack.py", "delivery.release()", "delivery.ack()", "lost", seed=12
     ),
     "no-suspects-after-a-takeover": Bug(
-        "consumer/takeovers.py", "seq <= takeover.last_seq", "False", "stuck", seed=2
+        "consumer/takeovers.py", "seq <= takeover.last_seq", "False", "stuck", seed=5
     ),
     "no-check-before-the-handler": Bug(
         "consumer/admission.py",
         "if not self.is_open():",
         "if False:",
         "started in a pause",
-        seed=60,
+        seed=31,
     ),
     "repair-skips-a-message": Bug(
         "operations/reconcile/repair.py",
         "redeliver(consumer.name, messages,",
         "redeliver(consumer.name, messages[1:],",
         "lost",
-        seed=96,
+        seed=31,
     ),
     "repair-does-not-warn": Bug(
         "operations/reconcile/repair.py",
