@@ -13,6 +13,7 @@ from nats.js.api import AckPolicy, ConsumerConfig
 
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.jetstream import JetStream
+from postroom.brokers.nats.partition import Partition
 from postroom.errors import BrokerUnavailable, SettingsError
 from postroom.lane import lane_of
 from postroom.message import Message
@@ -149,6 +150,78 @@ async def test_messages_taken_by_another_puller_still_come_first(connect, jetstr
             await taken.nak()
 
             assert await waiting == ["1", "2", "3", "4"]
+
+
+async def take_as_former_owner(connection, jetstream, count):
+    inbox = await connection.subscribe(connection.new_inbox())
+    next_message = f"$JS.API.CONSUMER.MSG.NEXT.{jetstream.stream}.billing@0of1"
+    await connection.publish(next_message, b"%d" % count, reply=inbox.subject)
+    return [await inbox.next_msg(15) for _ in range(count)]
+
+
+@pytest.mark.soak
+async def test_a_new_owner_waits_however_late_a_redelivery_is(connect, jetstream, caplog):
+    broker = await connect(1, "billing", ack_wait=timedelta(seconds=1))
+    await publish(broker, jetstream.topic, "1", "2", "3")
+    async with jetstream.client() as former:
+        [first] = await take_as_former_owner(former, jetstream, 1)
+        await first.nak(delay=60)
+        await former.flush()
+        async with broker.subscribe([jetstream.topic], group="billing", prefetch=5) as box:
+            receiving = asyncio.ensure_future(receive(box))
+
+            async def overdue():
+                return receiving.done() or "billing@0of1 delivers nothing" in caplog.text
+
+            await until(overdue)
+            await former.publish(first.reply, b"-NAK")
+
+            assert (await receiving).message.id == "1"
+            assert await drain(box, 2) == ["2", "3"]
+
+
+async def test_a_late_acknowledgement_does_not_hide_a_missing_message(
+    connect, jetstream, monkeypatch
+):
+    broker = await connect(1, "billing")
+    await publish(broker, jetstream.topic, "1")
+    await publish(broker, jetstream.topic, "other", key=KEYS[0])
+    await publish(broker, jetstream.topic, "2")
+    count_missing, miscounted = Partition._missing, asyncio.Event()
+    async with jetstream.client() as former:
+        first, other = await take_as_former_owner(former, jetstream, 2)
+        await former.request(other.reply, b"-NAK", timeout=15)
+
+        async def acknowledge_then_count(reader):
+            if len(reader._held) < 2 or miscounted.is_set():
+                return await count_missing(reader)
+            await other.ack_sync(15)
+            counts = await count_missing(reader)
+            miscounted.set()
+            return counts
+
+        monkeypatch.setattr(Partition, "_missing", acknowledge_then_count)
+        async with broker.subscribe([jetstream.topic], group="billing", prefetch=5) as box:
+            await miscounted.wait()
+            await first.nak()
+
+            assert await drain(box, 2) == ["1", "2"]
+
+
+@pytest.mark.soak
+async def test_a_failed_subscription_does_not_keep_messages_from_the_next_owner(connect, jetstream):
+    """A consumer leaves a failed subscription only after it has waited for its handlers."""
+    old = await connect(1, "billing", ack_wait=timedelta(seconds=1))
+    new, topic = await connect(1), jetstream.topic
+    await publish(old, topic, "1")
+    async with old.subscribe([topic], group="billing", prefetch=1) as failed:
+        await receive(failed)
+        failed.fail("a request timed out")
+        await publish(old, topic, "2", "3")
+
+        async with new.subscribe([topic], group="billing", prefetch=5) as box:
+            assert (await receive(box)).message.id == "1"
+            assert await drain(box, 2) == ["2", "3"]
 
 
 async def test_the_consumer_of_another_program_is_named(connect, jetstream):

@@ -1,9 +1,11 @@
 """Read one partition in order across owners, and keep the record of a group's members."""
 
 import asyncio
+import logging
 import random
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any
 
 from postroom._internal.clock import SystemClock, to_micros
 from postroom.broker import APPLY
@@ -19,6 +21,8 @@ from postroom.brokers.nats.topology import Names
 from postroom.brokers.partitioned import PartitionReader
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
+_log = logging.getLogger(__name__)
+
 _EXPECTED = b"Nats-Expected-Last-Subject-Sequence"
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.25
 """Seconds between checks for messages that a previous owner still holds."""
@@ -32,8 +36,8 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
 
     JetStream redelivers an abandoned message only after `ack_wait`, and sends later ones meanwhile,
     also to the open pull request of a frozen process. So a new reader first collects messages until
-    it has as many as the server counts as unacknowledged. From then on, a gap in the consumer's
-    sequence numbers shows that a message went elsewhere, and interrupts the reader.
+    it has as many as the server counts as unacknowledged, however long that takes. A gap in the
+    consumer's sequence numbers shows that a message went elsewhere, and interrupts the reader.
     """
 
     def __init__(
@@ -42,10 +46,15 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
         """Consume the partition that `names` is for."""
         super().__init__(client, names, group, prefetch=prefetch, inbox_prefix=inbox_prefix)
         self._collecting = True
-        self._wanted = False
-        """While collecting: whether to pull one more message."""
+        self._wanted = 0
+        """While collecting: how many messages to pull."""
         self._arrival = asyncio.Event()
-        self._last: NatsDelivery | None = None
+        self._redelivering = False
+        """Whether the last message that arrived was a redelivery."""
+        self._consumer_sequence = 0
+        """The number of the server's last delivery that we know of."""
+        self._left_count = self._left_up_to = 0
+        """How many messages were unacknowledged at the takeover, and up to which sequence."""
         self._held: set[int] = set()
         """The stream sequences of the deliveries that are ready or in flight."""
 
@@ -89,16 +98,22 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
             self.interrupted = True  # later messages must not pass it
             self._ready.clear()
 
+    def _extend_deadlines(self) -> None:
+        # After the lease has ended, the next owner waits for these messages.
+        if _CLOCK.elapsed() < self.valid_until:
+            super()._extend_deadlines()
+
     def _accept(self, delivery: NatsDelivery) -> None:
-        last, self._last = self._last, delivery
         metadata = delivery.metadata
-        if last is not None and metadata.consumer_sequence != last.metadata.consumer_sequence + 1:
+        self._redelivering = metadata.delivered > 1
+        if metadata.consumer_sequence != self._consumer_sequence + 1:
             self.interrupted = True
+        self._consumer_sequence = metadata.consumer_sequence
         if metadata.sequence not in self._held:
             self._held.add(metadata.sequence)
             super()._accept(delivery)
         if self._collecting:
-            self._wanted = False
+            self._wanted = 0
             self._arrival.set()
 
     def _pull(self) -> None:
@@ -108,55 +123,84 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
 
     def _occupied(self) -> int:
         if self._collecting:
-            return self._prefetch - 1
+            return self._prefetch - self._wanted
         return max(super()._occupied(), self._prefetch - self.buffer_room)
 
     async def _collect(self) -> None:
-        """Pull one message at a time, until no older one is missing."""
-        await self._pull_one(None)
-        # By then the server has queued every abandoned message for redelivery.
-        until = self._loop.time() + 2 * self.ack_wait
-        pause, redelivering = _FIRST_PAUSE, True
-        while True:
-            missing, floor = await self._missing()
-            if missing <= 0:
-                break
-            if not redelivering:
-                # A message that waits for a retry does not hold up its key.
-                failed = await self.failure_store.failed_sequences()
-                waiting = sum(sequence > floor for sequence in failed - self._held)
-                if missing <= waiting:
-                    break
-                if self._loop.time() > until:
-                    self.interrupted |= not self.leased  # a live reader may hold the others
-                    break
-                await asyncio.sleep(pause)
-                pause = min(pause * 2, _LONGEST_PAUSE)
-            for _ in range(missing):
-                if not (redelivering := await self._pull_one(pause)):
-                    break
+        """Get the messages that earlier owners left, and start to deliver in stream order."""
+        takeover = await self._consumer_info()
+        self._consumer_sequence = takeover["delivered"]["consumer_seq"]
+        self._left_count = takeover["num_ack_pending"]
+        self._left_up_to = takeover["delivered"]["stream_seq"]
+        await self._pull_more(1, None)
+        retrying = await self._pull_missing()
+        if retrying < self._lacking() < self._left_count:
+            # A former owner has acknowledged a message meanwhile. If we hold that message, it was
+            # counted in place of one that is still missing.
+            self.interrupted = True
         self._ready.sort(key=lambda one: one.metadata.sequence)
         self._collecting = False
         self._schedule_pull()
         self._changed.set()
 
-    async def _pull_one(self, timeout: float | None) -> bool:
-        """Wait for one more message; return whether a redelivered one arrived."""
+    async def _pull_missing(self) -> int:
+        """Pull until only messages that wait for a retry are missing; return their number."""
+        overdue_at = self._loop.time() + 2 * self.ack_wait
+        pause, redelivering, warned = _FIRST_PAUSE, True, False
+        retrying = 0
+        while self.usable and self._lacking() > 0:
+            missing, floor = await self._missing()
+            if missing <= 0 or self._lacking() <= 0:
+                break
+            if not redelivering:
+                # A message that waits for a retry does not hold up its key.
+                failed = await self.failure_store.failed_sequences()
+                retrying = sum(sequence > floor for sequence in failed - self._held)
+                if missing <= retrying:
+                    return retrying
+                if self._loop.time() > overdue_at:
+                    if not self.leased:
+                        self.interrupted = True  # a live reader may be waiting for ours
+                        break
+                    if not warned:
+                        warned = True
+                        _log.warning(
+                            "partition %s delivers nothing until JetStream redelivers %d earlier "
+                            "messages; if this lasts, check whether another client holds them",
+                            self._names.consumer(self._group),
+                            missing - retrying,
+                        )
+                await asyncio.sleep(pause)
+                pause = min(pause * 2, _LONGEST_PAUSE)
+            # Redeliveries become due together. Until then, a request only gets later messages.
+            count = min(missing - retrying, self._lacking()) if self._redelivering else 1
+            redelivering = await self._pull_more(max(count, 1), pause)
+        return 0
+
+    async def _pull_more(self, count: int, timeout: float | None) -> bool:
+        """Request messages and wait for the first; return whether a redelivered one arrived."""
         self._arrival.clear()
-        self._wanted = True
+        self._wanted = min(count, self._prefetch)
         self._schedule_pull()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._arrival.wait()
-            return self._last is not None and self._last.metadata.delivered > 1
+            return self._redelivering
         return False
+
+    def _lacking(self) -> int:
+        """Return how many of the messages that were unacknowledged at the takeover we lack."""
+        return self._left_count - sum(sequence <= self._left_up_to for sequence in self._held)
 
     async def _missing(self) -> tuple[int, int]:
         """Return the number of unacknowledged messages that we lack, and the ack floor."""
         held = tuple(self._held)  # before the request, so that the server counts all of them
-        info = await required_consumer(await self._client.api(), self._names, self._group)
+        info = await self._consumer_info()
         floor = int(info["ack_floor"]["stream_seq"])
         return int(info["num_ack_pending"]) - sum(sequence > floor for sequence in held), floor
+
+    async def _consumer_info(self) -> dict[str, Any]:
+        return await required_consumer(await self._client.api(), self._names, self._group)
 
 
 class ActivityMonitor:
