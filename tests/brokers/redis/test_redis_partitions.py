@@ -15,6 +15,7 @@ from postroom.testing.conformance.partition_suite import KEYS, PartitionSuite
 from tests.brokers.partitioned import ManyPartitions
 from tests.brokers.redis.fixtures import TOPIC, ask, forget, ids, message, outcome
 from tests.brokers.redis.test_redis_rights import rights
+from tests.support.waiting import until
 
 
 class Hooks:
@@ -117,6 +118,32 @@ async def test_a_failed_subscription_stops_renewing_its_lease(connect):
 
         async with subscribe(await connect(2, lease=timedelta(seconds=1))) as successor:
             assert sorted(await drain(successor, 2)) == ["a", "b"]
+
+
+async def test_an_entry_read_during_a_heartbeat_does_not_pass_a_lost_one(connect, monkeypatch):
+    """A former owner that froze just before it joined takes the entries when it resumes."""
+    broker = await connect(1, "billing")
+    async with subscribe(broker) as box:
+        former = box._readers[0].consumer
+    async with subscribe(broker) as box:
+        reader = box._readers[0]
+        heartbeat = reader.consumer.heartbeat
+
+        async def read_then_lose_both(topic, entry_ids):
+            await publish(broker, "b")
+            await until(lambda: reader.unacknowledged == 2)
+            await reader.freeze()  # its next read would notice the other owner
+            await former.fence()
+            await former.claim(TOPIC, 5, takeover=True, everything=True)
+            return await heartbeat(topic, entry_ids)
+
+        await publish(broker, "a")
+        await until(lambda: reader.unacknowledged == 1)
+        monkeypatch.setattr(reader.consumer, "heartbeat", read_then_lose_both)
+        await reader._heartbeat()
+
+        assert (await receive(box)).message.id == "a"
+        assert (await receive(box)).message.id == "b"
 
 
 async def test_a_former_owner_can_neither_read_nor_claim(connect):

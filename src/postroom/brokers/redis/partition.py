@@ -61,6 +61,11 @@ class Partition(Subscription, PartitionReader[RedisDelivery]):
             await self._blocking(self.consumer.wait(self._topics, last, int(self._block * 1000)))
         return entries
 
+    def _drop_lost(self) -> None:
+        # Entries that arrived during the heartbeat were not checked, and must not pass lost ones.
+        self.interrupted |= any(delivery.lost for delivery in (*self._ready, *self._in_flight))
+        super()._drop_lost()
+
     def _may_read(self) -> bool:
         return self.usable
 

@@ -208,8 +208,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
             if mine:
                 for entry in await self.consumer.heartbeat(topic, tuple(mine)):
                     mine[entry].lost = True
-        self._ready = [one for one in self._ready if not one.lost]
-        self._in_flight = {one for one in self._in_flight if not one.lost}
+        self._drop_lost()
         self._heartbeat_at = at
         await self.consumer.check_layout(self._topics)
         for topic in self._topics:
@@ -221,6 +220,10 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
                 await self.consumer.delete_idle_consumers(
                     topic, max(self._lease * _IDLE_LEASES, _MIN_IDLE)
                 )
+
+    def _drop_lost(self) -> None:
+        self._ready = [one for one in self._ready if not one.lost]
+        self._in_flight = {one for one in self._in_flight if not one.lost}
 
     async def _claim(self, *, takeover: bool) -> None:
         now = asyncio.get_running_loop().time()
