@@ -31,13 +31,14 @@ PARTITIONED = [
 
 @pytest.mark.parametrize("server", PARTITIONED)
 def test_nothing_is_lost_duplicated_reordered_or_stuck(server, tmp_path):
+    kept = tmp_path / "kept"  # the report has only counts; the journals show each message
     run = run_lab(
         tmp_path,
         *("--broker", server.url, "--store", "postgresql"),
-        *("--only", STORM.name, "--seconds", SECONDS),
+        *("--only", STORM.name, "--seconds", SECONDS, "--keep", str(kept)),
     )
 
-    assert run.wrong(STORM.name) == []
+    assert run.wrong(STORM.name) == [], run.output
     assert run.wrong_sums() == []
     assert run.scenario(STORM.name)["killed"]["consumer"] >= 4
 
