@@ -77,6 +77,6 @@ BUGS = {
         'code="out_of_order"',
         'code="skipped"',
         "lost",
-        seed=324,
+        seed=1135,
     ),
 }
