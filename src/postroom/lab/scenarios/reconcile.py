@@ -103,9 +103,10 @@ async def _repair(harness: Harness, lost: Sequence[str], consumers: Sequence[str
         listed = [(message.consumer, message.id) for message in report.messages()]
         in_flight = sum(balance.in_flight for balance in report.consumers)
         unknown = sum(balance.unknown for balance in report.consumers)
+        reasons = "".join(f"; {notice.message}" for notice in report.warnings) if unknown else ""
         harness.check(
             f"it listed exactly the {len(expected)} missing messages"
-            f" ({len(listed)} listed, {in_flight} in flight, {unknown} unknown)",
+            f" ({len(listed)} listed, {in_flight} in flight, {unknown} unknown{reasons})",
             listed == expected,
         )
         await operations.repair(report).apply(actor="lab")
