@@ -267,7 +267,11 @@ def _reachable(binaries: Path, home: Path) -> Path:
     """Return a program folder that the server's user can access, copying it if necessary."""
     if _accessible(binaries):
         return binaries
-    copied = shutil.copytree(binaries.parent, home / "programs", symlinks=True)
+    installation = binaries.parent
+    # The programs of a wheel load libraries from PACKAGE.libs, by a relative path.
+    if (libraries := Path(f"{installation.parent}.libs")).is_dir():
+        shutil.copytree(libraries, home / libraries.name, symlinks=True)
+    copied = shutil.copytree(installation, home / "programs" / installation.name, symlinks=True)
     return copied / binaries.name
 
 
