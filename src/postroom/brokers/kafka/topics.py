@@ -330,7 +330,8 @@ class TopicAdmin:
         try:
             while not waiting.done():
                 left = until - time.monotonic()
-                if left <= 0:
+                # After a blocked event loop, the reply can be there before `waiting` has it.
+                if left <= 0 and not future.done():
                     raise state.unavailable(self._place, "did not answer in time")
                 await asyncio.wait((waiting,), timeout=min(_SLICE, left))
                 await client.poll(until)

@@ -124,9 +124,7 @@ async def _wait_until_visible(topics: TopicAdmin, names: Iterable[str], timeout:
     until = time.monotonic() + timeout
     left = list(names)
     while left:
-        answers = await topics.describe_topics(
-            left, max(until - time.monotonic(), _CHECK_INTERVAL), to_read=True
-        )
+        answers = await topics.describe_topics(left, timeout, to_read=True)
         left = [name for name in left if isinstance(answers[name], BrokerError)]
         if left and time.monotonic() > until:
             raise BrokerUnavailable(f"the topic {left[0]} was created, but is not visible yet")
