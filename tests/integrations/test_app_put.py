@@ -49,9 +49,11 @@ async def test_only_an_async_connection_needs_await(app, place, caplog):
         app.put(session, OrderPlaced("1"))
         (message,) = await app.put(session, OrderPlaced("2"))
         await app.put(await session.connection(), OrderPlaced("3"))
+        await session.commit()
         with pytest.warns(RuntimeWarning, match="never awaited"):
             app.put(await session.connection(), OrderPlaced("forgotten"))
-        await session.commit()
+        with pytest.raises(TypeError, match="not awaited before the commit"):
+            await session.commit()
     await engine.dispose()
 
     assert (message.key, place.keys()) == ("2", ["1", "2", "3"])

@@ -1,6 +1,7 @@
 """Notice a write that was called without `await`; Python only issues a warning.
 
-In a handler, or a SQLAlchemy hook before its commit, it fails the attempt. Elsewhere it is logged.
+In a handler, or a SQLAlchemy hook before its commit, it fails the attempt. Elsewhere it is logged,
+and SQLAlchemy's commit fails; other clients have no hook for that.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 _log = logging.getLogger("postroom.outbox")
 _current = ContextVar["AwaitCheck | None"]("postroom_await_check", default=None)
 _NOT_AWAITED = "%s() at %s:%d was never awaited and wrote nothing; add `await`"
-_NOT_AWAITED_IN_HOOK = (
+_NOT_AWAITED_BEFORE_COMMIT = (
     "%s() at %s:%d was not awaited before the commit, so nothing was committed; add `await`, or in "
     "a listener use app.put(session, ...), which needs none"
 )
@@ -34,16 +35,29 @@ def must_await(method: F) -> F:
 
 
 class _Call:
-    __slots__ = ("arguments", "site")
+    __slots__ = ("arguments", "caller", "site")
 
     def __init__(self, site: tuple[str, str, int], arguments: tuple[object, ...]) -> None:
         self.site: tuple[str, str, int] | None = site
         """The method, file and line; None once the call has started or was reported."""
         self.arguments = arguments
+        self.caller: int | None = None
+        """The hash of the calling task or thread, unless an `AwaitCheck` covers the call."""
 
     def __del__(self) -> None:
-        if self.site is not None:
-            _log.error(_NOT_AWAITED, *self.site)
+        if self.site is None:
+            return
+        _log.error(_NOT_AWAITED, *self.site)
+        # The garbage collector can run anywhere, and a session belongs to one task.
+        if self.caller != hash(running_task_or_thread()):
+            return
+        # A bound outbox has the connection; the others take it as their first argument.
+        writer, *others = self.arguments
+        connection = unwrapped(getattr(writer, "_connection", others[0] if others else None))
+        if _is_sqlalchemy(connection):
+            from postroom.connections.sqlalchemy_sessions import refuse_commit
+
+            refuse_commit(connection, _NOT_AWAITED_BEFORE_COMMIT % self.site)
 
 
 class _Failure(NamedTuple):
@@ -164,7 +178,7 @@ class HookAwaitCheck(AwaitCheck):
         with suppress(TypeError):  # this closes the calls, so that no task starts them later
             self.require_started()
         if lost:
-            raise TypeError(_NOT_AWAITED_IN_HOOK % self._sites[lost[0]])
+            raise TypeError(_NOT_AWAITED_BEFORE_COMMIT % self._sites[lost[0]])
 
 
 def _in_greenlet() -> bool:
@@ -213,6 +227,8 @@ class _Method:
         cast("Any", coroutine).__qualname__ = name
         if check is not None and check.token is not None:
             check.add(call, coroutine)
+        else:
+            call.caller = hash(running_task_or_thread())
         return coroutine
 
     async def _run(self, call: _Call, kwargs: dict[str, Any], check: AwaitCheck | None) -> Any:

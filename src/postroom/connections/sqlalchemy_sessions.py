@@ -203,10 +203,7 @@ def check_commit(target: Any, check: Callable[[], None]) -> Callable[[], None]:
 
     Returns a function that removes the check.
     """
-    if callable(target):  # a scoped session
-        target = target()
-    target = getattr(target, "sync_session", target)
-    target = getattr(target, "sync_connection", target)
+    target = _sync_target(target)
     connections = connections_of(target) if isinstance(target, Session) else {target}
 
     def before_commit(connection: Connection) -> None:
@@ -223,6 +220,43 @@ def check_commit(target: Any, check: Callable[[], None]) -> Callable[[], None]:
     for connection in connections:
         event.listen(connection, "commit", before_commit)
     return remove
+
+
+def refuse_commit(target: Any, reason: str) -> None:
+    """Make the commit of a session's or connection's transaction raise TypeError."""
+    target = _sync_target(target)
+    is_refused = True
+
+    def check(*_: object) -> None:
+        if is_refused:
+            raise TypeError(reason)
+
+    def end(_: object = None, transaction: SessionTransaction | None = None) -> None:
+        nonlocal is_refused
+        if transaction is None or transaction.parent is None:
+            is_refused = False
+
+    def check_and_end() -> None:
+        try:
+            check()
+        finally:
+            end()
+
+    if isinstance(target, Connection):
+        check_commit(target, check_and_end)
+        event.listen(target, "rollback", end)
+    elif isinstance(target, Session):
+        check_commit(target, check)
+        event.listen(target, "after_transaction_end", end)
+        # During a commit it is too late for `before_commit`, but its flush may still connect.
+        event.listen(target, "after_begin" if _is_committing(target) else "before_commit", check)
+
+
+def _sync_target(target: Any) -> Any:
+    if callable(target):  # a scoped session
+        target = target()
+    target = getattr(target, "sync_session", target)
+    return getattr(target, "sync_connection", target)
 
 
 def joins_connection(session: Session) -> bool:

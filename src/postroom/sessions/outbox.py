@@ -329,18 +329,18 @@ class SessionOutbox:
 class _Port:
     def __init__(self, outbox: SessionOutbox, session: AnySession) -> None:
         self._outbox = outbox
-        self._session = session
+        self._connection = session
 
 
 class _SyncPort(_Port):
     def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
-        return self._outbox.put(self._session, *events, **options)
+        return self._outbox.put(self._connection, *events, **options)
 
 
 class _AsyncPort(_Port):
     @must_await
     async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
-        return self._outbox.put(self._session, *events, **options)
+        return self._outbox.put(self._connection, *events, **options)
 
 
 def _chunks(item: Sequence[PendingMessage], limits: Limits) -> Iterator[list[PendingMessage]]:
