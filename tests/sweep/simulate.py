@@ -17,7 +17,16 @@ def _arguments():
     parser.add_argument("--steps", type=int, nargs="+", help="play only these steps")
     parser.add_argument("--trace", action="store_true", help="print every call and event")
     parser.add_argument("--keep-going", action="store_true", help="list all failures, unshrunk")
-    return parser.parse_args()
+    options = parser.parse_args()
+    if options.count < 1:
+        parser.error("--count must be at least 1")
+    if options.steps:
+        if options.count > 1:
+            parser.error("--steps belongs to one seed; leave out --count")
+        _, steps = history.generate(options.seed)
+        if not all(0 <= number < len(steps) for number in options.steps):
+            parser.error(f"seed {options.seed} has the steps 0 to {len(steps) - 1}")
+    return options
 
 
 def shrink(numbers, fails):
@@ -71,7 +80,7 @@ def main():
             played += 1
         rate = played / (time.monotonic() - began)
     print(f"{played} histories, {failed} failed, {rate:.2f} per second")
-    return bool(failed) or not played
+    return bool(failed)
 
 
 if __name__ == "__main__":
