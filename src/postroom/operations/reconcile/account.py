@@ -129,8 +129,8 @@ class Account:
         if early := self.candidates.count_before(self._first_arrived or 2**63 - 1):
             self._warn(
                 "before_first_record",
-                f"it has handled no message from before {counted(early, 'missing message')}, so it "
-                "may have been deployed later",
+                f"no handled message precedes {counted(early, 'missing message')} in this "
+                "comparison; check whether the consumer was deployed after they were sent",
             )
         return ConsumerBalance(
             consumer=self.name,
