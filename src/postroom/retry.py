@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Self
 
 from postroom._internal.arguments import check_arguments, check_fields
-from postroom._internal.clock import LONGEST, check_span
+from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, convert_durations, to_timedelta
 from postroom.errors import PostroomError
 from postroom.outcome import Dead, Retry
@@ -19,6 +19,9 @@ _MAX_STEPS = 64
 _INSTEAD_OF_ZERO = timedelta(seconds=1)
 _UNIX_TIME = 10**9
 """Some services send a Unix time in place of a number of seconds."""
+_UNITS_PER_SECOND = (10**9, 10**6, 10**3, 1)
+_MAX_DELAY = timedelta(days=366)
+_MAX_DELAY_WITH_UNIT = timedelta(seconds=_UNIX_TIME)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -73,6 +76,8 @@ class RetryPolicy:
     max_attempts: int = 10
     """Attempts until it is dead, the first included; outages do not count."""
     backoff: Backoff = field(default_factory=Backoff)
+    period: timedelta | None = field(default=None, init=False, repr=False, compare=False)
+    """The argument of `lasting`, which also limits the delays that a webhook endpoint asks for."""
 
     def __post_init__(self) -> None:
         """Reject a policy with no attempts."""
@@ -87,14 +92,16 @@ class RetryPolicy:
         By default, the delay grows from 5 seconds to an hour.
         """
         check_arguments(cls.lasting, ValueError, period=period, backoff=backoff)
-        remaining = to_timedelta("period", period)
+        remaining = length = to_timedelta("period", period)
         check_span("period", remaining)
         backoff, attempts = backoff or Backoff(initial="5s", maximum="1h"), 1
         while remaining > timedelta(0):
             shortest = max(backoff.delay(attempts, lambda: 1.0), timedelta.resolution)
             retries = math.ceil(remaining / shortest) if attempts > _MAX_STEPS else 1
             remaining, attempts = remaining - retries * shortest, attempts + retries
-        return cls(max_attempts=attempts, backoff=backoff)
+        policy = cls(max_attempts=attempts, backoff=backoff)
+        object.__setattr__(policy, "period", length)
+        return policy
 
     def decide(
         self,
@@ -119,12 +126,19 @@ class RetryAfter(PostroomError):
     def __init__(self, delay: Duration, reason: str = "", *, count_attempt: bool = True) -> None:
         """Without `count_attempt`, the message never becomes a dead letter because of this.
 
-        `delay` may also be the value of a `Retry-After` header: seconds, or an HTTP date.
+        `delay` may also be the value of a `Retry-After` header: seconds, an HTTP date or a Unix
+        time. Raises ValueError if that is more than a year away.
         """
         check_arguments(RetryAfter.__init__, TypeError, delay=delay, count_attempt=count_attempt)
         super().__init__(delay, reason)
-        length = _delay_of(delay)
-        self.delay = min(length, LONGEST) if length > timedelta(0) else _INSTEAD_OF_ZERO
+        length = delay_of(delay)
+        has_unit = _header_delay(delay) is None
+        if length > (_MAX_DELAY_WITH_UNIT if has_unit else _MAX_DELAY):
+            raise ValueError(
+                f"delay: {delay!r} would stop the message's key for {length.days} days; check its "
+                "unit, or limit it with min()"
+            )
+        self.delay = length if length > timedelta(0) else _INSTEAD_OF_ZERO
         self.count_attempt = count_attempt
 
     def __str__(self) -> str:
@@ -132,14 +146,24 @@ class RetryAfter(PostroomError):
         return str(self.args[1]) or "the handler asked for a retry"
 
 
-def _delay_of(given: Duration) -> timedelta:
-    if isinstance(given, str):
-        from email.utils import parsedate_to_datetime  # noqa: PLC0415 - slow to import
+def delay_of(given: Duration) -> timedelta:
+    """Return the length of a duration, or the time until a header's value; it may be negative."""
+    delay = _header_delay(given)
+    return to_timedelta("delay", given) if delay is None else delay
 
-        with suppress(ValueError):
-            seconds = float(given)
-            return to_timedelta("delay", seconds - time.time() if seconds > _UNIX_TIME else seconds)
-        with suppress(ValueError):
-            moment = parsedate_to_datetime(given)
-            return moment.replace(tzinfo=moment.tzinfo or UTC) - datetime.now(UTC)
-    return to_timedelta("delay", given)
+
+def _header_delay(given: Duration) -> timedelta | None:
+    if isinstance(given, timedelta):
+        return None
+    with suppress(ValueError, OverflowError):
+        number = float(given)
+        for units in _UNITS_PER_SECOND:
+            if number / units > _UNIX_TIME:
+                return timedelta(seconds=number / units - time.time())
+        return timedelta(seconds=number)
+    from email.utils import parsedate_to_datetime  # noqa: PLC0415 - slow to import
+
+    with suppress(ValueError, OverflowError):
+        moment = parsedate_to_datetime(str(given))
+        return moment.replace(tzinfo=moment.tzinfo or UTC) - datetime.now(UTC)
+    return None

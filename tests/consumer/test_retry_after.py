@@ -58,6 +58,7 @@ async def test_a_long_delay_is_stored_and_other_keys_pass(simple):
         ("120", 120),
         (1.5, 1.5),
         ("2m", 120),
+        ("400d", 400 * 86400),
         ("0", 1),
         ("1500000000", 1),
         ("Wed, 21 Oct 2015 07:28:00 GMT", 1),
@@ -65,6 +66,23 @@ async def test_a_long_delay_is_stored_and_other_keys_pass(simple):
 )
 def test_forms_of_the_delay(given, seconds):
     assert RetryAfter(given).delay == timedelta(seconds=seconds)
+
+
+@pytest.mark.parametrize("form", [int, float, str])
+@pytest.mark.parametrize("units_per_second", [1, 10**3, 10**6, 10**9])
+def test_a_unix_time_in_any_unit(form, units_per_second):
+    in_an_hour = form((time.time() + 3600) * units_per_second)
+
+    assert RetryAfter(in_an_hour).delay.total_seconds() == pytest.approx(3600, abs=60)
+
+
+@pytest.mark.parametrize(
+    "given",
+    [86_400_000, "4294967295", 2**63, "Fri, 31 Dec 9999 23:59:59 GMT", timedelta(0, 1798761600)],
+)
+def test_a_delay_of_years_is_refused(given):
+    with pytest.raises(ValueError, match="check its unit"):
+        RetryAfter(given)
 
 
 def test_an_http_date():
