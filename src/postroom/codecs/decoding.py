@@ -1,5 +1,6 @@
 """Decode messages into events, upcasting older revisions to the current class."""
 
+import re
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar, cast
@@ -20,6 +21,15 @@ from postroom.message import Message
 T = TypeVar("T")
 
 JSON = "application/json"
+_SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
+_ESCAPES = re.compile(
+    rb"""\\(?:
+        \\                                            # a backslash, which starts no escape
+        | ud[89ab][0-9a-f]{2} \\ud[c-f][0-9a-f]{2}    # a surrogate pair
+        | (?P<lone> ud[89a-f][0-9a-f]{2} )
+    )""",
+    re.IGNORECASE | re.VERBOSE,
+)
 
 
 def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED) -> T:
@@ -53,7 +63,8 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
         return cast("T", reader(cast("Any", cls))(without_rounding(payload, cls)))
 
     try:
-        first, *others = candidates(plain_json(message, max_bytes), message.content_type, cls)
+        document = without_lone_surrogates(plain_json(message, max_bytes))
+        first, *others = candidates(document, message.content_type, cls)
         try:
             return read(first)
         except JSON_ERRORS:
@@ -68,3 +79,13 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
                 f"{known}: {error}"
             ) from error
         raise Undecodable(f"{message.type} as {cls.__qualname__}: {error}") from error
+
+
+def without_lone_surrogates(document: bytes) -> bytes:
+    """Replace each half of a surrogate pair with U+FFFD, as left by a sender that cut an emoji.
+
+    JSON allows such an escape, but UTF-8 cannot hold it, so parsers and databases refuse it.
+    """
+    if not _SURROGATE.search(document):
+        return document
+    return _ESCAPES.sub(lambda escape: rb"\ufffd" if escape["lone"] else escape[0], document)
