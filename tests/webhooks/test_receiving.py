@@ -161,6 +161,45 @@ def test_each_harness_handles_the_same_id_once(make_app):
     assert handled == ["evt_1"] * 2
 
 
+def events_from(app, verifier, headers, body):
+    handled = []
+    receiver = WebhookReceiver(app, "source", verifier)
+    receiver.on("paid", into=dict)(handled.append)
+    with Harness(app) as outbox:
+        assert receiver.receive(headers, body.encode()).status == 200
+        outbox.drain()
+    return handled
+
+
+@pytest.mark.parametrize("size", [1_400_000, pytest.param(25_000_000, marks=pytest.mark.soak)])
+async def test_a_large_github_event_is_handled(make_app, size):
+    app, sizes = make_app(), []
+    body = json.dumps({"text": "x" * size})
+    receiver = WebhookReceiver(app, "source", GitHub(SECRET))
+    receiver.on("paid", into=dict)(lambda event: sizes.append(len(event["text"])))
+    async with app:
+        await app.store.migrate()
+        assert receiver.receive(github(body), body.encode()).status == 200
+        async with app.running_consumer(receiver.consumer):
+            await until(lambda: sizes)
+
+    assert sizes == [size]
+
+
+def test_the_header_names_of_svix(make_app):
+    headers = {name.lower().replace("webhook", "svix"): text for name, text in standard().items()}
+
+    assert events_from(make_app(), StandardWebhooks(SECRET), headers, BODY) == [json.loads(BODY)]
+
+
+def test_only_half_an_emoji_is_replaced(make_app):
+    body = r'{"\udc00": ["\ud83d", "\uD83Da", "\ud83d\ud83d\ude00", "\\ud83d\ude00", "\\\ud83d"]}'
+
+    (event,) = events_from(make_app(), GitHub(SECRET), github(body), body)
+
+    assert event == {"\ufffd": ["\ufffd", "\ufffda", "\ufffd😀", "\\ud83d\ufffd", "\\\ufffd"]}
+
+
 def test_githubs_form_encoding_and_ping():
     form = urlencode({"payload": BODY})
 

@@ -6,11 +6,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 from functools import cached_property
 from typing import Any, Unpack
+from uuid import uuid4
 
 from postroom._internal.host import Host
+from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.suppression import SUPPRESSED, inspector_for
-from postroom.connections.transaction import join, join_async
+from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
 from postroom.consumer.handlers import is_async
@@ -21,6 +23,7 @@ from postroom.outbox import captures
 from postroom.store import Addressed, Kept, consumer_of, driver_of, inbox_route
 from postroom.webhooks import views
 from postroom.webhooks.errors import WebhookRefused
+from postroom.webhooks.shared_ids import keep_each_body
 from postroom.webhooks.signatures import Verifier
 from postroom.webhooks.views import Reply
 
@@ -47,16 +50,20 @@ class WebhookReceiver:
         name: str,
         verifier: Verifier,
         *,
-        max_body_bytes: int = 2**20,
+        max_body_bytes: int | None = None,
         **options: Unpack[ConsumerArguments],
     ) -> None:
         if isinstance(verifier, type) or not hasattr(verifier, "verify"):
             raise SettingsError("pass a scheme with its secret, such as Stripe(secret)")
+        if max_body_bytes is None:
+            max_body_bytes = getattr(verifier, "max_body_bytes", 2**20)
         if not isinstance(max_body_bytes, int) or max_body_bytes < 1:
             raise SettingsError("max_body_bytes must be a positive number, such as 2**20")
         self._app = app
         self._verifier = verifier
         self._max_bytes = max_body_bytes
+        self._capture: object = None
+        self._capture_id = ""
         options["errors"] = {UnknownType: "dead", **options.get("errors", {})}
         options["broker"] = None
         self.consumer = app.consumer(name, **options)
@@ -104,24 +111,52 @@ class WebhookReceiver:
         consumer = self._bound()
         inspector = inspector_for(consumer.begin)
 
-        async def keep() -> int | None:
+        async def keep_once() -> int | None:
             block: Any = consumer.begin()
             async with inspector.wrap(block if awaited else Awaited(block)) as connection:
                 transaction = join_async(connection) if awaited else join(connection)
                 await transaction.require(driver_of(consumer.store))
-                return await transaction.run(consumer.store.keep(_rows(consumer, message)))
+                return await self._keep(consumer, transaction, message)
             return None
+
+        async def keep() -> int | None:
+            # Concurrent duplicates can deadlock, and some senders never retry.
+            if awaited:
+                return await persistently_async(keep_once, consumer.clock)
+            return persistently(lambda: at_once(keep_once()))
 
         try:
             added, reason = await keep(), SUPPRESSED
             # If `begin` may hide a failed commit, only a duplicate proves that the row is there.
             is_doubtful = added and (inspector.suppressed_by or consumer.confirm_commits)
             if added is not None and (not is_doubtful or await keep() == 0):
+                if not added:
+                    _log.info("webhook %s for %s is a duplicate", message.id, consumer.name)
                 return _ACCEPTED
         except Exception as error:  # noqa: BLE001 - the sender retries after any error
             reason = reason_without_sql(error)
         _log.error("webhook %s for %s was not stored: %s", message.id, consumer.name, reason)
         return Reply(503, "it could not be stored; send it again")
+
+    async def _keep(
+        self, consumer: Consumer, transaction: JoinedTransaction, message: Message
+    ) -> int:
+        async def keep(identified: Message) -> int:
+            return await transaction.run(consumer.store.keep(_rows(consumer, identified)))
+
+        if getattr(self._verifier, "unique_ids", True):
+            return await keep(message)
+        scope = self._test_scope(consumer)
+        return await keep_each_body(consumer, message, run=transaction.run, keep=keep, scope=scope)
+
+    def _test_scope(self, consumer: Consumer) -> str:
+        """Return a name for the active test harness, because other tests may use the same ids."""
+        if (capture := captures.get(id(consumer.store))) is None:
+            return ""
+        if capture is not self._capture:
+            self._capture_id = uuid4().hex
+            self._capture = capture
+        return self._capture_id
 
     def _bound(self) -> Consumer:
         """Flask and the test harness give the consumer its database later."""

@@ -21,7 +21,10 @@ _UNTYPED = "webhook"
 
 
 class Verifier(Protocol):
-    """A sender's signature scheme."""
+    """A sender's signature scheme.
+
+    It may have the attributes `unique_ids` and `max_body_bytes`, as `GitHub` does.
+    """
 
     def verify(self, headers: Mapping[str, str], body: bytes) -> Message | None:
         """Return the message to store, if any, or raise WebhookRefused; names are in lower case."""
@@ -51,15 +54,17 @@ class StandardWebhooks:
         }
 
     def verify(self, headers: Mapping[str, str], body: bytes) -> Message:
-        """Return the message, under its `webhook-id`."""
+        """Return the message, under its `webhook-id` or `svix-id`."""
+        is_svix = "svix-signature" in headers and "webhook-signature" not in headers
+        prefix = "svix" if is_svix else "webhook"
         message_id, timestamp, given = (
-            _header(headers, f"webhook-{name}") for name in ("id", "timestamp", "signature")
+            _header(headers, f"{prefix}-{name}") for name in ("id", "timestamp", "signature")
         )
         _require_recent(timestamp, self._tolerance)
         _require_match(given.split(), self._signatures(message_id, timestamp, body))
         kind = _fields(body).get("type")
         return Message(
-            id=message_id, type=kind if isinstance(kind, str) else _UNTYPED, payload=body
+            id=message_id, type=kind if kind and isinstance(kind, str) else _UNTYPED, payload=body
         )
 
     def _signatures(self, message_id: str, timestamp: str, body: bytes) -> Iterator[str]:
@@ -92,6 +97,11 @@ class Stripe:
 
 class GitHub:
     """The header `X-Hub-Signature-256`, which covers neither a time nor the delivery's id."""
+
+    unique_ids = False
+    """The deliveries of one event share an id, so a duplicate must also have the same body."""
+    max_body_bytes = 25 * 2**20
+    """The most that GitHub sends, and so the receiver's default."""
 
     def __init__(self, *secrets: str) -> None:
         """Accept any of the secrets."""
