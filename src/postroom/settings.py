@@ -419,6 +419,7 @@ def _endpoint_table() -> Table:
         "secret": replace(URL, wanted="a secret", example='"whsec_..."'),
         "secret_env": replace(NAME, example='"CRM_WEBHOOK_SECRET"'),
         "types": table_of(Route()).keys["types"],
+        "concurrency": COUNT,
     }
     return Table(
         keys, lambda values: Endpoint(values.pop("name", ""), values.pop("url", ""), **values)

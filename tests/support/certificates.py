@@ -14,7 +14,7 @@ _NEW_KEY = ("-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes
 
 
 @contextmanager
-def certificates() -> Iterator[Path]:
+def certificates(server_names: str = "IP:127.0.0.1") -> Iterator[Path]:
     """Give a folder with ca.pem, server.pem and client.pem and their keys, for all to read."""
     if shutil.which("openssl") is None:
         missing("openssl")
@@ -23,7 +23,7 @@ def certificates() -> Iterator[Path]:
         # Python 3.13 and newer reject an authority without keyUsage.
         usage = "-addext keyUsage=critical,keyCertSign"
         _openssl(folder, f"req -x509 -keyout ca.key -out ca.pem -days 2 -subj /CN=tests {usage}")
-        for name, alternative in (("server", "IP:127.0.0.1"), ("client", "DNS:client")):
+        for name, alternative in (("server", server_names), ("client", "DNS:client")):
             (folder / "ext").write_text(f"subjectAltName={alternative}\n")
             _openssl(folder, f"req -keyout {name}.key -out {name}.csr -subj /CN={name}")
             _openssl(

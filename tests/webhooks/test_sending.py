@@ -1,16 +1,20 @@
 """Outgoing webhooks; requests go to a mock transport, or to a server on loopback."""
 
 import asyncio
+import threading
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
+from types import SimpleNamespace
 
 import httpx
 import pytest
 from standardwebhooks import Webhook
 
-from postroom import Query, RetryAfter, Settings, State
+from postroom import Query, RetryAfter, RetryPolicy, Settings, State
 from postroom.errors import HandlerTimeout, InvalidMessage, SettingsError
 from postroom.operations import Operations
+from postroom.outcome import Dead
+from postroom.testing.clock import ManualClock
 from postroom.testing.harness import Harness
 from postroom.webhooks import Endpoint, WebhookFailed, WebhookSender, new_secret
 from tests.consumer.conftest import SHORT, OrderPlaced
@@ -132,6 +136,86 @@ async def test_retry_after(make_app, header, seconds):
     assert raised.value.delay == timedelta(seconds=seconds)
 
 
+@pytest.mark.parametrize(("held_days", "asked_hours"), [(0, 24), (10, 24), (0, 20)])
+async def test_retry_after_does_not_extend_the_three_days(make_app, held_days, asked_hours):
+    app, clock, waited = make_app(), ManualClock(), timedelta()
+    response = httpx.Response(429, headers={"retry-after": str(asked_hours * 3600)})
+    webhooks = sender(app, lambda _: response, retry=RetryPolicy.lasting("3d"), clock=clock)
+    (message,) = webhooks.messages({}, type="paid", to="crm")
+    (handler,) = webhooks.consumer.handlers
+    clock.advance(timedelta(held_days))
+
+    for attempt in range(1, 200):
+        with pytest.raises((RetryAfter, WebhookFailed), match="HTTP 429") as raised:
+            await handler(message, SimpleNamespace(attempt=attempt, run_sync=asyncio.to_thread))
+        outcome = webhooks.consumer.failures.store(raised.value, attempt)
+        if isinstance(outcome, Dead):
+            break
+        clock.advance(outcome.delay)
+        waited += outcome.delay
+
+    assert waited == timedelta(days=3)
+
+
+async def test_a_webhook_is_dead_when_its_period_ends(make_app):
+    app = make_app()
+    response = httpx.Response(429, headers={"retry-after": "86400"})
+    retry = RetryPolicy.lasting("50ms", backoff=SHORT.backoff)
+    webhooks = sender(app, lambda _: response, retry=retry)
+    async with running(app):
+        send(app, webhooks)
+        (row,) = await until(lambda: app.desk.find(Query(states=[State.DEAD])))
+
+    assert row.error.startswith("HTTP 429")
+
+
+@pytest.mark.parametrize("in_settings", [True, False])
+async def test_an_endpoint_gets_its_concurrency_and_no_more(make_app, in_settings):
+    wide, hosts, repaired = endpoint("wide", concurrency=3), [], asyncio.Event()
+    app = make_app(webhooks=[wide] if in_settings else [])
+
+    async def respond(request):
+        hosts.append(host := request.headers["host"].partition(".")[0])
+        if host == "wide":
+            await repaired.wait()
+        return httpx.Response(200)
+
+    webhooks = sender(app, respond, concurrency=5, timeout=None)
+    async with running(app):
+        for number in range(8):
+            send(app, webhooks, number, to=["wide" if in_settings else wide, "well"])
+        try:
+            await until(lambda: (hosts.count("wide"), hosts.count("well")) == (3, 8))
+        finally:
+            repaired.set()
+        await until(lambda: hosts.count("wide") == 8)
+
+
+async def test_one_endpoints_hung_lookups_delay_no_other(make_app):
+    app, hosts, names, repaired = make_app(), [], [], threading.Event()
+
+    def lookup(name):
+        names.append(name)
+        if name == "wide":
+            repaired.wait()
+        return endpoint(name)
+
+    def respond(request):
+        hosts.append(request.headers["host"])
+        return httpx.Response(200)
+
+    webhooks = sender(app, respond, lookup=lookup, timeout=None)
+    async with running(app):
+        try:
+            for number in range(6):
+                send(app, webhooks, number, to=endpoint("wide", concurrency=6))
+            await until(lambda: names)
+            send(app, webhooks, to="well")
+            await until(lambda: hosts == ["well.test:8443"])
+        finally:
+            repaired.set()
+
+
 @pytest.mark.parametrize(
     "address",
     [
@@ -207,7 +291,10 @@ async def test_an_endless_response_is_cut_off(make_app, head, timeout, error):
 
 async def test_the_settings_choose_the_endpoints(make_app):
     table = {"url": "https://crm.test", "secret_env": "UNSET_SECRET"}
-    tables = [{"name": "crm", **table}, {"name": "tax", "types": ["billing.*"], **table}]
+    tables = [
+        {"name": "crm", **table},
+        {"name": "tax", "types": ["billing.*"], "concurrency": 2, **table},
+    ]
     app = make_app(settings=Settings.from_mapping({"webhooks": tables}, environ={}))
     webhooks = sender(app, print, lookup=None)
 
@@ -219,7 +306,8 @@ async def test_the_settings_choose_the_endpoints(make_app):
 
 
 @pytest.mark.parametrize(
-    "change", [{"url": "ftp://hunter2"}, {"secret_env": "A"}, {"secret": ["hunter2"]}]
+    "change",
+    [{"url": "ftp://hunter2"}, {"secret_env": "A"}, {"secret": ["hunter2"]}, {"concurrency": 0}],
 )
 def test_a_wrong_endpoint_is_refused_without_its_secret(change):
     table = {"name": "crm", "url": "https://crm.test/hunter2", "secret": "hunter2"} | change

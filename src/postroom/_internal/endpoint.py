@@ -16,20 +16,25 @@ class Endpoint:
     """The environment variable that has `secret`."""
     types: tuple[str, ...] = field(default=("*",), kw_only=True)
     """For an endpoint of the settings: the names or patterns of the types that it gets."""
+    concurrency: int = field(default=1, kw_only=True)
+    """How many requests it may get at once; above 1, its webhooks have no order."""
 
     def __post_init__(self) -> None:
         """Reject an incomplete endpoint, without showing its URL or secret."""
         if not (self.name and isinstance(self.name, str)):
             raise ValueError("a webhook endpoint needs a name, as a string")
-        if not _is_http(self.url):
+        if not is_http(self.url):
             raise ValueError(f"endpoint {self.name!r} needs a url such as https://example.com/hook")
         if bool(self.secret) == bool(self.secret_env):
             raise ValueError(f"endpoint {self.name!r} needs either secret or secret_env")
         if isinstance(self.types, str):
             raise TypeError(f"types must be a tuple, such as ({self.types!r},)")
+        if not isinstance(self.concurrency, int) or self.concurrency < 1:
+            raise ValueError(f"endpoint {self.name!r} needs a concurrency of 1 or more")
 
 
-def _is_http(url: object) -> bool:
+def is_http(url: object) -> bool:
+    """Return whether it is an HTTP or HTTPS URL with a host."""
     try:
         parts = urlsplit(url if isinstance(url, str) else "")
         return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0

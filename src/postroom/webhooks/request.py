@@ -1,24 +1,21 @@
-"""Make one POST with httpx.
-
-A bare transport follows no redirect, keeps no cookie, reads no proxy variable and logs no URL. Each
-request has its own, because a pool would reuse a connection to one address for another TLS name.
-"""
+"""Make one POST. It follows no redirect, keeps no cookie, reads no proxy variable, logs no URL."""
 
 import asyncio
-from base64 import b64encode
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
-from functools import cache
+from contextlib import aclosing, suppress
 from typing import NamedTuple, cast
 
 import httpx
 
+from postroom.webhooks.connection import Connection
+from postroom.webhooks.connector import CONNECT_SECONDS, Connector, login_header
 from postroom.webhooks.errors import WebhookFailed
+from postroom.webhooks.pool import Pool
 
-_CONNECT_TIMEOUT = 5.0
-"""For each address, so that the next one gets a turn."""
+Transports = Callable[[], httpx.AsyncBaseTransport]
 _EXCERPT_BYTES, _EXCERPT_SECONDS = 200, 1.0
-_ssl_context = cache(httpx.create_ssl_context)
+_DRAIN_BYTES, _DRAIN_SECONDS = 2**16, 0.1
+"""A connection is reusable only after the whole body; beyond these limits a new one is cheaper."""
 
 
 class Response(NamedTuple):
@@ -27,51 +24,104 @@ class Response(NamedTuple):
     status: int
     retry_after: str
     excerpt: str
-    """The start of the body, unless the status is 2xx."""
+    """The start of the body."""
 
 
-async def post(
-    url: str,
+class Client:
+    """Posts on pooled connections, or else through the user's transports."""
+
+    def __init__(self, *, proxy: str | None, transport: Transports | None) -> None:
+        self._connector = Connector(proxy)
+        self._transport = transport
+        self._pool: Pool | None = None
+
+    async def post(
+        self,
+        url: str,
+        headers: Mapping[str, str],
+        body: bytes,
+        *,
+        resolve: Callable[[str], Awaitable[Sequence[str]]],
+        trusted: bool,
+    ) -> Response:
+        """Send the request; each new connection goes to an address that `resolve` just returned.
+
+        The connections of `trusted` URLs had no address check, so other URLs never get them.
+        """
+        target = httpx.URL(url)
+        host = target.raw_host.decode()
+        headers = {
+            "host": target.netloc.decode(),
+            "content-length": str(len(body)),
+            **login_header("authorization", target),
+            **headers,
+        }
+        if self._transport is not None:
+            return await _post_through(self._transport, await resolve(host), target, headers, body)
+
+        pool = self._pool
+        if pool is None or pool.loop is not asyncio.get_running_loop():
+            pool = self._pool = Pool()
+        origin = (target.scheme, target.netloc, trusted)
+
+        async def post_on(connection: Connection) -> Response:
+            try:
+                head = await connection.request("POST", target.raw_path.decode(), headers, body)
+                retry_after = dict(head.headers).get(b"retry-after", b"").decode("latin-1")
+                async with aclosing(connection.body()) as chunks:
+                    return await _summary(head.status_code, retry_after, chunks)
+            finally:
+                pool.release(origin, connection)
+
+        if (reused := pool.take(origin)) is not None:
+            # The server may have closed it just now, which must not cost an attempt.
+            with suppress(httpx.TransportError):
+                return await post_on(reused)
+        return await post_on(await self._connector.connect(target, await resolve(host)))
+
+
+async def _post_through(
+    new_transport: Transports,
+    addresses: Sequence[str],
+    target: httpx.URL,
     headers: Mapping[str, str],
     body: bytes,
-    *,
-    resolve: Callable[[str], Awaitable[Sequence[str]]],
-    transport: Callable[[], httpx.AsyncBaseTransport] | None,
 ) -> Response:
-    """Send the request to the first of the host's addresses that accepts a connection."""
-    target = httpx.URL(url)
-    host, headers = target.raw_host.decode(), {**headers, "host": target.netloc.decode()}
-    if target.userinfo:
-        login = b64encode(f"{target.username}:{target.password}".encode())
-        headers["authorization"] = f"Basic {login.decode()}"
-    extensions = {"sni_hostname": host, "timeout": {"connect": _CONNECT_TIMEOUT}}
+    """Try the addresses in turn: a transport connects and sends in one step, so it cannot race."""
     failure: Exception = WebhookFailed("its host has no address")
-    for address in await resolve(host):
+    for address in addresses:
+        extensions = {
+            "sni_hostname": target.raw_host.decode(),
+            "timeout": {"connect": max(CONNECT_SECONDS / len(addresses), 1.0)},
+        }
         pinned = target.copy_with(host=address, userinfo=b"")
         request = httpx.Request(
             "POST", pinned, headers=headers, content=body, extensions=extensions
         )
         try:
+            # A shared transport would reuse a connection to this address for another TLS name.
             async with (
-                transport() if transport else httpx.AsyncHTTPTransport(_ssl_context()) as own
+                new_transport() as transport,
+                aclosing(await transport.handle_async_request(request)) as response,
             ):
-                return await _summary(await own.handle_async_request(request))
+                # Raw, because a compressed body could expand without limit.
+                chunks = cast("AsyncIterable[bytes]", response.stream)
+                retry_after = response.headers.get("retry-after", "")
+                return await _summary(response.status_code, retry_after, chunks)
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             failure = error
     raise failure
 
 
-async def _summary(response: httpx.Response) -> Response:
-    start = b""
-    try:
-        if not response.is_success:
-            with suppress(httpx.TransportError, TimeoutError):
-                async with asyncio.timeout(_EXCERPT_SECONDS):
-                    # Raw, because a compressed body could expand without limit.
-                    async for chunk in cast("AsyncIterable[bytes]", response.stream):
-                        if len(start := start + chunk) > _EXCERPT_BYTES:
-                            break
-    finally:
-        await response.aclose()
+async def _summary(status: int, retry_after: str, chunks: AsyncIterable[bytes]) -> Response:
+    is_success = httpx.codes.is_success(status)
+    max_bytes = _DRAIN_BYTES if is_success else _EXCERPT_BYTES
+    start = bytearray()
+    with suppress(httpx.TransportError, TimeoutError):
+        async with asyncio.timeout(_DRAIN_SECONDS if is_success else _EXCERPT_SECONDS):
+            async for chunk in chunks:
+                start += chunk
+                if len(start) > max_bytes:
+                    break
     excerpt = " ".join(start[:_EXCERPT_BYTES].decode(errors="replace").split())
-    return Response(response.status_code, response.headers.get("retry-after", ""), excerpt)
+    return Response(status, retry_after, excerpt)

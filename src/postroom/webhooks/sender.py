@@ -1,22 +1,25 @@
 """Store one message for each event and endpoint, and add the consumer that posts them.
 
 The endpoint's name is the key. So an endpoint gets its events in order, one that is slow takes one
-slot, and a dead letter stops only its own endpoint.
+slot, and a dead letter stops only its own endpoint. One with a `concurrency` has that many keys.
 """
 
 import inspect
 import json
 import os
+import random
 import threading
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from fnmatch import fnmatchcase
 from functools import partial
 from http import HTTPStatus
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any, Unpack
+from typing import Any, Unpack
+from weakref import WeakValueDictionary
 
+from postroom._internal.cache import BoundedCache
+from postroom._internal.combinations import warn_once
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.host import Host, require_sync_put
 from postroom.codecs import encode
@@ -24,23 +27,21 @@ from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import InvalidMessage, SettingsError
 from postroom.message import Message
-from postroom.retry import RetryAfter, RetryPolicy
+from postroom.retry import RetryPolicy
 from postroom.route import local_type
 from postroom.settings import suggestion
 from postroom.webhooks.addresses import AddressGuard, Resolver, resolve
 from postroom.webhooks.errors import EndpointGone, WebhookFailed
+from postroom.webhooks.retries import RetriesEndedError, failure_of
 from postroom.webhooks.signatures import StandardWebhooks
 
-if TYPE_CHECKING:
-    from postroom.webhooks.request import Response
-
+Recipients = str | Endpoint | Iterable[str | Endpoint] | None
 Lookup = Callable[[str], Endpoint | Awaitable[Endpoint | None] | None]
 _HEADERS = {
     "content-type": "application/json",
     "user-agent": "postroom",
     "accept-encoding": "identity",
 }
-_MAX_RETRY_AFTER = timedelta(days=1)
 _MAX_LOOKUPS = 4
 """A sync lookup may open a database connection in its thread."""
 
@@ -61,6 +62,7 @@ class WebhookSender:
         lookup: Lookup | None = None,
         allow_private: bool | Collection[str] = False,
         name: str = "webhooks",
+        proxy: str | None = None,
         resolver: Resolver = resolve,
         transport: Callable[[], Any] | None = None,
         **options: Unpack[ConsumerArguments],
@@ -68,7 +70,8 @@ class WebhookSender:
         """Send to the endpoints of the settings, and to those that `lookup` returns by name.
 
         The latter must have public addresses, or ones in the networks of `allow_private`.
-        `transport` returns a new async transport of httpx for each request.
+        `proxy` is the URL of an HTTP proxy for all requests. `transport` replaces the sender's own
+        connections: it returns a new async transport of httpx for each request.
         """
         if find_spec("httpx") is None:
             raise SettingsError(
@@ -77,12 +80,19 @@ class WebhookSender:
         for argument, function in (("lookup", lookup), ("transport", transport)):
             if function is not None and not callable(function):
                 raise SettingsError(f"{argument} must be a function")
+        if proxy is not None and transport is not None:
+            raise SettingsError("a transport makes its own connections: leave out it or `proxy`")
+        from postroom.webhooks.request import Client  # noqa: PLC0415 - httpx is an extra
+
+        self._client = Client(proxy=proxy, transport=transport)
         self._app = app
         self._lookup = lookup
         self._lookups = threading.Semaphore(_MAX_LOOKUPS)
+        self._lookup_locks = WeakValueDictionary[str, threading.Lock]()
         self._guard = AddressGuard(allow_private, resolver)
-        self._resolver = resolver
-        self._transport = transport
+        self._trusts_lookup = allow_private is True
+        self._resolver = _left_to_proxy if proxy and resolver is resolve else resolver
+        self._last_key_numbers = BoundedCache[str, int]()
         self._type = local_type(name, "webhook")
         defaults: ConsumerArguments = {
             "concurrency": 200,
@@ -90,7 +100,11 @@ class WebhookSender:
             "retry": RetryPolicy.lasting("3d"),
             "on_dead": "park",
         }
-        options["errors"] = {EndpointGone: "dead", **options.get("errors", {})}
+        options["errors"] = {
+            EndpointGone: "dead",
+            RetriesEndedError: "dead",
+            **options.get("errors", {}),
+        }
         options["broker"] = None
         self.consumer = app.consumer(name, **(defaults | options))
         """Posts the stored webhooks."""
@@ -101,7 +115,7 @@ class WebhookSender:
         session: object,
         event: object,
         *,
-        to: str | Iterable[str] | None = None,
+        to: Recipients = None,
         type: str | None = None,  # noqa: A002 - as in `put`
     ) -> Sequence[Message]:
         """Put the event's `messages` into the transaction of a session or sync connection."""
@@ -114,79 +128,106 @@ class WebhookSender:
         self,
         event: object,
         *,
-        to: str | Iterable[str] | None = None,
+        to: Recipients = None,
         type: str | None = None,  # noqa: A002 - as in `put`
     ) -> Sequence[Message]:
         """Return a message for each endpoint, for any `put`; its id is the `webhook-id`.
 
-        `to` has the endpoints' names; by default, those of the settings whose `types` match. A dict
-        needs a `type`.
+        `to` has the endpoints or their names; by default, those of the settings whose `types`
+        match. Of an `Endpoint`, only the name and `concurrency` are used. A dict needs a `type`.
         """
         if isinstance(event, bytes | Message):
             raise InvalidMessage("a webhook takes an event or a dict, which it encodes as JSON")
         encoded = encode(event, type=type)
-        fields = {"type": encoded.type, "timestamp": datetime.now(UTC).isoformat()}
+        fields = {"type": encoded.type, "timestamp": self.consumer.clock.now().isoformat()}
         body = json.dumps(fields).encode()[:-1] + b', "data": ' + encoded.payload + b"}"
         return [
-            Message(type=self._type, key=name, payload=body, headers={"event": encoded.type})
-            for name in self._recipients(encoded.type, to)
+            self._message(name, concurrency, encoded.type, body)
+            for name, concurrency in self._recipients(encoded.type, to).items()
         ]
 
-    def _recipients(self, kind: str, to: str | Iterable[str] | None) -> Iterable[str]:
-        known = {endpoint.name: endpoint.types for endpoint in self._app.settings.webhooks}
+    def _message(self, name: str, concurrency: int, kind: str, body: bytes) -> Message:
+        key = name
+        headers = {"event": kind}
+        if concurrency > 1:
+            # Without any key, an endpoint that hangs would take every slot of the consumer.
+            # The random start spreads the webhooks of short-lived processes.
+            last = self._last_key_numbers.get(name) or random.randrange(concurrency)  # noqa: S311
+            number = self._last_key_numbers[name] = last % concurrency + 1
+            key = f"{name}#{number}"
+            headers["endpoint"] = name
+        return Message(type=self._type, key=key, payload=body, headers=headers)
+
+    def _recipients(self, kind: str, to: Recipients) -> dict[str, int]:
+        """Return the concurrency of each recipient, by name."""
+        known = {endpoint.name: endpoint for endpoint in self._app.settings.webhooks}
         if not known and (to is None or self._lookup is None):
             raise InvalidMessage(
                 "the settings have no webhook endpoints: add [[webhooks]], or give the sender a "
                 "`lookup` and name the endpoints in `to`"
             )
         if to is None:
-            return [name for name in known if any(map(partial(fnmatchcase, kind), known[name]))]
-        names = dict.fromkeys(to if isinstance(to, Iterable) and not isinstance(to, str) else [to])
-        for name in names:
+            matches = partial(fnmatchcase, kind)
+            to = [endpoint for endpoint in known.values() if any(map(matches, endpoint.types))]
+        recipients = {}
+        for given in to if isinstance(to, Iterable) and not isinstance(to, str) else [to]:
+            name = given.name if isinstance(given, Endpoint) else given
             if not (name and isinstance(name, str)):
-                raise InvalidMessage("`to` takes the names of endpoints, as strings")
+                raise InvalidMessage("`to` takes endpoints, or their names as strings")
             if name not in known and self._lookup is None:
                 raise InvalidMessage(f"no endpoint is called {name!r}; {suggestion(name, known)}")
-        return names
+            recipient = known.get(name, given)
+            recipients[name] = recipient.concurrency if isinstance(recipient, Endpoint) else 1
+        return recipients
 
     async def _request_to_endpoint(self, message: Message, context: AsyncCallContext) -> None:
-        from postroom.webhooks.request import post  # noqa: PLC0415 - httpx is an extra
+        name = message.headers.get("endpoint") or message.key or ""
+        endpoint, trusted = await self._find(name, context)
+        if endpoint.concurrency > 1 and message.key == name:
+            warn_once(
+                f"consumer {self.consumer.name}",
+                "webhooks that were put without their endpoint's concurrency go one at a time",
+                "for an endpoint of `lookup`, pass the Endpoint in `to` instead of its name",
+            )
+        if not (secret := endpoint.secret or os.environ.get(endpoint.secret_env or "")):
+            raise WebhookFailed(f"the variable {endpoint.secret_env} with its secret is not set")
+        response = await self._client.post(
+            endpoint.url,
+            _HEADERS | StandardWebhooks(secret).sign(message.id, message.payload),
+            message.payload,
+            resolve=partial(context.run_sync, self._resolver if trusted else self._guard.addresses),
+            trusted=trusted,
+        )
+        if not HTTPStatus.OK <= response.status < HTTPStatus.MULTIPLE_CHOICES:
+            put_at = datetime.fromisoformat(json.loads(message.payload)["timestamp"])
+            age = self.consumer.clock.now() - put_at
+            raise failure_of(response, self.consumer.retry, attempt=context.attempt or 1, age=age)
+        context.note(f"HTTP {response.status} from {name} for {message.headers.get('event')}")
 
-        endpoint, resolver = await context.run_sync(self._find, message.key or "")
+    async def _find(self, name: str, context: AsyncCallContext) -> tuple[Endpoint, bool]:
+        """Return the endpoint, and whether it may have any address."""
+        try:
+            settings = self._app.settings
+        except RuntimeError:  # Flask's application context exists only in handler threads
+            settings = await context.run_sync(lambda: self._app.settings)
+        for configured in settings.webhooks:
+            if configured.name == name:
+                return configured, True
+        lock = self._lookup_locks.setdefault(name, threading.Lock())
+
+        def look_up() -> object:
+            # The lock keeps one endpoint's slow lookups from taking every turn.
+            with lock, self._lookups:
+                return self._lookup and self._lookup(name)
+
+        endpoint = await context.run_sync(look_up)
         if inspect.isawaitable(endpoint):
             endpoint = await endpoint
         if not isinstance(endpoint, Endpoint):
             raise WebhookFailed("neither the settings nor `lookup` gave an Endpoint for its key")
-        if not (secret := endpoint.secret or os.environ.get(endpoint.secret_env or "")):
-            raise WebhookFailed(f"the variable {endpoint.secret_env} with its secret is not set")
-        response = await post(
-            endpoint.url,
-            _HEADERS | StandardWebhooks(secret).sign(message.id, message.payload),
-            message.payload,
-            resolve=partial(context.run_sync, resolver),
-            transport=self._transport,
-        )
-        if not HTTPStatus.OK <= response.status < HTTPStatus.MULTIPLE_CHOICES:
-            raise self._failure(response, context.attempt or 1)
-        context.note(
-            f"HTTP {response.status} from {message.key} for {message.headers.get('event')}"
-        )
+        return endpoint, self._trusts_lookup
 
-    def _find(self, name: str) -> tuple[object, Resolver]:
-        """Return the endpoint and its resolver; only those of the settings are trusted."""
-        for endpoint in self._app.settings.webhooks:
-            if endpoint.name == name:
-                return endpoint, self._resolver
-        with self._lookups:
-            return self._lookup and self._lookup(name), self._guard.addresses
 
-    def _failure(self, response: "Response", attempt: int) -> Exception:
-        # The excerpt has its own line, so that dead letters are grouped by status.
-        reason = f"HTTP {response.status}\n{response.excerpt}".strip()
-        if response.status == HTTPStatus.GONE:
-            return EndpointGone(reason)
-        # Never sooner than the backoff, or short delays would use up the attempts in minutes.
-        delay = self.consumer.retry.backoff.delay(attempt)
-        with suppress(ValueError, OverflowError):
-            delay = max(delay, min(RetryAfter(response.retry_after).delay, _MAX_RETRY_AFTER))
-        return RetryAfter(delay, reason)
+def _left_to_proxy(host: str) -> list[str]:
+    """A proxy's rules usually list names, and its clients may have no DNS."""
+    return [host]
