@@ -20,6 +20,7 @@ from bench.postgresql import (
     snapshot,
     stored,
     tenants,
+    webhooks,
 )
 from bench.postgresql import server as postgresql
 from bench.postgresql.database import PostgresqlDatabase, prepared
@@ -52,6 +53,7 @@ POSTGRESQL: Mapping[str, Callable[[PostgresqlDatabase, Scale], Iterator[Result]]
     "held": held.measure_postgresql,
     "stored": stored.measure,
     "calls": calls.measure,
+    "webhooks": webhooks.measure,
     "reconcile": reconcile.measure,
     "released": released.measure,
     "relays": relays.measure,
