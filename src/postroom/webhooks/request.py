@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterable, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
+from functools import lru_cache
 from typing import NamedTuple, cast
 
 import httpx
@@ -16,6 +17,7 @@ Transports = Callable[[], httpx.AsyncBaseTransport]
 _EXCERPT_BYTES, _EXCERPT_SECONDS = 200, 1.0
 _DRAIN_BYTES, _DRAIN_SECONDS = 2**16, 0.1
 """A connection is reusable only after the whole body; beyond these limits a new one is cheaper."""
+_parse_url = lru_cache(maxsize=256)(httpx.URL)
 
 
 class Response(NamedTuple):
@@ -48,7 +50,7 @@ class Client:
 
         The connections of `trusted` URLs had no address check, so other URLs never get them.
         """
-        target = httpx.URL(url)
+        target = _parse_url(url)
         host = target.raw_host.decode()
         headers = {
             "host": target.netloc.decode(),
