@@ -83,6 +83,7 @@ async def test_a_connection_that_the_server_closed_costs_no_attempt(app, network
     assert network.requests[1] == network.requests[2]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("limit", ["_IDLE_SECONDS", "_MAX_AGE_SECONDS", "_MAX_IDLE"])
 async def test_connections_are_closed_at_each_limit(app, network, monkeypatch, limit):
     monkeypatch.setattr("postroom.webhooks.pool._IDLE_SECONDS", 3600)

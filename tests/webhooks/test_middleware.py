@@ -15,9 +15,9 @@ from tests.webhooks import sites
 
 EVENT = '{"name": "ü"}'
 FORM = urlencode({"payload": EVENT}).encode()
-SLOW_SITES = ("django", "django_asgi")
-SITES = ["flask", "flask_scoped", "starlette"]
-SITES += [pytest.param(name, marks=pytest.mark.soak) for name in SLOW_SITES]
+SOAK_SITES = ("flask", "django", "django_asgi")
+SITES = ["flask_scoped", "starlette"]
+SITES += [pytest.param(name, marks=pytest.mark.soak) for name in SOAK_SITES]
 
 
 @pytest.fixture(scope="module")
