@@ -9,8 +9,10 @@ from functools import cache
 from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
+from pydantic_core import SchemaValidator
 
 from postroom.codecs.pydantic_decimals import DecimalPaths, decimal_paths, quoted
+from postroom.codecs.sqlmodel_tables import has_table, validating
 
 _MAX_ERRORS = 3
 """The maximum number of validation errors to report; a wrong class fails on every field."""
@@ -24,10 +26,10 @@ def write(event: object) -> bytes:
 
 def reader(cls: type) -> Callable[[bytes], object]:
     """Return a JSON decoder for the model; it raises ValueError with the failing path."""
-    validate = _adapter(cls).validate_json
+    _adapter(cls)  # refuses an unusable class now
 
     def read(payload: bytes) -> object:
-        places = _decimals(cls)
+        validate, places = _validation(cls)
         if places is not None and (exact := quoted(payload, places)) != payload:
             # A constraint such as decimal_places may accept only the rounded number.
             with suppress(ValidationError):
@@ -47,9 +49,14 @@ def _adapter(cls: type) -> TypeAdapter[Any]:
 
 
 @cache
-def _decimals(cls: type) -> DecimalPaths | None:
-    """Find the Decimals on first read; forward references may be unresolved before that."""
-    return decimal_paths(_adapter(cls).core_schema)
+def _validation(cls: type) -> tuple[Callable[[bytes], object], DecimalPaths | None]:
+    """Inspect the schema on first read; forward references may be unresolved before that."""
+    adapter = _adapter(cls)
+    schema = dict(adapter.core_schema)
+    if not has_table(schema):
+        return adapter.validate_json, decimal_paths(schema)
+    rewritten = validating(schema)
+    return SchemaValidator(rewritten).validate_json, decimal_paths(rewritten)
 
 
 def _error_lines(error: ValidationError) -> Iterator[str]:
