@@ -56,6 +56,7 @@ class Odd:
 
 
 _MASSTRANSIT = b'{"messageId": "1", "messageType": ["urn:message:Shop:OrderPlaced"], "message": {}}'
+_MASSTRANSIT_TYPE = "application/vnd.masstransit+json"
 _ONE, _MANY = "application/cloudevents+json", "Application/CloudEvents-Batch+JSON; charset=UTF-8"
 _ENVELOPE = b'{"specversion": "1.0", "id": "8", "source": "/theirs", "type": "theirs", "data": 1}'
 _EVENT = {"specversion": "1.0", "id": "7", "source": "/theirs", "type": "theirs"}
@@ -77,6 +78,8 @@ ODD = {
     "a key that is no text": Odd("k", id=b"k", key=b"\xff\0" + b"k" * 2000),
     "odd headers": Odd("h", id=b"h", headers={"h\xe4": b"\xff\0", "postroom-version": b"many"}),
     "an envelope of another library": Odd(None, body=_MASSTRANSIT, headers={"MT-Host": b"x"}),
+    "one with its content type": Odd("1", body=_MASSTRANSIT, content_type=_MASSTRANSIT_TYPE),
+    "its resend": Odd("1", body=_MASSTRANSIT, content_type=_MASSTRANSIT_TYPE),
     "a cloud event": Odd("/theirs 7", event=_EVENT),
     "a cloud event of another source": Odd("/other 7", event={**_EVENT, "source": "/other"}),
     "one in an envelope": Odd("/theirs 8", body=_ENVELOPE, content_type=_ONE),

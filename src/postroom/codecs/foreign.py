@@ -36,6 +36,7 @@ _BOMS = (
 _NOT_CHARSETS = {"idna", "punycode", "unicode-escape", "raw-unicode-escape"}
 _ROUNDS_UP = re.compile(rb"(:\d\d\.999999)\d+")
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_string = msgspec.json.Decoder(str).decode
 _strings = msgspec.json.Decoder(list[str]).decode
 _items = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
@@ -170,6 +171,19 @@ def envelope_types(message: Message) -> list[str]:
             return _strings(_members(plain_json(message, MAX_DECOMPRESSED))["messageType"])
     names = (name.strip() for name in _header(message, "mt-messagetype").split(";"))
     return [name for name in names if name]
+
+
+def sender_id(message: Message) -> str:
+    """Return the id that MassTransit or NServiceBus gave the message; empty if there is none."""
+    content_types = message.content_type, _header(message, "content-type")
+    is_envelope = _MASSTRANSIT in map(media_type, content_types)
+    if is_envelope:
+        with suppress(KeyError, *JSON_ERRORS):
+            return _string(_members(plain_json(message, MAX_DECOMPRESSED))["messageId"])
+    # From an unknown sender, a header with so common a name need not be unique.
+    if is_envelope or _header(message, "mt-messagetype"):
+        return _header(message, "messageid")
+    return _header(message, "nservicebus.messageid")
 
 
 def _takes_envelope(cls: Any) -> bool:

@@ -8,7 +8,7 @@ import re
 import zlib
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Literal
 
 import msgspec
@@ -20,6 +20,7 @@ from postroom.brokers.mapping import INT64, decode_text, invalid_unicode, sender
 from postroom.brokers.sqs.client import Fields
 from postroom.brokers.sqs.names import FIFO, Source
 from postroom.codecs import received
+from postroom.codecs.foreign import sender_id
 from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, REPLAY, Message
 
@@ -256,6 +257,9 @@ def _foreign_message(
         payload=body.encode(),
         headers=headers or NO_HEADERS,
     )
+    if "postroom-id" not in attributes:
+        # The service's id differs each time that the sender retries.
+        message = replace(message, id=sender_id(message) or message_id)
     return received(message, typed=TYPE in attributes)
 
 
