@@ -7,14 +7,14 @@ from decimal import Decimal
 from uuid import uuid4
 
 import pytest
-from celery import Celery, chord, group
+from celery import Celery, Task, chord, group
 from flask import Flask
 from flask_sqlalchemy import SQLAlchemy
 from kombu import Exchange, Queue, binding
 from sqlalchemy import NullPool
 
 from postroom import Postroom
-from postroom.errors import InvalidMessage, PutRefused, Undecodable
+from postroom.errors import InvalidMessage, PutRefused, RefusedForNow, Undecodable
 from postroom.integrations.celery import CeleryOutbox
 from postroom.integrations.flask import FlaskPostroom
 from postroom.testing.harness import Harness
@@ -111,7 +111,16 @@ def test_rollbacks_handlers_and_countdowns(app, tasks, celery, ship):
 
 
 def test_invalid_tasks_fail_at_the_call(tasks, celery, ship):
-    @celery.task(shared=False, apply_async=lambda *_, **__: None)
+    commit_hooks = []
+
+    def defer(task, *args, **options):
+        commit_hooks.append(lambda: Task.apply_async(task, *args, **options))
+
+    @celery.task(shared=False, apply_async=defer)
+    def deferred():
+        pass
+
+    @celery.task(shared=False, apply_async=lambda task, *_, **__: Task.apply_async(task))
     def overridden():
         pass
 
@@ -125,6 +134,7 @@ def test_invalid_tasks_fail_at_the_call(tasks, celery, ship):
         (group(ship.s(1)), "a group cannot"),
         (chord([ship.s(1)], ship.s()), "a chord cannot"),
         (overridden.s(), "did not publish"),
+        (deferred.s(), "did not publish"),
         (other.signature("ship"), "another Celery app"),
     ]:
         with pytest.raises(InvalidMessage, match=reason):
@@ -197,3 +207,35 @@ def test_flask(simple, celery, ship):
         harness.drain()
 
     assert [message.headers["id"] for message in received(celery)] == [task_id]
+
+
+@pytest.mark.parametrize("returns_first", [False, True])
+def test_a_task_class_may_skip_duplicates(app, tasks, celery, returns_first):
+    results = []
+
+    class Once(Task):
+        def apply_async(self, *args, **options):
+            if results:
+                return results[0] if returns_first else None
+            results.append(super().apply_async(*args, **options))
+            return results[0]
+
+    @celery.task(base=Once, shared=False)
+    def rebuild():
+        pass
+
+    first = send(app, tasks, rebuild.s())
+    second = send(app, tasks, rebuild.s())
+
+    assert [message.headers["id"] for message in received(celery)] == [first]
+    assert (second == first) is returns_first
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic", "fanout"])
+def test_a_task_that_kombu_would_drop_fails(app, tasks, ship, kind, monkeypatch):
+    monkeypatch.setattr("kombu.transport.memory.Channel.supports_fanout", False)
+    name = uuid4().hex
+    queue = Queue(name, Exchange(name, kind), "eu")
+
+    with pytest.raises(RefusedForNow, match=name):
+        send(app, tasks, ship.s(1), queue=queue, exchange=name, routing_key="us")

@@ -13,20 +13,29 @@ from uuid import uuid4
 
 import pytest
 import redis
-from kombu import Queue
+from celery import Celery
+from confluent_kafka.admin import AdminClient, NewTopic
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+from sqlalchemy import NullPool
 
+from postroom import Postroom
+from postroom.errors import RefusedForNow
+from postroom.integrations.celery import CeleryOutbox
 from postroom.lab.servers.proxy import Proxy
 from postroom.lab.servers.rabbitmq import RabbitmqServer, installed
 from tests.docs.test_docs import environment
 from tests.docs.test_web_guides import running, wait
 from tests.integrations.test_celery import VALUES
+from tests.integrations.test_celery import send as send_and_drain
 from tests.support import rabbitmq
-from tests.support.servers import missing, needed, rabbitmq_servers, redis_servers
+from tests.support.servers import kafka_servers, missing, needed, rabbitmq_servers, redis_servers
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.soak
 RABBITMQ = needed(rabbitmq_servers()[:1], "RabbitMQ")
-BROKERS = [*RABBITMQ, *needed(redis_servers()[:1], "Redis")]
+REDIS = needed(redis_servers()[:1], "Redis")
+BROKERS = [*RABBITMQ, *REDIS]
 SHOP = """
 import itertools, json, os, signal
 from celery import Celery
@@ -179,14 +188,85 @@ async def test_a_full_queue_delays_only_its_own_tasks(shop, simple):
     assert {*first, *take(shop, "small")} == sent
 
 
-@pytest.mark.parametrize("server", RABBITMQ)
-async def test_an_unroutable_task_becomes_a_dead_letter(shop, simple):
-    send(shop, 1, exchange="amq.direct", routing_key="nowhere")
-
+async def settle(shop, simple):
+    """Run the sender until only dead letters are left."""
     async with shop.app, shop.app.running_consumer(shop.tasks.consumer):
-        await until(lambda: simple.rows("state") == [("dead",)])
+        await until(lambda: set(simple.rows("state")) <= {("dead",)})
+
+
+@pytest.mark.parametrize("options", [{}, {"declare": []}])
+@pytest.mark.parametrize("server", BROKERS)
+async def test_an_unroutable_task_becomes_a_dead_letter(shop, simple, options):
+    send(shop, 1, exchange="amq.direct", routing_key="nowhere", **options)
+
+    await settle(shop, simple)
 
     assert "NO_ROUTE" in str(simple.rows("*"))
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+@pytest.mark.parametrize("other_queue", [False, True])
+@pytest.mark.parametrize("server", BROKERS)
+async def test_a_task_arrives_after_the_broker_lost_its_queue(shop, simple, kind, other_queue):
+    shop.celery.conf.task_send_sent_event = True  # which nothing receives
+    queue = Queue("orders", Exchange("shop", kind), "eu")
+    route = {"queue": queue, "exchange": "shop", "routing_key": "eu"}
+    send(shop, 1, **route)
+    await settle(shop, simple)
+    with shop.celery.connection_for_read() as connection:
+        queue(connection).declare()
+        queue(connection).delete()
+        if other_queue:
+            Queue("audit", queue.exchange, "eu")(connection).declare()
+
+    second = send(shop, 2, **route)
+    await settle(shop, simple)
+
+    assert take(shop, "orders") == [second]
+    assert not simple.rows("state")
+
+
+@pytest.mark.parametrize("server", BROKERS)
+async def test_a_broadcast_needs_a_listener(shop, simple):
+    queue = Broadcast("caches")
+    shop.celery.conf.task_queues = [Queue("celery"), queue]
+    arrived = []
+
+    def receive():
+        with suppress(TimeoutError):
+            connection.drain_events(timeout=0.2)
+        return arrived
+
+    with shop.celery.connection_for_read() as connection:
+        queue.exchange(connection).declare()
+    send(shop, "optional", queue=queue, mandatory=False)
+    send(shop, "unheard", queue=queue)
+    await settle(shop, simple)
+    assert simple.rows("state") == [("dead",)]
+    assert "NO_ROUTE" in str(simple.rows("*"))
+
+    with (
+        shop.celery.connection_for_read() as connection,
+        connection.Consumer(queue, on_message=arrived.append, no_ack=True),
+    ):
+        receive()  # on Redis, this subscribes
+        heard = send(shop, "heard", queue="caches")
+        await settle(shop, simple)
+        await until(receive)
+
+    assert [message.headers["id"] for message in arrived] == [heard]
+    assert simple.rows("state") == [("dead",)]
+
+
+@pytest.mark.parametrize("server", REDIS)
+async def test_an_unsupported_exchange_stops_no_other_task(shop, simple):
+    send(shop, 1, queue=Queue("orders", Exchange("shop", "headers")))
+    other = send(shop, 2)
+
+    await settle(shop, simple)
+
+    assert "declare a direct or topic exchange" in str(simple.rows("*"))
+    assert take(shop) == [other]
 
 
 @pytest.mark.parametrize("server", RABBITMQ)
@@ -231,3 +311,17 @@ async def test_a_rabbitmq_alarm_repeats_a_task_at_most_once(own_rabbitmq, simple
             await until(lambda: not simple.rows("state"))
 
         assert take(shop) in ([task_id], [task_id, task_id])
+
+
+@pytest.mark.parametrize("server", needed(kafka_servers()[:1], "Kafka"))
+def test_a_task_that_kafka_refuses_fails(server, simple):
+    address, topic = urlsplit(server.url).netloc, uuid4().hex
+    admin = AdminClient({"bootstrap.servers": address})
+    admin.create_topics([NewTopic(topic, 1, config={"max.message.bytes": "5000"})])[topic].result()
+    app = Postroom.from_engine(simple.engine(poolclass=NullPool), broker="memory:")
+
+    with Celery(broker=f"confluentkafka://{address}", set_as_current=False, fixups=[]) as celery:
+        tasks = CeleryOutbox(app, celery)
+        send_and_drain(app, tasks, celery.signature("ship", ["x"]), queue=topic)
+        with pytest.raises(RefusedForNow, match="too large"):
+            send_and_drain(app, tasks, celery.signature("ship", ["x" * 9000]), queue=topic)

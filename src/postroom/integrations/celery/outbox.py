@@ -88,7 +88,8 @@ class CeleryOutbox:
         """Return the task as a message for any `put`; its id is the default task id.
 
         The options are those of `apply_async`. Raises InvalidMessage for a task that cannot be
-        sent, with Celery's error as the cause.
+        sent, with Celery's error as the cause. If the task's `apply_async` skips it, the message
+        publishes nothing.
         """
         self._require_own_task(signature)
         options = signature.options | options
@@ -103,7 +104,11 @@ class CeleryOutbox:
             if self._celery.conf.task_always_eager:
                 payload = json.dumps({"eager": self._serialize(signature)})
             else:
-                payload = json.dumps({"publish": record(signature)})
+                recording = record(signature)
+                payload = json.dumps({"publish": recording.publications})
+                if not recording.publications:
+                    deliver_at = None
+                    options["task_id"] = str(recording.duplicate_of or options["task_id"])
         except _INVALID_CALL as error:
             reason = error.reason if isinstance(error, PostroomError) else error
             raise InvalidMessage(f"task {signature.task} cannot be sent: {reason}") from error
@@ -162,7 +167,7 @@ class CeleryOutbox:
                     self._celery.loader.import_default_modules()
                 signature.apply()
                 return
-            stored["publish"] = record(signature)
+            stored["publish"] = record(signature).publications
         for publication in stored["publish"]:
             self._publisher.publish(publication)
 

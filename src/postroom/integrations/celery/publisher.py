@@ -13,11 +13,14 @@ from amqp.exceptions import AMQPError, MessageNacked
 
 from postroom.errors import BrokerUnavailable
 from postroom.integrations.celery.recording import Publication, publish_arguments
+from postroom.integrations.celery.routing import publish_routed
 from postroom.retry import RetryAfter
 
 _MAX_IDLE_SECONDS = 30
 """The connections have no heartbeat, so a load balancer may drop idle ones."""
 _FULL_QUEUE_DELAY = timedelta(seconds=5)
+_TASK_ERRORS = {"NoPermissionError", "DataError", "ParamValidationError", "ChannelError"}
+"""Errors of redis-py, botocore and kombu that concern only one task or queue."""
 
 
 class Publisher:
@@ -40,7 +43,7 @@ class Publisher:
         self._require_unblocked()
         connection = self._reuse() or self._connect()
         try:
-            connection.Producer(auto_declare=False).publish(**arguments, retry=False)
+            publish_routed(connection, arguments)
         except Exception as error:
             is_outage = _is_outage(connection, error)
             self._close_or_watch(connection)
@@ -116,8 +119,8 @@ class Publisher:
 
 
 def _is_outage(connection: Any, error: Exception) -> bool:
-    # For Redis these are all errors, such as OOM and READONLY; two concern only one queue.
-    if "WRONGTYPE" in str(error) or type(error).__name__ == "NoPermissionError":
+    # Except on RabbitMQ, kombu calls every error recoverable, such as Redis's OOM and READONLY.
+    if "WRONGTYPE" in str(error) or type(error).__name__ in _TASK_ERRORS:
         return False
     return isinstance(error, (OSError, *connection.recoverable_connection_errors))
 
