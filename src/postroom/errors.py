@@ -157,14 +157,20 @@ class RefusedForNow(BrokerError):
     """The broker refused this message temporarily (negative confirm, unroutable).
 
     `no_subscribers` is true if the only reason is that its topic has no subscribers.
+    `count_attempt` is false if its queue or topic takes no message for now, as when it is disabled;
+    the message then waits without becoming a dead letter, and other topics continue.
     """
 
     no_subscribers: bool = False
+    count_attempt: bool = True
 
-    def __init__(self, *args: object, no_subscribers: bool = False) -> None:
+    def __init__(
+        self, *args: object, no_subscribers: bool = False, count_attempt: bool = True
+    ) -> None:
         """Take the reason, as any exception does."""
         super().__init__(*args)
         self.no_subscribers = no_subscribers
+        self.count_attempt = count_attempt
 
 
 class RefusedForGood(BrokerError):

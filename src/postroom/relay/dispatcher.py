@@ -65,7 +65,7 @@ class Dispatcher(RouteWorker):
         """Serve `route`, reading from `store` and publishing to `broker`."""
         super().__init__(route, store, leases, options=options, clock=clock, observers=observers)
         self._suspects = SuspectTracker(options.suspect_after)
-        self._classifier = ResultClassifier(route, self._suspects, self._outage, observers)
+        self._classifier = ResultClassifier(route, self._suspects, self._outage, observers, clock)
         self._publisher = BatchPublisher(
             carrier_of(broker, route),
             route,

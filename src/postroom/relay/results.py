@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from postroom import events
+from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
 from postroom._internal.redact import without_credentials
 from postroom.errors import (
@@ -161,13 +162,19 @@ class ResultClassifier:
     """Attributes a failure to the message or to the broker, and applies the route's policy."""
 
     def __init__(
-        self, route: Route, suspects: SuspectTracker, outage: Outage, observers: Observers
+        self,
+        route: Route,
+        suspects: SuspectTracker,
+        outage: Outage,
+        observers: Observers,
+        clock: Clock,
     ) -> None:
         """Record suspects in `suspects` and broker outages in `outage`."""
         self._route = route
         self._suspects = suspects
         self._outage = outage
         self._observers = observers
+        self._clock = clock
 
     def classify(self, answers: Iterable[EntryResult]) -> list[Settled]:
         """Map results to outcomes; rows that failed through no fault of their own stay ready."""
@@ -181,7 +188,8 @@ class ResultClassifier:
                 case Retry() | Dead():
                     settled.append(Settled(entry=entry, outcome=error))
                 case RefusedForNow():
-                    settled.append(self.refused(entry, error.reason))
+                    decide = self.refused if error.count_attempt else self._postponed
+                    settled.append(decide(entry, error.reason))
                 case RefusedForGood():
                     dead = Dead(
                         error=without_credentials(error.reason),
@@ -233,6 +241,14 @@ class ResultClassifier:
         """Pause the route with backoff."""
         delay = self._outage.fail(immediately=immediately)
         self._observers.emit(events.Paused(route=self._route.name, error=error.reason, delay=delay))
+
+    def _postponed(self, entry: Entry, error: str) -> Settled:
+        """Retry without an attempt. The delay grows with age, or a backlog would fill rounds."""
+        backoff, now = self._route.retry.backoff, self._clock.now()
+        age = now - (entry.created_at or now)
+        delay = min(max(age, backoff.initial), backoff.maximum)
+        retry = Retry(delay=delay, error=without_credentials(error), attempted=False)
+        return Settled(entry=entry, outcome=retry)
 
     def _suspect(self, entry: Entry, error: OutcomeUnknown) -> None:
         if self._suspects.note(entry.seq):

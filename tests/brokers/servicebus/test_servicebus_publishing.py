@@ -190,28 +190,32 @@ async def test_a_sender_that_is_slow_to_open_serves_a_later_call(bus):
 
 
 @soak
-@pytest.mark.parametrize(
-    ("fault", "reason"),
-    [
-        ("key", "refused the credentials.*check the policy's name and key"),
-        ("disabled", "disabled"),
-        ("full", "(?i)size|quota"),
-    ],
-)
-async def test_what_is_not_the_messages_fault_is_an_outage(bus, caplog, fault, reason):
+async def test_a_wrong_key_is_an_outage(bus, caplog):
     caplog.set_level(logging.DEBUG)
-    bus.create(topic={"max_size_in_megabytes": 1})
-    url = bus.connection_string("send")
-    broker = await bus.broker(url=url.replace("Key=", "Key=s3cr3t") if fault == "key" else url)
-    if fault == "disabled":
-        bus.admin.update_topic(bus.admin.get_topic(bus.topic), status="SendDisabled")
-    if fault == "full":
-        await attempt(broker, *(bus.message(str(n), payload=b"x" * 200_000) for n in range(7)))
+    bus.create()
+    broker = await bus.broker(url=bus.connection_string("send").replace("Key=", "Key=s3cr3t"))
 
-    assert await attempt(broker, bus.message("a", payload=b"x" * 200_000)) == [BrokerUnavailable]
-    with pytest.raises(BrokerUnavailable, match=reason) as refused:
+    assert await attempt(broker, bus.message("a")) == [BrokerUnavailable]
+    with pytest.raises(BrokerUnavailable, match="check the policy's name and key") as refused:
         await broker.ping()
     assert "s3cr3t" not in refused.value.reason + caplog.text
+
+
+@soak
+@pytest.mark.parametrize("fault", ["disabled", "full"])
+async def test_an_entity_that_takes_nothing_is_no_outage_and_costs_no_attempt(bus, fault):
+    bus.create(topic={"max_size_in_megabytes": 1})
+    broker = await bus.broker("send")
+    if fault == "disabled":
+        bus.admin.update_topic(bus.admin.get_topic(bus.topic), status="SendDisabled")
+    else:
+        await attempt(broker, *(bus.message(str(n), payload=b"x" * 200_000) for n in range(7)))
+
+    [refusal] = await broker.publish([bus.message("a", payload=b"x" * 200_000)], timeout=TIMEOUT)
+
+    assert isinstance(refusal, RefusedForNow)
+    assert not refusal.count_attempt
+    await broker.ping()
 
 
 @soak

@@ -269,7 +269,8 @@ class _Removal:
 
     async def _send(self, publisher: Publisher, positions: Sequence[int]) -> BrokerError | None:
         """Send copies; return the error that prevents sending more."""
-        source, outage = self._queue.source, None
+        source = self._queue.source
+        outage: BrokerError | None = None
         copies = {one: copy_of(self._held[one], source, one) for one in positions}
         sendable = [one for one in positions if copies[one].key not in self._stopped_keys]
         until = self._queue.now() + self._queue.timeout
@@ -281,6 +282,8 @@ class _Removal:
                 del self._wanted[position]
             elif result is None:
                 self._sent.add(position)
+            elif isinstance(result, RefusedForNow) and not result.count_attempt:
+                outage = BrokerUnavailable(result.reason)  # no other copy can be sent either
             elif isinstance(result, RefusedForGood | RefusedForNow):
                 del self._wanted[position]
                 self._refuse(position, copy.key, result)

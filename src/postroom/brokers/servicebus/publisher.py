@@ -112,7 +112,7 @@ class Publisher:
         self._batch_limits: dict[str, int] = {}
         """Lowered by throttling: with subscriptions, a batch can exceed a second's credits."""
         self._refused: dict[str, tuple[float, RefusedForNow]] = {}
-        """Entities that were missing or forbidden. Asking again would delay all others."""
+        """Entities that were missing, forbidden, disabled or full. Asking again delays others."""
         self._confirmed_at = -math.inf
         self._round_trip = 0.0
         self._probe = namespace.options.address.entity or _PROBE
@@ -304,7 +304,11 @@ class Publisher:
         outage = self._unavailable(error, topic)
         if isinstance(error, ServiceBusAuthorizationError):
             return RefusedForNow(outage.reason)
-        refused = isinstance(error, (*_ENTITY_ERRORS, ServiceBusAuthenticationError))
+        if isinstance(error, _ENTITY_ERRORS):
+            refusal = RefusedForNow(outage.reason, count_attempt=False)
+            self._refused[topic] = _now(), refusal
+            return refusal
+        refused = isinstance(error, ServiceBusAuthenticationError)
         if not sent or refused or errors.is_throttled(error):
             return outage
         return OutcomeUnknown(outage.reason, timed_out=isinstance(error, _TIMEOUTS))
