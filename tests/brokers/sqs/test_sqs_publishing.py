@@ -5,6 +5,7 @@ import socket
 import sqlite3
 import threading
 from contextlib import closing
+from types import SimpleNamespace
 
 import pytest
 
@@ -16,9 +17,13 @@ from postroom.errors import (
     RefusedForGood,
     RefusedForNow,
 )
-from postroom.message import new_id
+from postroom.message import State, new_id
 from postroom.operations import Operations, Selection
-from tests.brokers.relaying import settled
+from postroom.relay import Relay
+from postroom.retry import RetryPolicy
+from postroom.route import Route, Routes
+from postroom.store import Query
+from tests.brokers.relaying import SOON, settled
 from tests.brokers.sqs.fixtures import (
     SECOND,
     TIMEOUT,
@@ -29,6 +34,7 @@ from tests.brokers.sqs.fixtures import (
     on_calls,
     publish,
 )
+from tests.support.waiting import until
 
 SEND = "SendMessageBatch"
 
@@ -85,8 +91,9 @@ async def test_errors_of_a_whole_request(sqs):
         ("RequestThrottled", 403): BrokerUnavailable,
         ("ThrottlingException", 400): BrokerUnavailable,
         ("KMS.ThrottlingException", 400): BrokerUnavailable,
-        ("KMS.NotFoundException", 400): BrokerUnavailable,
-        ("KmsAccessDenied", 400): BrokerUnavailable,
+        ("KMS.NotFoundException", 400): RefusedForNow,
+        ("KmsAccessDenied", 400): RefusedForNow,
+        ("AWS.SimpleQueueService.UnsupportedOperation", 400): RefusedForNow,
         ("ServiceUnavailable", 503): BrokerUnavailable,
         ("403", 403): BrokerUnavailable,
         ("ExpiredToken", 403): BrokerUnavailable,
@@ -235,3 +242,87 @@ async def test_a_server_without_sns_names_the_option(sqs):
 
     with pytest.raises(BrokerUnavailable, match=r"queues=\*"):
         await broker.apply_topology({"billing": ["orders"]})
+
+
+async def test_a_queue_with_an_unusable_key_waits_alone_and_costs_no_attempt(sqs, tmp_path):
+    broker = await sqs.broker("billing", topics=["orders", "locked"], max_requests=1)
+    denied = error("KMS.AccessDeniedException")
+    sqs.before[SEND] = lambda request: denied(request) if "locked" in request["QueueUrl"] else None
+    *locked, other = [str(new_id()) for _ in range(4)]
+    settings = Settings(store=f"sqlite:///{tmp_path}/shop.db", broker="memory:")
+    async with Postroom(settings, observers=()) as app:
+        await app.store.migrate()
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
+            connection.execute("begin")
+            for name in locked:
+                app.put(connection, message(name, "k", topic="locked"))
+            app.put(connection, message(other))
+        routes = Routes([Route(retry=RetryPolicy(max_attempts=1, backoff=SOON))])
+        relay = Relay(app.store, broker, routes=routes)
+
+        async def is_all_sent():
+            await relay.step()
+            return {row.state for row in await app.store.find(Query(), limit=9)} == {State.SENT}
+
+        assert not await is_all_sent()
+        assert sqs.take_all() == [other]
+        sqs.before.clear()
+        await until(is_all_sent)
+
+    assert sqs.take_all("locked.fifo") == locked
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The time by which a publisher's knowledge of topics expires."""
+    clock = SimpleNamespace(now=0)
+    monkeypatch.setattr("postroom.brokers.sqs.topics._now", lambda: clock.now)
+    return clock
+
+
+@pytest.mark.parametrize("topic", ["orders", "missing"])
+async def test_a_topic_without_subscribers_is_not_listed_for_each_publish(sns, clock, topic):
+    consumer, relay = await sns.broker("billing"), await sns.broker()
+    await consumer.drop_group("billing", ["orders"])
+    sns.requests.clear()
+
+    await asyncio.gather(*(attempt(relay, message("a", topic=topic)) for _ in range(5)))
+
+    assert len(sns.requests["ListSubscriptionsByTopic"]) == 1
+    await consumer.apply_topology({"billing": [topic]})
+    clock.now += 2
+    await publish(relay, message("a", topic=topic))
+
+
+async def test_throttled_listings_stop_only_a_topic_that_was_never_listed(sns, clock):
+    broker = await sns.broker("billing")
+    await publish(broker, message("a"))
+    sns.before["ListSubscriptionsByTopic"] = error("Throttling")
+    clock.now += 60
+
+    new, known = await broker.publish([message("b", topic="new"), message("c")], timeout=TIMEOUT)
+
+    assert (type(new), known) == (RefusedForNow, None)
+    assert (new.count_attempt, new.no_subscribers) == (False, False)
+    await broker.ping()
+
+
+@pytest.mark.soak
+async def test_a_raised_topic_limit_applies_to_what_fits_in_the_queues(sns, clock):
+    broker = await sns.broker("billing")
+    raised = {"MaximumMessageSize": "1048576"}  # which moto does not support
+    confirmed = SimpleNamespace(status_code=200), {"Successful": [{"Id": "0"}]}
+    sns.after["GetTopicAttributes"] = lambda reply: reply["Attributes"].update(raised)
+    sns.before["PublishBatch"] = lambda _: confirmed
+    plain, escaped = (message("a", payload=text * 900_000) for text in (b"x", b'"'))
+
+    assert await attempt(broker, plain, escaped) == [None, RefusedForGood]
+    assert len(sns.requests["GetTopicAttributes"]) == 1
+    assert await broker.message_limit() == 780_288
+
+    sns.configure("billing.fifo", MaximumMessageSize="262144")
+    clock.now += 30
+
+    assert await attempt(broker, plain) == [RefusedForGood]
+    problems = await broker.check_subscription("billing", ["orders"], repair=True)
+    assert any("takes 262144 bytes" in problem.problem for problem in problems)

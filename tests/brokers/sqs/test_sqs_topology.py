@@ -102,8 +102,8 @@ async def test_a_producer_finds_topics_that_deliver_nothing(sns):
 
     assert [problem.partition(",")[0] for problem in problems] == [
         "topic missing.fifo does not exist",
-        "the policy of queue billing.fifo refuses orders.fifo",
         "topic unread.fifo has no subscription",
+        "the policy of queue billing.fifo refuses orders.fifo",
     ]
 
 
@@ -198,6 +198,42 @@ async def test_filters_are_created_and_compared(sns):
     assert await findings(broker) == ""
     unaware = await findings(await sns.broker())
     assert re.search(r"warning: .* filter policy .*\nproblem: .* attributes=region", unaware)
+
+
+async def test_a_header_that_filters_compare_with_numbers_is_sent_as_one(sns):
+    filters = {"billing": {"cents": [{"numeric": [">", 100]}]}}
+    broker = await sns.broker("billing", filters=filters, attributes=["cents"])
+
+    await publish(broker, *(message(text, headers={"cents": text}) for text in ("990", "5", "x")))
+
+    assert [queue.ready for queue in await broker.queues()] == [1]
+    assert await findings(broker) == ""
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("filter_policy", "scope", "expected"),
+    [
+        ({"cents": [{"numeric": [">", 100]}]}, "MessageAttributes", "cannot match the String"),
+        ({"cents": ["1", 2]}, "MessageAttributes", "with 2, which cannot"),
+        ({"cents": [True]}, "MessageAttributes", "cannot match"),
+        ({"cents": [None]}, "MessageAttributes", "cannot match"),
+        ({"cents": [""]}, "MessageAttributes", "cannot match"),
+        ({"$or": [{"cents": ["1"]}, {"tier": ["a"]}]}, "MessageAttributes", "does not send"),
+        ({"postroom-type": ["a"]}, "MessageBody", "filters on the body"),
+    ],
+)
+async def test_both_sides_find_a_filter_that_cannot_match(sns, filter_policy, scope, expected):
+    consumer = await sns.broker("billing", attributes=["cents"])
+    producer = await sns.broker(attributes=["cents"])
+    producer.know_topics(["orders"], group=None)
+    settings = {"FilterPolicy": json.dumps(filter_policy), "FilterPolicyScope": scope}
+    sns.after["GetSubscriptionAttributes"] = lambda reply: reply["Attributes"].update(settings)
+
+    assert re.search(f"problem: .*{expected}", await findings(consumer, repair=True))
+    [problem] = await producer.diagnose()
+    assert expected in problem.problem
+    assert not problem.advisory
 
 
 async def test_a_resource_of_the_other_type_is_refused(sns):

@@ -28,6 +28,7 @@ from postroom.brokers.sqs.diagnostics import (
     Diagnostics,
     missing_queue,
 )
+from postroom.brokers.sqs.filters import SentAttributes
 from postroom.brokers.sqs.names import Names, Source
 from postroom.brokers.sqs.publisher import Publisher
 from postroom.brokers.sqs.subscription import Subscription
@@ -121,7 +122,7 @@ class SqsBroker:
         self._names = Names(prefix=prefix, queues=queues, fifo=fifo)
         self._layout = Layout(names=self._names, raw_delivery=raw_delivery, filters=filters or {})
         self._known = Known(self._names)
-        self._attributes = tuple(attributes)
+        self._attributes = SentAttributes(attributes, self._layout.filters.values())
         self._declare = declare
         self._max_requests = max_requests
         self._limit = max_message_bytes
@@ -322,7 +323,8 @@ class SqsBroker:
         return sources
 
     def _builder(self) -> Builder:
-        return Builder(opened(self._client), opened(self._catalog), self._layout)
+        topics = opened(self._publisher).topics
+        return Builder(opened(self._client), opened(self._catalog), self._layout, topics.forget)
 
     def _diagnostics(self) -> Diagnostics:
         client, catalog = opened(self._client), opened(self._catalog)
@@ -352,12 +354,16 @@ class SqsBroker:
     def _encode(self, message: Message) -> mapping.Encoded:
         if self._limit is not None and len(message.payload) > self._limit:
             raise too_large(len(message.payload), self._limit)
-        encoded = mapping.encode(message, fifo=self._names.fifo, attributes=self._attributes)
-        limit = mapping.QUEUE_BYTES if self._names.is_queue(message.topic) else mapping.TOPIC_BYTES
-        if encoded.size > limit:
+        encoded = mapping.encode(
+            message,
+            fifo=self._names.fifo,
+            attributes=self._attributes.headers,
+            numbers=self._attributes.numbers,
+        )
+        if encoded.size > mapping.QUEUE_BYTES:
             raise RefusedForGood(
                 f"it has {encoded.size} bytes with its headers and encoding, which is over the "
-                f"limit of {limit} for {message.topic}"
+                f"limit of {mapping.QUEUE_BYTES} for {message.topic}"
             )
         return encoded
 

@@ -24,12 +24,15 @@ class Known:
         self.names = names
         self.groups: dict[str, set[str]] = {}
         self.topics = set(names.queues)
+        self.published: set[str] = set()
 
     def add(self, topics: Iterable[str], group: str | None) -> None:
         """Add topics, and the group that consumes them."""
         topics = set(topics)
         self.topics |= topics
-        if group is not None:
+        if group is None:
+            self.published |= topics
+        else:
             self.groups.setdefault(group, set()).update(topics)
 
     def sources(self, group: str) -> list[Source]:

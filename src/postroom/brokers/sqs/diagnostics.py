@@ -1,8 +1,9 @@
 """Find settings of queues, topics and subscriptions that lose or reorder messages."""
 
 import json
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 
 from postroom._internal.clock import span
@@ -10,8 +11,10 @@ from postroom._internal.tasks import for_each
 from postroom.brokers.sqs import mapping, policy
 from postroom.brokers.sqs.catalog import Catalog, Known, message_count
 from postroom.brokers.sqs.client import Client
-from postroom.brokers.sqs.errors import AccessDenied
+from postroom.brokers.sqs.errors import AccessDenied, NotFound
+from postroom.brokers.sqs.filters import SentAttributes
 from postroom.brokers.sqs.names import Source
+from postroom.brokers.sqs.topics import topic_limit
 from postroom.brokers.sqs.topology import MAX_RETENTION, Layout
 from postroom.diagnostics import Problem
 
@@ -29,12 +32,11 @@ class Diagnostics:
     """Checks only what Postroom uses. Methods raise BrokerUnavailable."""
 
     def __init__(
-        self, client: Client, catalog: Catalog, known: Known, layout: Layout, sent: Collection[str]
+        self, client: Client, catalog: Catalog, known: Known, layout: Layout, sent: SentAttributes
     ) -> None:
-        """`sent` are the headers that are copied to attributes."""
         self._client, self._catalog, self._known = client, catalog, known
         self._layout, self._names = layout, layout.names
-        self._filterable = {mapping.TYPE, "traceparent", "$or", *sent}
+        self._sent = sent
 
     async def check_source(self, source: Source) -> list[Problem]:
         """Return the problems of a queue, its dead-letter queue and its subscriptions."""
@@ -64,6 +66,10 @@ class Diagnostics:
         ]
         others = [source for source in sources if source not in self._known.sources(source.group)]
         results = await for_each(topics, self._check_destination)
+        published = [topic for topic in self._known.published if not self._names.is_queue(topic)]
+        results += await for_each(
+            sorted(published), lambda topic: self._check_subscribers(topic, checked)
+        )
         unknown = sorted(self._layout.filters.keys() - {source.group for source in sources})
         results.append([_unknown_group(group) for group in unknown])
         results += await for_each(others, self._check_if_it_exists)
@@ -86,7 +92,7 @@ class Diagnostics:
 
     async def _limit(self, topic: str) -> int:
         if not self._names.is_queue(topic):
-            return mapping.TOPIC_BYTES
+            return await topic_limit(self._client, self._names.sns_topic(topic))
         return _size_of(await self._client.queue_attributes(self._names.queue(topic)) or {})
 
     async def _check_if_it_exists(self, source: Source) -> list[Problem]:
@@ -104,17 +110,61 @@ class Diagnostics:
             state = "does not exist" if subscriptions is None else "has no subscription"
             problem = f"topic {name} {state}, so its messages reach no consumer"
             return [Problem(problem=problem, fix=f"{TOPOLOGY_FIX}, or set allow_no_subscribers")]
-        topic_arn, problems = await self._client.topic_arn(name), list[Problem]()
+        return []
+
+    async def _check_subscribers(self, topic: str, group_queues: set[str]) -> list[Problem]:
+        """Check the subscriptions of other applications to a topic that is published to."""
+        name = self._names.sns_topic(topic)
+        topic_arn = await self._client.topic_arn(name)
         own_queues = await self._client.queue_arn("")
-        for endpoint in (item["Endpoint"] for item in subscriptions):
-            if endpoint.startswith(own_queues):
+        checked_as_source = {
+            self._names.queue(group)
+            for group, topics in self._known.groups.items()
+            if topic in topics
+        }
+        subscriptions, problems = None, list[Problem]()
+        with suppress(AccessDenied):  # the check of the topic or its source reports that
+            subscriptions = await self._client.subscriptions(name)
+        for subscription in subscriptions or ():
+            endpoint, arn = subscription["Endpoint"], subscription["SubscriptionArn"]
+            queue = _name_in(endpoint) if endpoint.startswith(own_queues) else None
+            if queue in checked_as_source:
+                continue
+            if queue:
                 with suppress(AccessDenied):  # it is another service's queue
                     problems += await self._check_subscriber(endpoint, topic_arn)
+            # Another kind of endpoint may contain a secret.
+            about = f"the subscription of {queue} to {name}" if queue else f"subscription {arn}"
+            unmatched = await self._check_filter(about, arn)
+            if queue not in group_queues:  # it may be meant for another sender's messages
+                unmatched = [replace(problem, advisory=True) for problem in unmatched]
+            problems += unmatched
+        return problems
+
+    async def _check_filter(self, about: str, arn: str) -> list[Problem]:
+        try:
+            reply = await self._client.call("sns:GetSubscriptionAttributes", SubscriptionArn=arn)
+        except (AccessDenied, NotFound) as error:
+            problem = f"the filter of {about} was not checked: {error.reason}"
+            return [Problem(problem=problem, fix=PERMISSION_FIX, advisory=True)]
+        return list(self._sent.check(about, reply["Attributes"]))
+
+    async def _check_delivery(self, queue: Attributes, topic_arn: str) -> list[Problem]:
+        """Return why the queue may refuse messages that the topic confirms."""
+        problems = list(_admission(queue, topic_arn))
+        if (size := _size_of(queue)) < mapping.MAX_BYTES:
+            too_small = Problem(
+                problem=f"queue {_name_in(queue['QueueArn'])} takes {size} bytes, and SNS drops a "
+                "message that is larger with its envelope",
+                fix=f"set its MaximumMessageSize to {mapping.MAX_BYTES}",
+                advisory=size >= await topic_limit(self._client, _name_in(topic_arn)),
+            )
+            problems.append(too_small)
         return problems
 
     async def _check_subscriber(self, queue_arn: str, topic_arn: str) -> list[Problem]:
         if queue := await self._client.queue_attributes(name := _name_in(queue_arn)):
-            return list(_admission(queue, topic_arn))
+            return await self._check_delivery(queue, topic_arn)
         problem = f"topic {_name_in(topic_arn)} delivers to {name}, which is missing or not visible"
         fix = "if that queue was deleted, its messages are dropped: create it, or unsubscribe it"
         return [Problem(problem=problem, fix=fix, advisory=True)]
@@ -140,7 +190,7 @@ class Diagnostics:
     async def _check_topics(self, source: Source, queue: Attributes) -> list[Problem]:
         async def check(topic: str) -> list[Problem]:
             arn = await self._client.topic_arn(topic)
-            problems = list(_admission(queue, arn))
+            problems = await self._check_delivery(queue, arn)
             for item in await self._client.subscriptions(topic) or ():
                 if item["Endpoint"] == queue["QueueArn"]:
                     reply = await self._client.call(
@@ -151,7 +201,7 @@ class Diagnostics:
             return [Problem(problem=problem, fix=TOPOLOGY_FIX)]
 
         results = await for_each(source.sns_topics, check)
-        return [problem for problems in results for problem in problems]
+        return list(dict.fromkeys(problem for problems in results for problem in problems))
 
     def _subscription(self, source: Source, topic: str, settings: Attributes) -> Iterator[Problem]:
         about = f"the subscription of {source.queue} to {topic}"
@@ -164,12 +214,7 @@ class Diagnostics:
                 fix="change the subscription's FilterPolicy, or the option",
                 advisory=not wanted,
             )
-        unsent = sorted(actual.keys() - self._filterable)
-        if unsent and settings.get("FilterPolicyScope") != "MessageBody":
-            yield Problem(
-                problem=f"{about} filters on attributes that Postroom does not send",
-                fix=f"give the relays and this URL the option attributes={','.join(unsent)}",
-            )
+        yield from self._sent.check(about, settings)
         if settings.get("RawMessageDelivery") == "true" and not self._layout.raw_delivery:
             yield Problem(
                 problem=f"{about} has raw delivery, so other senders' messages arrive without "
@@ -216,13 +261,6 @@ def _redrive(source: Source, queue: Attributes) -> Iterator[Problem]:
 
 
 def _queue_limits(source: Source, queue: Attributes) -> Iterator[Problem]:
-    if source.sns_topics and _size_of(queue) < mapping.MAX_BYTES:
-        yield Problem(
-            problem=f"queue {source.queue} takes {_size_of(queue)} bytes, and SNS drops a message "
-            "that is larger with its envelope",
-            fix=f"set its MaximumMessageSize to {mapping.MAX_BYTES}",
-            advisory=_size_of(queue) >= mapping.TOPIC_BYTES,
-        )
     if source.fifo and message_count(queue) >= _LARGE_BACKLOG:
         yield Problem(
             problem=f"queue {source.queue} has {message_count(queue)} messages, and SQS searches "

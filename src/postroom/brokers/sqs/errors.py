@@ -26,6 +26,10 @@ class Throttled(BrokerUnavailable):
     """The request had no effect, and may be repeated later."""
 
 
+class DestinationUnusable(BrokerUnavailable):
+    """One queue or topic takes no message, as when its encryption key cannot be used."""
+
+
 class ServerError(BrokerUnavailable):
     """The service or a proxy failed; the request may have taken effect."""
 
@@ -48,7 +52,7 @@ class InvalidMessage(InvalidRequest):
 
 _BY_CODE: tuple[tuple[str, type[BrokerUnavailable]], ...] = (
     ("throttl|overlimit|toomanyrequests|requestlimitexceeded|^429$", Throttled),
-    ("^kms", BrokerUnavailable),
+    (r"(^|\.)kms|disabled|unsupportedoperation|invalidaddress", DestinationUnusable),
     ("token|signature|security|accesskey|unrecognizedclient|requestexpired", CredentialsRefused),
     ("nonexistentqueue|queuedoesnotexist|notfound", NotFound),
     ("accessdenied|authorizationerror", AccessDenied),

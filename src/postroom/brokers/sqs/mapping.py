@@ -30,9 +30,14 @@ MAX_BYTES = 1024 * 1024
 QUEUE_BYTES = MAX_BYTES - 8 * 1024
 """The limit for a publish, which leaves room for the reason of a dead letter."""
 TOPIC_BYTES = 256 * 1024
-"""SNS's default limit. With its envelope, a larger message could exceed the limit of a queue."""
+"""SNS's default limit, which a topic's MaximumMessageSize can raise to 1 MiB."""
+STRING, NUMBER = "String", "Number"
 
 _MAX_COPIED = 7
+_ENVELOPE_BYTES = 4096
+"""Room for the ARNs, URLs and signature that SNS adds."""
+_NUMERIC = re.compile(r"-?\d{1,19}(\.\d{1,19})?([eE][-+]?\d\d?)?", re.ASCII)
+"""Numbers within the service's range and its 38 digits."""
 _ATTRIBUTE_NAME = re.compile(r"(?!aws\.|amazon\.|postroom(-type)?$)[\w-]+(\.[\w-]+)*", re.ASCII)
 _MAX_ATTRIBUTE_NAME = 256
 _FORBIDDEN = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
@@ -94,8 +99,13 @@ def check_attributes(names: Collection[str]) -> None:
             raise ValueError(f"attributes: {name[:80]!r} is reserved, or not a valid name in SQS")
 
 
-def encode(message: Message, *, fifo: bool, attributes: Collection[str] = ()) -> Encoded:
-    """Return a message to publish, with copies of these headers. Raises RefusedForGood."""
+def encode(
+    message: Message, *, fifo: bool, attributes: Collection[str] = (), numbers: Collection[str] = ()
+) -> Encoded:
+    """Return a message to publish, with copies of these headers. Raises RefusedForGood.
+
+    The copies of `numbers` get that data type if their values allow it.
+    """
     if message.version is not None and message.version not in INT64:
         raise RefusedForGood("its version does not fit into 64 bits")
     copies = {name: message.headers.get(name, "") for name in ("traceparent", *attributes)}
@@ -105,7 +115,15 @@ def encode(message: Message, *, fifo: bool, attributes: Collection[str] = ()) ->
             encoded.fields.update(fifo_fields(message.key, _deduplication_id(message)))
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
+    for name in numbers:
+        if _NUMERIC.fullmatch(copies[name]):
+            encoded.fields["MessageAttributes"][name]["DataType"] = NUMBER
     return encoded
+
+
+def size_in_envelope(encoded: Encoded) -> int:
+    """Return the most that a queue receives from SNS, which escapes the message as JSON."""
+    return len(json.dumps(encoded.fields)) + _ENVELOPE_BYTES
 
 
 def encode_copy(message: Message, rejection: Rejection | None, *, compress: bool) -> Fields:
@@ -163,8 +181,8 @@ def _encode(message: Message, metadata: _Metadata, copies: Mapping[str, str]) ->
     attributes = {}
     for name, text in ((METADATA, packed), *copies.items()):
         if _is_allowed(text):
-            attributes[name] = {"DataType": "String", "StringValue": text}
-            size += len(name) + len("String") + len(text.encode())
+            attributes[name] = {"DataType": STRING, "StringValue": text}
+            size += len(name) + len(STRING) + len(text.encode())
     return Encoded({"MessageBody": body, "MessageAttributes": attributes}, size)
 
 

@@ -5,20 +5,17 @@ therefore has only one message in flight.
 """
 
 import asyncio
-import logging
-import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from postroom._internal.cache import BoundedCache
 from postroom._internal.tasks import task_group
-from postroom.broker import APPLY
 from postroom.brokers.results import BatchResults
 from postroom.brokers.sqs import errors
 from postroom.brokers.sqs.client import BATCH, Client, Fields, missing
 from postroom.brokers.sqs.mapping import TOPIC_BYTES, Encoded
 from postroom.brokers.sqs.names import Names
+from postroom.brokers.sqs.topics import Topics
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -29,11 +26,8 @@ from postroom.errors import (
 )
 from postroom.message import Message
 
-_SUBSCRIBED_FOR = 30.0
-"""Seconds between checks of a topic; an account may list subscriptions 30 times a second."""
 _PROBE = "postroom-ping"
 """A name that need not exist: "not found" shows that the service accepts the credentials."""
-_log = logging.getLogger(__name__)
 
 Batch = dict[int, Encoded]
 """Messages of one topic, by their positions in the call."""
@@ -112,7 +106,7 @@ class Publisher:
         self._max_requests = max_requests
         self._requests = asyncio.Semaphore(max_requests)
         self._calls: set[_Call] = set()
-        self._subscribed_at = BoundedCache[str, float]()
+        self.topics = Topics(client)
         self._uses_sns = False
 
     async def ping(self) -> None:
@@ -121,7 +115,8 @@ class Publisher:
         with suppress(errors.NotFound, errors.AccessDenied):
             name = self._names.prefix + _PROBE
             if self._uses_sns:
-                await self._client.subscriptions(name)
+                with suppress(errors.Throttled):  # listings have a quota of their own
+                    await self._client.subscriptions(name)
             else:
                 await self._client.queue_url(name, cached=False)
 
@@ -159,6 +154,8 @@ class Publisher:
 
     async def _send(self, call: _Call, topic: str, batch: Batch) -> None:
         target = await call.lookups[topic]
+        if isinstance(target, str) and len(batch) == 1:  # a large message is always alone
+            target = await self._check_size(topic, *batch.values()) or target
         if isinstance(target, BrokerError):
             for position in batch:
                 call.record(position, target)
@@ -199,34 +196,19 @@ class Publisher:
             name = self._names.sns_topic(topic)
             arn = await self._client.topic_arn(name)
             self._uses_sns = True
-            if await self._may_have_subscribers(name):
-                return arn
+            return await self.topics.check_subscribers(name) or arn
         except (errors.NotFound, errors.AccessDenied) as error:
             return self._result(error, topic)
         except BrokerUnavailable as error:
             return BrokerUnavailable(error.reason)
-        return RefusedForNow(f"topic {name} has no subscription: {APPLY}", no_subscribers=True)
 
-    async def _may_have_subscribers(self, name: str) -> bool:
-        """Check first, because SNS confirms and drops what has no subscriber. Raises NotFound."""
-        if _now() - self._subscribed_at.get(name, -math.inf) < _SUBSCRIBED_FOR:
-            return True
+    async def _check_size(self, topic: str, message: Encoded) -> BrokerError | None:
+        if self._names.is_queue(topic):
+            return None
         try:
-            subscriptions = await self._client.subscriptions(name)
-        except errors.AccessDenied:
-            if name not in self._subscribed_at:
-                _log.warning(
-                    "topic %s drops messages if it has no subscription, and this process cannot "
-                    "check that: allow sns:ListSubscriptionsByTopic",
-                    name,
-                )
-        else:
-            if subscriptions is None:
-                raise missing("topic", name)
-            if not subscriptions:
-                return False
-        self._subscribed_at[name] = _now()
-        return True
+            return await self.topics.check_size(self._names.sns_topic(topic), message)
+        except BrokerUnavailable as error:
+            return RefusedForNow(error.reason, count_attempt=False)
 
     def _result(self, error: BrokerUnavailable, topic: str) -> BrokerError:
         match error:
@@ -238,8 +220,9 @@ class Publisher:
                 return RefusedForNow(reason, no_subscribers=True)
             case errors.InvalidMessage():
                 return RefusedForGood(error.reason)
-            case errors.InvalidRequest() | errors.AccessDenied():
-                return RefusedForNow(error.reason)
+            case errors.InvalidRequest() | errors.AccessDenied() | errors.DestinationUnusable():
+                count_attempt = not isinstance(error, errors.DestinationUnusable)
+                return RefusedForNow(error.reason, count_attempt=count_attempt)
             case errors.ConnectionLost() | errors.TimedOut():
                 return OutcomeUnknown(error.reason, timed_out=isinstance(error, errors.TimedOut))
             case _:

@@ -86,9 +86,12 @@ class Layout:
 class Builder:
     """Creates what is missing. Of existing resources, it changes only the queue's policy."""
 
-    def __init__(self, client: Client, catalog: Catalog, layout: Layout) -> None:
+    def __init__(
+        self, client: Client, catalog: Catalog, layout: Layout, on_subscribe: Callable[[], None]
+    ) -> None:
         self._client, self._catalog, self._layout = client, catalog, layout
         self._names = layout.names
+        self._on_subscribe = on_subscribe
 
     async def apply(
         self, sources: Sequence[Source], queues: Sequence[str] = (), *, change_policy: bool = True
@@ -211,6 +214,7 @@ class Builder:
                 Endpoint=queue_arn,
                 Attributes=self._layout.subscription_attributes(source.group),
             )
+        self._on_subscribe()
 
     async def _unsubscribe(self, queue_arn: str, topics: Sequence[str] | None) -> None:
         if topics is None:
