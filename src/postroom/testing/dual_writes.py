@@ -6,17 +6,18 @@ from contextlib import ExitStack
 from typing import Self
 
 from postroom.testing.effects import record_effects
-from postroom.testing.effects.recorder import Effect, allow_list
+from postroom.testing.effects.recorder import Effect, Transaction, allow_list
 
 _FIXES = {
     "task": "Use CeleryOutbox.send, or on Django the delay_on_commit of OutboxTask.",
+    "message": "Put the message in the transaction, and let a relay publish it.",
     "e-mail": "Put a message, and send the e-mail from a handler with transaction=False.",
     "http": "Put a message, and send the request from a handler with transaction=False.",
 }
 
 
 class DualWriteDetector:
-    """Fails if a Celery task, e-mail or HTTP request is sent in a transaction or a commit hook.
+    """Fails if a message, task, e-mail or HTTP request is sent in a transaction or a commit hook.
 
         with DualWriteDetector(allow=["metrics.internal"]):
             client.post("/orders")
@@ -45,11 +46,14 @@ class DualWriteDetector:
         __tracebackhide__ = True
         self._undo.close()
         findings, unchecked = [], []
+        written: set[Transaction] = set()
         for effect in self._effects:
+            if effect.kind == "write":
+                written.update(effect.transactions)
             subject = f"{_location(effect)}: {effect.description}"
             if effect.scope.is_durable or any(text in subject for text in self._allowed):
                 continue
-            if effect.kind in _FIXES and (problem := _problem(effect)):
+            if effect.kind in _FIXES and (problem := _problem(effect, written)):
                 findings.append(f"{subject} {problem}.\n  {_FIXES[effect.kind]}")
             elif effect.is_pending is not None and effect.is_pending():
                 unchecked.append(subject)
@@ -69,10 +73,13 @@ def _location(effect: Effect) -> str:
     return next(filter(None, lines), "a library's code")
 
 
-def _problem(effect: Effect) -> str | None:
+def _problem(effect: Effect, written: set[Transaction]) -> str | None:
     if effect.scope.hook or effect.after_commit:
         hook = "on_commit" if effect.scope.hook else "after_commit"
         return f"is sent from {hook}, so a crash after the commit loses it"
     if any(transaction.wrote for transaction in effect.transactions):
         return "is sent inside a transaction, whose rollback would not undo it"
+    earlier = written.intersection(effect.scope.transactions)
+    if effect.kind == "message" and any(used.wrote and used.committed for used in earlier):
+        return "is sent after a commit, so a crash in between loses it"
     return None

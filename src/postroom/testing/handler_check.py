@@ -37,6 +37,7 @@ _DELIVERIES = (
 )
 _FIXES = {
     "task": "Use CeleryOutbox, or on Django the delay_on_commit of OutboxTask.",
+    "message": "Use context.put, which commits together with the handler.",
     "e-mail": "Send it last in a handler with transaction=False, and accept a rare repeat: allow=.",
     "http": "Send context.idempotency_key(step) in an Idempotency-Key header.",
     "write": "Write in the transaction of a handler with an inbox row, or make it idempotent.",

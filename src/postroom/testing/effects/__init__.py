@@ -1,8 +1,9 @@
-"""Record e-mails, HTTP requests, Celery tasks and writes, with the transactions around them."""
+"""Record e-mails, HTTP requests, tasks, messages and writes, with the transactions around them."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 
+from postroom.testing.effects.brokers import patch_brokers
 from postroom.testing.effects.clients import patch_clients
 from postroom.testing.effects.recorder import Effect, recordings
 from postroom.testing.effects.transactions import patch_transactions
@@ -18,6 +19,7 @@ def record_effects() -> Iterator[list[Effect]]:
     try:
         if len(recordings) == 1:
             patch_clients(_patches)
+            patch_brokers(_patches)
             patch_transactions(_patches)
         yield effects
     finally:

@@ -42,7 +42,8 @@ def patch_clients(undo: ExitStack) -> None:
     surround(undo, "celery.app.task:Task.apply", _eager_task)
 
 
-def _sending(kind: Kind, description: str, key: str | None = None) -> Block:
+def sending(kind: Kind, description: str, key: str | None = None) -> Block:
+    """Record the call, unless Postroom or an already recorded call makes it."""
     scope = current_scope.get()
     if not scope.in_client and not called_from(*_OWN_CALLERS):
         record(kind, description, key=key)
@@ -51,7 +52,7 @@ def _sending(kind: Kind, description: str, key: str | None = None) -> Block:
 
 def _mail(recipients: Any) -> Block:
     names = recipients if isinstance(recipients, list | tuple) else [recipients]
-    return _sending("e-mail", f"e-mail to {', '.join(map(str, names))}") if names else nullcontext()
+    return sending("e-mail", f"e-mail to {', '.join(map(str, names))}") if names else nullcontext()
 
 
 def _smtp(_client: object, from_addr: str, to_addrs: object, *_: object, **__: object) -> Block:  # noqa: ARG001 - may be a keyword
@@ -84,7 +85,7 @@ def _http(method: str, url: object, headers: Mapping[str, object]) -> Block:
     )
     key = next(keys, parts.query if method in {"PUT", "DELETE"} else None)
     # The user name and the query may hold credentials.
-    return _sending("http", f"{method} {parts.netloc.rpartition('@')[2]}{parts.path}", key)
+    return sending("http", f"{method} {parts.netloc.rpartition('@')[2]}{parts.path}", key)
 
 
 def _http_client(connection: Any, *_: object, **__: object) -> Block:
@@ -114,11 +115,11 @@ def _aiohttp(session: Any, method: str, str_or_url: object, **options: Any) -> B
 
 
 def _task(task: Any, /, *_: object, **__: object) -> Block:
-    return _sending("task", f"task {task.name}")
+    return sending("task", f"task {task.name}")
 
 
 def _named_task(_app: object, name: str, *_: object, **__: object) -> Block:
-    return _sending("task", f"task {name}")
+    return sending("task", f"task {name}")
 
 
 def _eager_task(*_: object, **__: object) -> Block:

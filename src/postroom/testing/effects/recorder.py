@@ -1,8 +1,10 @@
 """What is recorded of an effect, and how it is traced to the user's line."""
 
+import gc
 import inspect
 import sys
 import sysconfig
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
@@ -16,7 +18,9 @@ from unittest.mock import patch
 
 from postroom.errors import SettingsError
 
-Kind = Literal["e-mail", "http", "task", "write", "commit", "hook"]
+Kind = Literal["e-mail", "http", "task", "message", "write", "commit", "hook"]
+_IMMUTABLE_TYPE = 1 << 8
+"""The flag `Py_TPFLAGS_IMMUTABLETYPE`."""
 _LIBRARY_PATHS = ("site-packages", "dist-packages", sysconfig.get_path("stdlib"))
 
 
@@ -127,8 +131,8 @@ def is_installed(package: str) -> bool:
     """Return whether the package can be imported, and is not replaced by a mock."""
     try:
         return find_spec(package) is not None
-    except ValueError:
-        return False
+    except ValueError:  # no spec: kombu replaces its own module, but keeps the file
+        return hasattr(sys.modules[package], "__file__")
 
 
 def surround(
@@ -138,7 +142,12 @@ def surround(
     if not is_installed(method.replace(":", ".").partition(".")[0]):
         return
     path, _, name = method.rpartition(".")
-    if not isinstance(owner := resolve_name(path), type) or not hasattr(owner, name):
+    try:
+        with warnings.catch_warnings(action="ignore"):  # the user may never import this client
+            owner = resolve_name(path)
+    except (ImportError, AttributeError):
+        return  # another version, a missing extra, or the user's own module of that name
+    if not isinstance(owner, type) or not hasattr(owner, name):
         return  # the test has replaced the class
     original = inspect.getattr_static(owner, name)
 
@@ -155,7 +164,25 @@ def surround(
             return await bound(instance)(*args, **kwargs)
 
     wrapper = call_async if inspect.iscoroutinefunction(original) else call
-    undo.enter_context(patch.object(owner, name, wraps(original)(wrapper)))
+    if owner.__flags__ & _IMMUTABLE_TYPE:
+        _set_on_c_class(owner, name, wraps(original)(wrapper))
+        undo.callback(_set_on_c_class, owner, name, original)
+    else:
+        undo.enter_context(patch.object(owner, name, wraps(original)(wrapper)))
+
+
+def _set_on_c_class(owner: type, name: str, method: object) -> None:
+    """Such a class refuses `setattr`, and a subclass would miss the clients that already exist."""
+    import ctypes  # noqa: PLC0415 - missing in some builds of Python
+
+    (attributes,) = gc.get_referents(vars(owner))
+    clear_method_cache = ctypes.PYFUNCTYPE(None, ctypes.py_object)(
+        ("PyType_Modified", ctypes.pythonapi)
+    )
+    replaced = attributes[name]  # the cache points to it without owning a reference
+    attributes[name] = method
+    clear_method_cache(owner)
+    del replaced
 
 
 def allow_list(allow: Iterable[str]) -> list[str]:

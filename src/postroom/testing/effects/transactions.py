@@ -62,7 +62,9 @@ def _open_on(owner: object) -> list[Transaction]:
 
 
 def _use(*transactions: Transaction) -> None:
-    used = tuple(dict.fromkeys((*open_transactions(), *transactions)))
+    # The last commit stays in the scope, because a publish that follows it is a dual write.
+    commits = [used for used in current_scope.get().transactions if used.wrote and used.committed]
+    used = tuple(dict.fromkeys((*commits[-1:], *open_transactions(), *transactions)))
     current_scope.set(replace(current_scope.get(), transactions=used))
 
 
