@@ -1,14 +1,26 @@
 """Shut down gracefully on SIGTERM or Ctrl-C."""
 
 import asyncio
+import os
 import signal
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from types import FrameType
+from weakref import WeakSet
 
 _DUPLICATE_WINDOW = 1.0
 """Seconds within which a second signal counts as a duplicate of the first."""
+_Handler = Callable[[int, FrameType | None], object]
+_own_handlers = WeakSet[_Handler]()
+_forking = threading.local()
+
+
+def install(kind: signal.Signals, handler: _Handler) -> _Handler | int | None:
+    """Like `signal.signal`, but a forked child gets Python's default action back."""
+    _own_handlers.add(handler)
+    return signal.signal(kind, handler)
 
 
 @contextmanager
@@ -37,7 +49,7 @@ def stopped_by_signals(
             signal.signal(number, earlier)
             signal.raise_signal(number)
 
-    before = {kind: signal.signal(kind, on_signal) for kind in (signal.SIGTERM, signal.SIGINT)}
+    before = {kind: install(kind, on_signal) for kind in (signal.SIGTERM, signal.SIGINT)}
     try:
         yield
     finally:
@@ -54,3 +66,35 @@ def _request_stop(
             notify(kind)
         finally:
             stop.set()
+
+
+def _handled_signals() -> set[signal.Signals]:
+    handlers = list(_own_handlers)
+    kinds = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+    return {kind for kind in kinds if signal.getsignal(kind) in handlers}
+
+
+def _block_before_fork() -> None:
+    """Python drops a signal that reaches a child before its fork hooks have run."""
+    kinds = _handled_signals()
+    _forking.blocked = kinds - signal.pthread_sigmask(signal.SIG_BLOCK, kinds)
+
+
+def _unblock_after_fork() -> None:
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, vars(_forking).pop("blocked", ()))
+
+
+def _reset_in_child() -> None:
+    """No loop serves the handlers here, so the child would ignore `Process.terminate`."""
+    for kind in _handled_signals():
+        signal.signal(kind, signal.default_int_handler if kind == signal.SIGINT else signal.SIG_DFL)
+        signal.set_wakeup_fd(-1)  # it would pass the child's signals to the parent's loop
+    _unblock_after_fork()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(
+        before=_block_before_fork,
+        after_in_parent=_unblock_after_fork,
+        after_in_child=_reset_in_child,
+    )

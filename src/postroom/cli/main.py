@@ -36,6 +36,7 @@ from postroom.cli.commands import (
 from postroom.cli.exit_codes import MEANINGS, CommandFailed, Exit
 from postroom.cli.group import RootGroup
 from postroom.cli.output import rewording, suggesting_outbox
+from postroom.cli.reaper import become_reaper_if_init
 from postroom.cli.runtime import APP_IS_NAMED, EPILOG_BREAK, GlobalOptions, examples
 
 _COMMAND = re.compile(r"(?<=[`(])postroom (?!--app |init` in an empty folder)")
@@ -111,6 +112,7 @@ def options(
     ] = False,
 ) -> None:
     """Take the options of all commands, before or after the command's name."""
+    become_reaper_if_init(context.invoked_subcommand)
     name = None if outbox == "*" else outbox
     base = context.find_object(GlobalOptions) or GlobalOptions()
     if base.app is not None and (app_path or config):

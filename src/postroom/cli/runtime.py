@@ -431,7 +431,7 @@ class _Interruption:
         if threading.current_thread() is threading.main_thread():
             for kind in _TERMINATING:
                 if signal.getsignal(kind) is signal.SIG_DFL:  # `nohup` ignores SIGHUP
-                    signal.signal(kind, self)
+                    signals.install(kind, self)
         try:
             return await work
         finally:
