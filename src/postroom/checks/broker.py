@@ -16,6 +16,7 @@ from postroom.broker import (
 )
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.checks.store import duplicate_risk, file_of
+from postroom.consumer import Consumer
 from postroom.errors import (
     BrokerUnavailable,
     ListingUnavailable,
@@ -143,6 +144,27 @@ def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding
         fix="set POSTROOM_BROKER or `broker` in postroom.toml; to keep the file, set it to "
         f"{settings.broker}",
     )
+
+
+def uses_default_broker(
+    settings: Settings, consumers: Collection[Consumer] = (), routes_with_rows: Collection[str] = ()
+) -> bool:
+    """Return whether messages are expected in the default broker.
+
+    Every application gets a catch-all route. Beside other routes or consumers, it counts only
+    once it has rows.
+    """
+    routes = Routes(settings.routes)
+    for route in routes:
+        is_in_use = route in settings.routes or route.name in routes_with_rows
+        if is_in_use and route.uses_broker and route.broker == DEFAULT_BROKER:
+            return True
+    if any(
+        consumer.broker == DEFAULT_BROKER and not consumer.within(routes).is_local
+        for consumer in consumers
+    ):
+        return True
+    return not (settings.routes or consumers)
 
 
 def external_broker(settings: Settings, brokers: Mapping[str, Broker]) -> Finding | None:

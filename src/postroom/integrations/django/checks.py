@@ -1,15 +1,18 @@
 """System checks; none of them connects to a database."""
 
 from collections.abc import Iterator
+from pkgutil import resolve_name
 
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.db import connections
 
 from postroom.app import Postroom
+from postroom.checks.broker import uses_default_broker
 from postroom.errors import SettingsError
-from postroom.integrations.django.conf import databases, settings_of
+from postroom.integrations.django.conf import consumer_paths, databases, settings_of
 from postroom.integrations.django.store_url import IN_MEMORY, UnsupportedEngine
-from postroom.integrations.django.task_consumers import celery_consumers
+from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
+from postroom.settings import Settings
 
 
 def check_settings(**_: object) -> list[CheckMessage]:
@@ -23,10 +26,18 @@ def check_settings(**_: object) -> list[CheckMessage]:
         return [Error(error.reason, id="postroom.E001")]
 
 
+def _needs_broker(settings: Settings) -> bool:
+    try:
+        listed = [resolve_name(path) for path in consumer_paths()]
+        return uses_default_broker(settings, [*listed, *celery_consumers(), *backend_consumers()])
+    except Exception:  # noqa: BLE001 - a broken consumer must not stop `migrate`; `run` reports it
+        return True
+
+
 def _check_database(alias: str) -> Iterator[CheckMessage]:
     settings, connection = settings_of(alias), connections[alias]
     postroom = Postroom(settings)  # checks the URLs, and that their client libraries are installed
-    if (found := postroom.implicit_broker()) is not None:
+    if (found := postroom.implicit_broker()) is not None and _needs_broker(settings):
         yield Warning(
             f"For the database {alias!r}, {found.problem}.",
             hint='Set POSTROOM = {"broker": "URL"}, or the variable POSTROOM_BROKER.',

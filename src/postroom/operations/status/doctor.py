@@ -115,6 +115,7 @@ class Checker:
         self._checked: list[str] = []
         self._findings: list[Finding] = []
         self._health: Sequence[Finding] = ()
+        self._routes_with_rows: Sequence[str] = ()
         self._cutoffs: Sequence[PruneCutoff] = ()
 
     def report(
@@ -171,7 +172,10 @@ class Checker:
             and sources.homes[consumer.name].owner != consumer.name
         ]
         await self._read_status()
-        self._add(postroom.implicit_broker())
+        if broker_checks.uses_default_broker(
+            postroom.settings, sources.consumers, self._routes_with_rows
+        ):
+            self._add(postroom.implicit_broker())
         self._add(broker_checks.external_broker(postroom.settings, postroom.brokers))
         for name, broker in postroom.brokers.items():
             suffix = "" if name == DEFAULT_BROKER else f"S__{name.upper()}"
@@ -221,6 +225,7 @@ class Checker:
         try:
             async with aclosing(reader):
                 status = (await reader.overview()).shared
+            self._routes_with_rows = [route.name for route in status.routes]
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
             if not self._sources.main.down:  # its consumers would be paused

@@ -13,7 +13,7 @@ from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus
-from postroom.checks.broker import implicit_broker
+from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.checks.consumer import database_mismatch
 from postroom.checks.finding import Finding
 from postroom.checks.store import replication_status
@@ -168,7 +168,7 @@ class StatusReader:
                     replace(outbox, brokers=parts(name)), tenants[name]
                 )
         warnings = (
-            *self._default_broker_warning(tenants.values()),
+            *self._default_broker_warning(sources.values(), [status, *outboxes.values()]),
             *health.broker_notices(self._root, brokers, passive=self.passive),
             *status.warnings,
         )
@@ -208,9 +208,16 @@ class StatusReader:
         problems = tuple(map(Finding.sentence, findings))
         return replace(status, findings=findings, problems=problems, warnings=warnings)
 
-    def _default_broker_warning(self, tenants: Iterable[Sources]) -> Sequence[Notice]:
+    def _default_broker_warning(
+        self, sources: Collection[Sources], statuses: Iterable[Status | str]
+    ) -> Sequence[Notice]:
+        consumers = [consumer for own in sources for consumer in own.consumers]
+        readable = (status for status in statuses if isinstance(status, Status))
+        routes = {route.name for status in readable for route in status.routes}
+        if not uses_default_broker(self.host.settings, consumers, routes):
+            return []
         root, finding = self._root, self._root.implicit_broker()
-        for tenant in tenants:
+        for tenant in (own for own in sources if own.postroom is not root):
             finding = finding or implicit_broker(self.host.settings, tenant.main.store, root.broker)
         return [Notice(code="default_broker", message=finding.sentence())] if finding else []
 
