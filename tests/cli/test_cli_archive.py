@@ -100,3 +100,66 @@ def test_a_damaged_file_is_refused_before_any_change(shop, damage):
 
     assert (result.code, sql(COLUMNS)) == (2, [])
     assert last.name in result.err
+
+
+@pytest.mark.parametrize(
+    ("suffix", "convert"),
+    [("", gzip.decompress), (".gz", gzip.decompress), (".gz.1", bytes)],
+    ids=["gunzipped", "downloaded", "renamed"],
+)
+@pytest.mark.soak_except("gunzipped")
+def test_an_unpacked_or_renamed_file_is_read(shop, sent, suffix, convert):
+    shop.cli(*PRUNE)
+    first = files(shop)[0]
+    changed = first.rename(first.with_suffix(suffix))
+    changed.write_bytes(convert(changed.read_bytes()))
+
+    assert shop.cli(*REPLAY, "--since=1h").json["count"] == 6
+    assert [row[0] for row in sql(COLUMNS)] == sent
+    assert changed.name in shop.cli("erase", "--key=ann", "--archive=old/rows", "--dry-run").err
+
+
+@pytest.mark.soak
+@pytest.mark.usefixtures("sent")
+@pytest.mark.parametrize(
+    ("name", "content", "replay_code", "erase_code"),
+    [
+        ("README", b"Keep these.", 0, 0),
+        ("a.jsonl.gz.sha256", b"12ab", 0, 0),
+        ("a.tmp", b"\x1f\x8b", 0, 1),
+        ("all.tar", b"a\0", 0, 1),
+        ("2025/a.jsonl.gz", b"", 0, 1),
+        ("a.jsonl.xz", b"\xfd7zXZ\0", 2, 2),
+        ("a.jsonl.gz", b"", 2, 2),
+    ],
+)
+def test_what_is_not_read_is_named(shop, name, content, replay_code, erase_code):
+    shop.cli(*PRUNE)
+    path = shop.path / "old/rows" / name
+    path.parent.mkdir(exist_ok=True)
+    path.write_bytes(content)
+
+    replay = shop.cli(*REPLAY, "--since=1h")
+    erase = shop.cli("erase", "--key=bob", "--archive=old/rows")
+
+    assert (replay.code, erase.code) == (replay_code, erase_code)
+    for result in (replay, erase):
+        assert f"old/rows/{name.partition('/')[0]}" in result.err
+
+
+@pytest.mark.usefixtures("sent")
+def test_a_folder_without_files_is_no_success(shop):
+    shop.cli(*PRUNE)
+    (shop.path / "unmounted").mkdir()
+
+    assert shop.cli("replay", "--archive=old", "--since=1h").code == 2
+    assert shop.cli("erase", "--key=ann", "--archive=unmounted", "--yes").code == 1
+
+
+def test_the_dry_run_and_the_limit_leave_out_what_the_outbox_has(shop, sent):
+    shop.cli(*PRUNE)
+    shop.cli(*REPLAY, sent[0], sent[5])
+
+    assert shop.cli(*REPLAY, "--since=1h", "--dry-run").json["count"] == 4
+    assert shop.cli(*REPLAY, sent[0]).json["count"] == 0
+    assert [shop.cli(*REPLAY, "--since=1h", "--limit=3").json["count"] for _ in range(2)] == [3, 1]

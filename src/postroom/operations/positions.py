@@ -130,6 +130,11 @@ class OriginalOrder:
         place = (self._line, None, row.seq or self._line, is_exact)
         self._file.execute(_ADD, (*_columns(row), *place, is_selected))
 
+    def deselect_stored(self) -> int:
+        """Keep only those selected that the store lacks; return the number of the others."""
+        sql = "update message set is_selected = 0 where is_selected and seq is not null"
+        return self._file.execute(sql).rowcount
+
     async def add_rest_of_keys(self) -> None:
         """Add the outbox rows of the selected keys, from the first selected position on."""
         sql = (

@@ -6,6 +6,7 @@ import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
+from io import BufferedIOBase
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Annotated, Literal
@@ -18,6 +19,9 @@ from postroom.lane import lane_of
 from postroom.message import Entry, Message, State
 
 _SUFFIX = ".jsonl.gz"
+DRAFT_SUFFIX = ".tmp"
+READ_ERRORS = (OSError, EOFError, zlib.error)
+_GZIP_MAGIC = b"\x1f\x8b"
 _Time = Annotated[datetime, msgspec.Meta(tz=True)]
 
 
@@ -80,7 +84,9 @@ def write_file(folder: Path, lines: Sequence[bytes]) -> None:
         created = [path for path in (folder, *folder.parents) if not path.exists()]
         folder.mkdir(parents=True, exist_ok=True)
         prefix = f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}-"
-        with NamedTemporaryFile(dir=folder, prefix=prefix, suffix=".tmp", delete=False) as file:
+        with NamedTemporaryFile(
+            dir=folder, prefix=prefix, suffix=DRAFT_SUFFIX, delete=False
+        ) as file:
             draft = Path(file.name)
             try:
                 file.write(gzip.compress(b"".join(lines), compresslevel=6))
@@ -106,23 +112,28 @@ def _sync(directory: Path) -> None:
             os.close(descriptor)
 
 
-def files_in(folder: Path) -> list[Path]:
-    """Return the files in the order in which they were written."""
-    return sorted(folder.glob(f"*{_SUFFIX}"))
+def open_file(path: Path) -> BufferedIOBase:
+    """Open a gzipped or plain file, whatever its name."""
+    with path.open("rb") as file:
+        magic = file.read(len(_GZIP_MAGIC))
+    if not magic and path.suffix == ".gz":
+        raise EOFError("the file is empty")
+    return gzip.open(path) if magic == _GZIP_MAGIC else path.open("rb")
 
 
 def read_file(path: Path) -> Iterator[Entry]:
     """Yield the rows; raises InvalidOperation for a damaged file."""
     number = 0
     try:
-        with gzip.open(path) as file:
+        with open_file(path) as file:
             for text in file:
                 number += 1
                 if text.strip():
                     yield decode_line(text)
-    except (OSError, EOFError, ValueError, zlib.error, msgspec.DecodeError) as error:
+    except (*READ_ERRORS, ValueError, msgspec.DecodeError) as error:
         problem = f"cannot read {path} at line {max(number, 1)}: {error}"
-        raise InvalidOperation(problem, fix="restore the file, or move it away") from error
+        fix = "restore the file as plain or gzipped JSON Lines, or move it away"
+        raise InvalidOperation(problem, fix=fix) from error
 
 
 def decode_line(text: bytes) -> Entry:

@@ -12,13 +12,8 @@ from postroom._internal.clock import to_micros
 from postroom._internal.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry
-from postroom.operations.archive.files import (
-    decode_line,
-    encode_line,
-    files_in,
-    folder_of,
-    read_file,
-)
+from postroom.operations.archive.files import decode_line, encode_line, folder_of, read_file
+from postroom.operations.archive.listing import FOLDER_FIX, list_folders, require_folder
 from postroom.operations.archive.writing import archivable
 from postroom.operations.changes.execute import announce
 from postroom.operations.changes.forecast import Replayed
@@ -28,9 +23,15 @@ from postroom.operations.changes.overtaking import overtaking_warnings
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
 from postroom.operations.positions import OriginalOrder, unknown_order
-from postroom.operations.selection import Selection, matching_sent, stored_ids, with_spellings
+from postroom.operations.selection import (
+    Selection,
+    matching_sent,
+    scan_rows,
+    stored_ids,
+    with_spellings,
+)
 from postroom.operations.sources import Sources
-from postroom.store import consumer_of
+from postroom.store import Query, consumer_of
 
 _BATCH = 100
 
@@ -61,8 +62,7 @@ class ArchivePlan:
             done += await store.restore(rows, actor=actor)
         announce(self.sources, "replay", done)
         if done < self.count:
-            text = f"skipped {counted(self.count - done, 'message')} that the outbox already has"
-            self.sources.warnings.append(Notice(code="skipped", message=text))
+            self.sources.warnings.append(_skipped(self.count - done))
         return done
 
     async def replayed(self) -> AsyncIterator[Replayed]:
@@ -94,17 +94,61 @@ async def _pages(files: Sequence[Path]) -> AsyncIterator[list[Entry]]:
         await asyncio.sleep(0)
 
 
+def _skipped(count: int) -> Notice:
+    text = f"skipped {counted(count, 'message')} that the outbox already has"
+    return Notice(code="skipped", message=text)
+
+
+def _find_files(
+    archive: Path, outbox: str | None, *, by_id: bool
+) -> tuple[list[Path], list[Notice]]:
+    """Return the outbox's files, and the warnings about what is left out."""
+    require_folder(archive)
+    folder = folder_of(archive, outbox)
+    listing = list_folders([folder])
+    warnings = listing.warnings()
+    if outbox is not None:
+        outside = list_folders([archive])
+        warnings += outside.warnings()
+        if outside.files:
+            text = f"the files directly in {archive} belong to no named outbox, and were not read"
+            warnings.append(Notice(code="not_read", message=text))
+    if not listing.files:
+        text = f"{folder} has no archive files"
+        # One of many outboxes may have had nothing to archive, and an id has its own error.
+        is_idle_tenant = outbox is not None and any(archive.glob("outbox-*"))
+        if not (is_idle_tenant or by_id):
+            reasons = [text, *(notice.message for notice in warnings[:1])]
+            raise InvalidOperation("; ".join(reasons), fix=FOLDER_FIX)
+        warnings.append(Notice(code="not_archived", message=text, level="note"))
+    return listing.files, warnings
+
+
 async def _read_order(
     sources: Sources, files: Sequence[Path], selection: Selection, limit: int
 ) -> OriginalOrder:
-    history = AuditHistory(sources.main.store)
+    """Select the matches that the outbox lacks."""
+    store = sources.main.store
+    history = AuditHistory(store)
     await history.update()
-    order = OriginalOrder(sources.main.store, history)
+    order = OriginalOrder(store, history)
+    spellings = with_spellings(selection)
+    matched_ids: set[str] = set()
     async for page in _pages(files):
         rows = list(map(SentRow.of, page))
-        matches = set(matching_sent(rows, selection))
+        matches = set(matching_sent(rows, spellings))
         for row in rows:
             order.add_archived(row, is_selected=row in matches)
+        if ids := sorted({row.id for row in matches}):
+            stored = [SentRow.of(entry) async for entry in scan_rows(store, Query(ids=ids))]
+            in_outbox = [row for row in stored if consumer_of(row.route) is None]
+            await order.add(in_outbox, is_selected=False)
+        if selection.ids:
+            matched_ids.update(ids)
+    if selection.ids and (missing := stored_ids(selection, matched_ids)[1]):
+        raise MessageNotFound(f"not in the archive: {', '.join(missing)}", ids=missing)
+    if skipped := order.deselect_stored():
+        sources.warnings.append(_skipped(skipped))
     await order.add_rest_of_keys()
     await order.sort(limit=limit)
     return order
@@ -119,19 +163,12 @@ async def plan_archived(
         raise InvalidOperation("an archived message goes to all its consumers: name none of them")
     require_bounds(selection)
     archivable(postroom.store)
-    if not await asyncio.to_thread(archive.is_dir):
-        raise InvalidOperation(f"{archive} is not a folder", fix="give that of `prune --archive`")
-    if not (files := files_in(folder := folder_of(archive, postroom.name))):
-        text = f"{folder} has no archive files"
-        sources.warnings.append(Notice(code="not_archived", message=text, level="note"))
-    order = await _read_order(sources, files, with_spellings(selection), limit)
-    count = sum(1 for _ in order.selected())
-    ids = {row.id for row in order.selected() if selection.ids}
-    if selection.ids and count < limit and (missing := stored_ids(selection, ids)[1]):
-        raise MessageNotFound(f"not in the archive: {', '.join(missing)}", ids=missing)
-    sources.warnings += unknown_order(order.doubtful_keys())
-    # A message that the outbox has is skipped.
-    sources.warnings += await overtaking_warnings(
-        sources, order, lambda row: row.is_selected and row.seq is None
+    files, warnings = await asyncio.to_thread(
+        _find_files, archive, postroom.name, by_id=bool(selection.ids)
     )
+    sources.warnings += warnings
+    order = await _read_order(sources, files, selection, limit)
+    count = sum(1 for _ in order.selected())
+    sources.warnings += unknown_order(order.doubtful_keys())
+    sources.warnings += await overtaking_warnings(sources, order, lambda row: row.is_selected)
     return ArchivePlan(sources, files, order, count)

@@ -20,7 +20,8 @@ from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
 from postroom.message import State
 from postroom.observe.failures import notes_id
-from postroom.operations.archive.files import files_in, folder_of, read_file
+from postroom.operations.archive.files import folder_of, read_file
+from postroom.operations.archive.listing import list_folders, require_folder
 from postroom.operations.changes.execute import announce, audit_broker_change
 from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.notices import Notice, broker_title, counted
@@ -75,7 +76,7 @@ class EraseResult:
     remaining: int
     """The messages that are left: kept, queued, archived, not reached, or written meanwhile."""
     complete: bool
-    """Whether all named databases were reached, and no message is left."""
+    """Whether all named databases and archives were reached, and no message is left."""
     not_reached: Sequence[str]
     """The places that no erasure changes."""
     warnings: Sequence[Notice]
@@ -135,7 +136,7 @@ class Erasure(Pipeline["_Run", EraseResult]):
         outboxes[self._postroom.name] = next(iter(outboxes.values()), sources.main)
         run = _Run(await sources.open(), self._subject, outboxes, actor, dry_run=dry_run)
         if self._archive is not None:
-            run.archived = await asyncio.to_thread(self._search_archive, self._archive)
+            await asyncio.to_thread(self._search_archive, run, self._archive)
         await run.read_messages()
         await run.each(run.read_ids)
         if self._unsent == "discard":
@@ -165,21 +166,21 @@ class Erasure(Pipeline["_Run", EraseResult]):
             announce(run.sources, "erase", run.count)
         return run.result(unsent, remaining=len(left))
 
-    def _search_archive(self, archive: Path) -> dict[Path, list[str]]:
-        """Return the ids of the key's messages in each file."""
-        if not archive.is_dir():
-            problem = f"{archive} is not a folder"
-            raise InvalidOperation(problem, fix="give that of `prune --archive`")
+    def _search_archive(self, run: "_Run", archive: Path) -> None:
+        """Find the ids of the key's messages in each file."""
+        require_folder(archive)
         if self._postroom.name is None:
             outboxes = sorted(archive.glob("outbox-*"))
         else:
             outboxes = [folder_of(archive, self._postroom.name)]
         folders = [archive, *outboxes, *sorted(archive.glob("consumer-*"))]
+        listing = list_folders(folders)
+        run.sources.warnings += listing.warnings()
+        run.is_archive_incomplete = listing.may_hide_messages
         key = self._subject.key
-        return {
+        run.archived = {
             path: [row.message.id for row in read_file(path) if row.message.key == key]
-            for folder in filter(Path.is_dir, folders)
-            for path in files_in(folder)
+            for path in listing.files
         }
 
 
@@ -210,6 +211,7 @@ class _Run:
         """The ids of the messages to delete even if they are unsent."""
         self.archived: Mapping[Path, Sequence[str]] | None = None
         """The ids of the key's messages by file; None if no archive was given."""
+        self.is_archive_incomplete = False
         self._copies: dict[str, Sequence[BrokerCopy]] = {}
         self.sources = sources
         self._outboxes = outboxes
@@ -281,10 +283,11 @@ class _Run:
             ids.update(*(self.subject.ids_in(record) for _, record in page))
             number = page[-1][0]
             prunes = (record.detail for _, record in page if record.action == "prune")
-            if self.archived is None and any(", archived" in detail for detail in prunes):
+            if not self.archived and any(", archived" in detail for detail in prunes):
                 self._warn(
                     "archive_not_searched", "a prune wrote an archive, which may have the key"
                 )
+                self.is_archive_incomplete |= self.archived is not None  # the folder is empty
         failure_ids = frozenset({*ids, *map(notes_id, ids)})
         self.subject = replace(self.subject, ids=frozenset(ids), failure_ids=failure_ids)
 
@@ -427,7 +430,9 @@ class _Run:
             ],
             unsent=unsent,
             remaining=remaining,
-            complete=not (remaining or unsupported or sources.incomplete),
+            complete=not (
+                remaining or unsupported or sources.incomplete or self.is_archive_incomplete
+            ),
             not_reached=[*places, files],
             warnings=sources.notices,
         )
