@@ -379,3 +379,37 @@ async def test_a_row_that_a_connector_never_published_is_missing(shop, server, m
             await shop.consume()
 
     assert shop.effects["billing"] == [message.id]
+
+
+async def test_the_console_can_count_queued_messages_as_missing(shop):
+    console = Console(shop.app, *shop.consumers, authorize=lambda _: User("ann", "operator"))
+    transport = httpx.ASGITransport(console)
+    async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as browser:
+
+        async def finished_page():
+            page = (await browser.get("/reconcile")).text
+            return "<progress" not in page and page
+
+        async def compared(**fields):
+            csrf = re.search(r'name="csrf" value="(.+?)"', await finished_page())[1]
+            await browser.post("/reconcile", data={"csrf": csrf, **fields})
+            return await until(finished_page)
+
+        empty = await compared()
+        await shop.send("a1")
+
+        assert "none missing" in await compared()
+        assert "Deliver 2 missing messages" in await compared(include_in_flight="on")
+        assert "none missing" not in empty
+
+
+async def test_a_consumer_that_cannot_be_checked_has_no_gauge(shop):
+    shop.consumers[0] = shop.consumer("billing", inbox=False)
+    await shop.lose("a1")
+    monitor = Monitor(shop.app, *shop.consumers, registry=CollectorRegistry(), reconcile=0.01)
+
+    async def measured_consumers():
+        return re.findall(rb'postroom_missing_messages{consumer="(\w+)"', await monitor.metrics())
+
+    async with monitor.running():
+        assert await until(measured_consumers) == [b"mail"]

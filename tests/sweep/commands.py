@@ -170,7 +170,8 @@ class Operator:
                 report = await operations.reconcile(include_in_flight=True)
             checked = sum(report.sent - b.unknown - b.not_subscribed for b in report.consumers)
             warned = any(notice.level != "note" for notice in report.warnings)
-            journal.comparisons.append((checked, warned))
+            says_so = warned and len(report.unchecked) == len(report.consumers)
+            journal.comparisons.append((checked, says_so))
             unknown = {balance.consumer for balance in report.consumers if balance.unknown}
             self._give_up({pair for pair in journal.purged if pair[0] in unknown})
             missing = {(m.consumer, journal.puts[m.id].label) for m in report.messages()}

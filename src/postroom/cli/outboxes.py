@@ -23,6 +23,7 @@ T = TypeVar("T")
 _SLOT = 2.0
 """Seconds after which an outbox that is not done lets the next one start."""
 _LISTED = 3
+NO_OUTBOX = "it lists no outbox, so no database was examined"
 
 
 @dataclass(slots=True)

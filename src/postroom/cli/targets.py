@@ -8,7 +8,14 @@ import typer
 
 from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.outboxes import Results, about, discovery_failures, on_each, outboxes_by_item
+from postroom.cli.outboxes import (
+    NO_OUTBOX,
+    Results,
+    about,
+    discovery_failures,
+    on_each,
+    outboxes_by_item,
+)
 from postroom.cli.output import eprint
 from postroom.cli.runtime import (
     chosen_consumers,
@@ -65,6 +72,11 @@ class Targets:
     def application(self) -> Postroom | Outboxes:
         """The outbox, or all of them."""
         return self._application
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the discovery lists no outbox."""
+        return isinstance(self._application, Outboxes) and not list(self._application)
 
     async def each(
         self,
@@ -221,6 +233,8 @@ def run_on_targets(
             if isinstance(application, Outboxes):
                 for failure in discovery_failures(application):
                     targets.warn(failure.reason, failure.code)
+                if targets.is_empty:
+                    targets.warn(f"discovery: {NO_OUTBOX}", Exit.DONE)
             try:
                 await command(targets)
             except (MessageNotFound, ConsumerNotFound) as error:

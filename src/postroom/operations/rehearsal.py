@@ -64,6 +64,7 @@ class Rehearser:
         self._sources = sources
         self._receivers = [consumer.within(sources.postroom.routes) for consumer in receivers]
         self._ignore = ignore
+        self._has_ignored = False
         self._types: dict[tuple[str, str | None, Verdict], RehearsedType] = {}
         self._unnamed: Counter[str] = Counter()
 
@@ -77,6 +78,13 @@ class Rehearser:
         for name, count in self._unnamed.items():
             text = f"{name} has {counted(count, 'stored message')}, but is not among the consumers"
             sources.warnings.append(Notice(code="not_checked", message=text))
+        if sample and not self._types:
+            text = (
+                "nothing was decoded; check the ignored types, and that this is the producer's "
+                "application, whose outbox has the sent messages"
+            )
+            code = "not_checked" if self._has_ignored else "nothing_compared"
+            sources.warnings.append(Notice(code=code, message=text))
         types = sorted(self._types.values(), key=lambda row: (row.result == "ok", row.type))
         return Rehearsal(types=types, warnings=sources.notices, incomplete=sources.incomplete)
 
@@ -85,6 +93,9 @@ class Rehearser:
         for state in (state for state in State if state is not State.SENT):
             async for row in scan_rows(store, Query(states=[state])):
                 self._add_row(database, row)
+        if sample and not isinstance(store, Searchable):
+            text = f"the driver of {database.title} cannot sample its sent messages"
+            self._sources.warnings.append(Notice(code="not_checked", message=text))
         while sample > 0 and isinstance(store, Searchable):
             size = min(sample, _PAGE)
             page = await store.search(Query(states=[State.SENT]), limit=size, before_seq=before)
@@ -128,6 +139,7 @@ class Rehearser:
         self, consumer: Consumer | None, message: Message, state: State, damage: str | None = None
     ) -> None:
         if any(fnmatchcase(message.type, pattern) for pattern in self._ignore):
+            self._has_ignored = True
             return
         result, error = self._decode(consumer, message, damage)
         key = message.type, consumer.name if consumer else None, result

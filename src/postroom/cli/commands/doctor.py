@@ -9,7 +9,7 @@ from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.checks.finding import Finding
 from postroom.cli.loader import Consumers
-from postroom.cli.outboxes import about, on_each, outboxes_by_item
+from postroom.cli.outboxes import NO_OUTBOX, about, on_each, outboxes_by_item
 from postroom.cli.output import echo, print_json, reworded
 from postroom.cli.runtime import (
     Json,
@@ -134,6 +134,8 @@ async def _check_all(
         Finding(about="discovery", problem=error.reason, fix="fix the callback")
         for error in results.others
     ]
+    if not (results.done or results.failed or results.others):
+        failures[""].append(Finding(about="discovery", problem=NO_OUTBOX, fix="check the callback"))
     return results.done | {
         name: CheckReport(checked=(), findings=failures[name]) for name in failures
     }

@@ -29,6 +29,10 @@ from postroom.outboxes.member import unnamed_member
 app = typer.Typer()
 
 _CHOOSE = "wait for the delivery, or pass --unsent discard or --unsent keep"
+_NO_MATCH = (
+    "note: no record has this key; unless it was erased or pruned before, check its spelling, "
+    "and that this is the producer's application"
+)
 _HINTS = {
     "messages_left": "erase again after the delivery, or pass --unsent discard",
     "mentions_kept": "--mentions erases those too",
@@ -91,6 +95,8 @@ def erase(  # noqa: PLR0913 - one for each option
                 with suggesting({InvalidOperation: _CHOOSE}):
                     require_choice(preview.unsent, unsent)
             targets.print_notices({"": preview.warnings}, _HINTS)
+            if preview.complete and not preview.count:
+                eprint(_NO_MATCH)
             if applies and (preview.count or preview.unsent):
                 if not yes:
                     _print_counts(preview, eprint)
@@ -101,7 +107,8 @@ def erase(  # noqa: PLR0913 - one for each option
                 targets.print_notices({"": new}, _HINTS)
             elif not dry_run:
                 result = replace(preview, count=0, databases=())
-        complete = result.complete and not targets.exit_code  # a discovery may have failed
+        # A discovery may have failed, or listed nothing.
+        complete = result.complete and not targets.exit_code and not targets.is_empty
         if not complete:
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
         if as_json:

@@ -27,6 +27,7 @@ _HINTS = {
     "before_first_record": "if so, leave those out with --since",
     "backlog": "--include-in-flight lists them all, and a repair of them is safe",
     "not_checked": "add them as MODULE:CONSUMER",
+    "nothing_compared": "run: postroom --app PRODUCER_MODULE:APP reconcile MODULE:CONSUMER",
     "out_of_order": "narrow the repair with --key, --type or --since if that does harm",
 }
 Reports = Mapping[str, Reconciliation]
@@ -35,7 +36,7 @@ Reports = Mapping[str, Reconciliation]
 
 @app.command(
     epilog=examples(
-        "postroom reconcile shop.billing:consumer shop.mail:consumer",
+        "postroom --app shop:app reconcile billing:consumer mail:consumer",
         "postroom reconcile --since 1d --json",
         "postroom reconcile --from billing --since 3h --repair",
     )
@@ -69,7 +70,8 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
 ) -> None:
     """Compare the sent messages with each consumer's inbox, and list those that are missing.
 
-    Exits with 1 if any is missing and was not repaired, and with 3 if a database or broker is down.
+    Run it with the producer's application. Exits with 1 if a message stays missing or nothing
+    could be compared, and with 3 if a database or broker is down.
     """
     named = [*(arguments or ()), *(paths or ())]
     consumers = chosen_consumers(context, named)
@@ -101,7 +103,7 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
             echo(f"stored {counted(repaired, 'message')}; running consumers handle them now")
         elif missing:
             eprint("nothing was changed" if repair else "add --repair to deliver them")
-        if missing > (repaired or 0):
+        if missing > (repaired or 0) or not _checked(reports):
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
 
     run_on_targets(context, named, command, all_by_default=True)
@@ -139,10 +141,22 @@ async def _repair(targets: Targets, reports: Reports, *, dry_run: bool, yes: boo
     return sum(result.count for result in results.values())
 
 
+def _checked(reports: Reports) -> set[str]:
+    """Return the consumers that were checked in any outbox; some tenants may be idle."""
+    return {
+        balance.consumer
+        for report in reports.values()
+        for balance in report.consumers
+        if balance.consumer not in report.unchecked
+    }
+
+
 def _document(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> dict[str, Any]:
+    unchecked = {name for report in reports.values() for name in report.unchecked}
     return {
         "sent": sum(report.sent for report in reports.values()),
         "missing": sum(report.missing for report in reports.values()),
+        "unchecked": sorted(unchecked - _checked(reports)),
         "consumers": [
             outbox_field(name) | asdict(row) for name in reports for row in reports[name].consumers
         ],
@@ -156,7 +170,11 @@ def _print(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> None:
     for rows in filter(None, (document["consumers"], messages)):
         print_table([name.replace("_", " ") for name in rows[0]], (row.values() for row in rows))
         echo("")
+    if not _checked(reports):
+        echo(f"{counted(document['sent'], 'sent message')}: nothing was compared")
+        return
     missing = document["missing"]
+    unchecked = ", ".join(document["unchecked"])
     undecided = {
         name: sum(row[name] for row in document["consumers"]) for name in ("in_flight", "unknown")
     }
@@ -164,4 +182,5 @@ def _print(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> None:
         f"{counted(document['sent'], 'sent message')}: {missing or 'none'} missing"
         + (f", of which --limit lists {len(listed)}" if len(listed) < missing else "")
         + "".join(f"; {n} {name.replace('_', ' ')}" for name, n in undecided.items() if n)
+        + (f"; nothing was compared for {unchecked}" if unchecked else "")
     )

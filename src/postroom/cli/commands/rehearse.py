@@ -16,6 +16,8 @@ from postroom.operations.members import receiving_from
 
 app = typer.Typer()
 
+_HINTS = {"nothing_compared": "--sample 0 checks only unfinished messages, and accepts none"}
+
 
 @app.command(
     epilog=examples(
@@ -39,7 +41,8 @@ def rehearse(
 ) -> None:
     """Decode the waiting, scheduled, dead and recent messages with this code, before a deploy.
 
-    It changes nothing and runs no handler. Exits with 1 if a message would fail or has no handler.
+    It changes nothing and runs no handler. Exits with 1 if a message would fail or has no handler,
+    and if it finds no message, except with --sample 0.
     """
     named = [*(arguments or ()), *(paths or ())]
     consumers = chosen_consumers(context, named)
@@ -54,9 +57,10 @@ def rehearse(
 
     async def command(targets: Targets) -> None:
         results = await targets.each(check)
-        targets.print_notices({name: results[name].warnings for name in results})
+        targets.print_notices({name: results[name].warnings for name in results}, _HINTS)
         rows = [outbox_field(name) | _row(row) for name in results for row in results[name].types]
-        if failures := sum(result.failures for result in results.values()):
+        failures = sum(result.failures for result in results.values())
+        if failures or (sample and all(map(_is_empty, results.values()))):
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
         if as_json:
             outboxes = targets.document(results, lambda result: {"failures": result.failures})
@@ -65,6 +69,10 @@ def rehearse(
             _print(rows, failures)
 
     run_on_targets(context, named, command, all_by_default=True)
+
+
+def _is_empty(result: Rehearsal) -> bool:
+    return any(notice.code == "nothing_compared" for notice in result.warnings)
 
 
 def _row(row: RehearsedType) -> dict[str, Any]:

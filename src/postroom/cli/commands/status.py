@@ -11,6 +11,7 @@ from postroom.cli.commands.status_watch import WatchCommand, watch_status
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.filters import parse_duration
 from postroom.cli.loader import Consumers
+from postroom.cli.outboxes import NO_OUTBOX
 from postroom.cli.output import out, print_json
 from postroom.cli.runtime import (
     Json,
@@ -111,6 +112,8 @@ def status(
     else:
         out().print(screen(overview))
     _exit(overview, check=check)
+    if check and many and not overview.outboxes:
+        raise CommandFailed(Exit.PROBLEM, f"discovery: {NO_OUTBOX}", fix="check the callback")
 
 
 def _exit(overview: Overview, *, check: bool) -> None:

@@ -67,6 +67,10 @@ class Account:
         message = Message(type=kind, topic=topic, payload=b"")
         return _EXPECTED if consumer.handlers.uses_inbox(message) else "its handler has inbox=False"
 
+    def can_check(self, row: SentRow) -> bool:
+        """Return whether the inbox records such a message."""
+        return self._kind_of(row.route, row.topic, row.type) == _EXPECTED
+
     async def add(self, rows: Sequence[SentRow]) -> None:
         """Look up a page of sent rows."""
         kinds: dict[str, list[SentRow]] = defaultdict(list)
@@ -85,9 +89,7 @@ class Account:
     async def note_left_out(self, rows: Sequence[SentRow]) -> None:
         """Messages outside the selection can be the broker's backlog."""
         if self.candidates and self._inbox is not None and not self._home.down:
-            rows = [
-                row for row in rows if self._kind_of(row.route, row.topic, row.type) == _EXPECTED
-            ]
+            rows = list(filter(self.can_check, rows))
             with self._sources.tolerating(self._home):
                 absent = await self._inbox.unmarked(self.name, [row.id for row in rows])
                 self.candidates.add([row for row in rows if row.id in absent], is_selected=False)

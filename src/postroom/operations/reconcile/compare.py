@@ -1,15 +1,17 @@
 """Compare an outbox's sent messages with the inboxes of its consumers."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from datetime import datetime
 
-from postroom._internal.reconciling import Reconcilable
+from postroom._internal.reconciling import Reconcilable, SentRow
 from postroom._internal.tasks import task_group
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound, InvalidOperation
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
 from postroom.operations.reconcile.account import Account
-from postroom.operations.reconcile.model import Reconciliation
+from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
 from postroom.operations.sources import Sources, require_consumers
 from postroom.settings import suggestion
@@ -53,7 +55,7 @@ async def compare(
         if progress is not None:
             progress(sent, min((position - seqs.start) / len(seqs), 1))
     async with task_group() as group:
-        balances = [
+        closings = [
             group.create_task(account.close(include_in_flight=include_in_flight))
             for account in accounts
         ]
@@ -63,12 +65,25 @@ async def compare(
             f"messages sent before {cutoff:%Y-%m-%d %H:%M:%S %Z} were pruned, and are not compared"
         )
         sources.warnings.append(Notice(code="not_kept", message=text))
-    if all(task.result().not_subscribed == sent for task in balances):
-        text = "nothing was compared; check the filters, and that this is the producer's outbox"
-        sources.warnings.append(Notice(code="nothing_compared", message=text))
+    balances = tuple(task.result() for task in closings)
+    empty = {
+        account: balance
+        for account, balance in zip(accounts, balances, strict=True)
+        if balance.not_subscribed + balance.unknown == sent
+    }
+    earlier = await _rows_before_period(outbox, selection, now) if empty else ()
+    unchecked = []
+    for account, balance in empty.items():
+        if not balance.unknown and any(map(account.can_check, earlier)):
+            text = f"nothing was sent to consumer {account.name} in this period"
+            sources.warnings.append(Notice(code="none_sent", message=text, level="note"))
+        else:
+            unchecked.append(balance)
+    sources.warnings += _unchecked_warnings(unchecked, consumers)
     return Reconciliation(
         sent=sent,
-        consumers=tuple(task.result() for task in balances),
+        consumers=balances,
+        unchecked=tuple(balance.consumer for balance in unchecked),
         warnings=sources.notices,
         incomplete=sources.incomplete,
         _sources=sources,
@@ -76,6 +91,33 @@ async def compare(
             account.name: account.candidates for account in accounts if account.candidates
         },
     )
+
+
+async def _rows_before_period(
+    outbox: Reconcilable, selection: Selection, now: datetime
+) -> Sequence[SentRow]:
+    """Return a sample of older matches, which tells a quiet period from a wrong outbox."""
+    if selection.since is None or selection.since > now:
+        return ()
+    kept = await outbox.sent_seqs(None)
+    rows = await outbox.sent_rows(kept.start, limit=_PAGE)
+    return matching_sent(rows, replace(selection, since=None, until=selection.since))
+
+
+def _unchecked_warnings(
+    unchecked: Sequence[ConsumerBalance], consumers: Sequence[Consumer]
+) -> list[Notice]:
+    # Unknown messages have their own warning, and no broker can lose those of a local consumer.
+    names = {balance.consumer for balance in unchecked if not balance.unknown}
+    if len(unchecked) < len(consumers):
+        names -= {consumer.name for consumer in consumers if consumer.is_local}
+    if not names:
+        return []
+    text = (
+        f"nothing was compared for {', '.join(sorted(names))}: no sent message of this outbox "
+        "matches; check the filters, and that this is the producer's application"
+    )
+    return [Notice(code="nothing_compared", message=text)]
 
 
 def _chosen(sources: Sources, name: str | None) -> Sequence[Consumer]:

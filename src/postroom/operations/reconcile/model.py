@@ -38,6 +38,8 @@ class Reconciliation:
     warnings: Sequence[Notice]
     incomplete: bool
     """Whether a broker or a consumer's database was unreachable."""
+    unchecked: Sequence[str] = ()
+    """The consumers for which nothing could be compared, so that their 0 proves nothing."""
     _sources: Sources = field(repr=False, compare=False)
     _candidates: Mapping[str, Candidates] = field(repr=False, compare=False)
 

@@ -23,7 +23,7 @@ _RETRY_SECONDS = 30.0
 
 
 class MissingMessages:
-    """Has no value for an outbox whose last comparison failed, because a 0 would be false."""
+    """Has no value for an outbox whose comparison failed or was empty: a 0 would be false."""
 
     def __init__(
         self, host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], every: Duration
@@ -50,12 +50,14 @@ class MissingMessages:
             counts = {
                 of_outbox((balance.consumer,), name): balance.missing
                 for name, balances in results.items()
-                for balance in balances
+                for balance in balances or ()
             }
             self.gauges, seconds = {MISSING: counts}, self._interval.total_seconds()
-            await asyncio.sleep(seconds if counts else min(seconds, _RETRY_SECONDS))
+            has_result = any(balances is not None for balances in results.values())
+            await asyncio.sleep(seconds if has_result else min(seconds, _RETRY_SECONDS))
 
-    async def _compare(self, name: str | None) -> Sequence[ConsumerBalance]:
+    async def _compare(self, name: str | None) -> Sequence[ConsumerBalance] | None:
+        """Return the balances that prove something, or None if a failure left none."""
         host, start = self._host, datetime.now(UTC) - _WINDOW
         selection = Selection(since=self._since.setdefault(name, start))
         try:
@@ -64,9 +66,15 @@ class MissingMessages:
             report = await compare(await sources.open(), selection, None)
         except Exception as error:  # noqa: BLE001 - a driver may raise anything
             _log.warning("reconcile failed for %s: %s", name or "the outbox", reason_of(error))
-            return ()
+            return None
+        checked = [
+            balance for balance in report.consumers if balance.consumer not in report.unchecked
+        ]
         if report.incomplete:
-            return [balance for balance in report.consumers if not balance.unknown]
+            return [balance for balance in checked if not balance.unknown] or None
+        if not checked:
+            reasons = "; ".join(notice.message for notice in report.warnings)
+            _log.warning("reconcile has no result for %s: %s", name or "the outbox", reasons)
         if not report.missing:
             self._since[name] = start
-        return report.consumers
+        return checked

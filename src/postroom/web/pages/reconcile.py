@@ -22,6 +22,7 @@ _WAIT = 1.0
 class _Run:
     since: str
     consumer: str
+    include_in_flight: bool
     id: str = field(default_factory=token_hex)
     at: datetime = field(default_factory=lambda: datetime.now(UTC))
     fraction: float = 0
@@ -75,7 +76,11 @@ class ReconcilePage:
                 run.confirmed, change = True, context.operations(target).repair(run.report)
                 await run.start(_repair(run, change, f"web:{context.user.name}"))
         elif run is None or not run.running:
-            run = _Run(context.form.get("since", "").strip(), context.form.get("consumer", ""))
+            run = _Run(
+                since=context.form.get("since", "").strip(),
+                consumer=context.form.get("consumer", ""),
+                include_in_flight=bool(context.form.get("include_in_flight")),
+            )
             self._runs[context.outbox] = run
             await run.start(_compare(run, context))
         return context.redirect("reconcile")
@@ -97,7 +102,9 @@ async def _compare(run: _Run, context: Context) -> None:
     operations, consumers = context.operations(target), context.targets.receivers(target)
     since = parse_time(run.since, "since") if run.since else None
     selection = Selection(since=since, consumer=run.consumer or None)
-    report = await operations.reconcile(selection, consumers=consumers, progress=progress)
+    report = await operations.reconcile(
+        selection, consumers=consumers, progress=progress, include_in_flight=run.include_in_flight
+    )
     run.preview, run.report = await operations.repair(report).preview(), report
 
 
