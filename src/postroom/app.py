@@ -36,7 +36,7 @@ from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
 from postroom.broker import Broker, Introduced, TopicsIntroduced
 from postroom.checks.backlog import Backlogs
-from postroom.checks.broker import implicit_broker
+from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
 from postroom.checks.finding import Finding
 from postroom.checks.published import Verifier, VerifyingDesk
@@ -55,7 +55,16 @@ from postroom.consumer.options import ConsumerArguments, M
 from postroom.desk import Desk
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
-from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping, Subscribed, Warned
+from postroom.events import (
+    Committed,
+    ConsumerPaused,
+    Event,
+    Observer,
+    Published,
+    Stopping,
+    Subscribed,
+    Warned,
+)
 from postroom.message import Message
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
@@ -183,6 +192,8 @@ class Postroom:
         self.sync_outbox = SyncOutbox(self.store, routes=self.routes, limits=limits)
         self.desk = self._desk(actor)
         self._failures = FailureRecorder(self.store, Observers(self.observers).emit)
+        self._command_consumers: Sequence[Consumer] = ()
+        """Those of the command that runs this object."""
         self._broker_given = broker is not None or DEFAULT_BROKER in (brokers or {})
         self._patient = patient
         self._drained_puts = put_count(self.name)
@@ -440,14 +451,18 @@ class Postroom:
 
         A random suffix is added to `name`, because two relays with one name would share a lease.
         """
-        self._report(self.implicit_broker())
+        observers = list(self.observers)
+        if uses_default_broker(self.settings, [*self.consumers, *self._command_consumers]):
+            self._report(self.implicit_broker())
+        elif finding := self.implicit_broker():
+            observers.append(self._reporting_at_first_publish(finding))
         return Relay(
             self.store,
             self.broker,
             brokers=self.brokers,
             routes=self.routes,
             options=self.settings.relay,
-            observers=self.observers,
+            observers=observers,
             name=None if name is None else f"{name}-{token_hex(4)}",
             outbox=self.name,
         )
@@ -553,6 +568,15 @@ class Postroom:
         return (
             None if self._broker_given else implicit_broker(self.settings, self.store, self.broker)
         )
+
+    def _reporting_at_first_publish(self, finding: Finding) -> Observer:
+        pending = [finding]
+
+        def observe(event: Event) -> None:
+            if pending and isinstance(event, Published) and event.route == "default":
+                self._report(pending.pop())
+
+        return observe
 
     def _report(self, found: Finding | None) -> None:
         if found is not None:

@@ -1,10 +1,12 @@
 """The warning about a missing broker appears only if a message would go there."""
 
+import sys
+
 import pytest
 
 from postroom import Postroom, Route
 from postroom.operations import Operations
-from tests.cli.conftest import postgresql  # noqa: F401
+from tests.cli.conftest import empty_shop, postgresql  # noqa: F401
 from tests.integrations.test_django import Site
 
 # ruff: noqa: F811
@@ -42,3 +44,20 @@ async def test_local_routes_warn_once_a_message_misses_them(postgresql, tmp_path
             for report in (await Operations(app).status(), await Operations(app).checks()):
                 assert ("no broker is configured" in str(report)) == (kind == "other")
         session.get_bind().dispose()
+
+
+def test_the_log_warns_at_the_first_publish(empty_shop, postgresql):
+    (empty_shop.path / "only_jobs.py").write_text(
+        "from postroom import Postroom\n"
+        f"app = Postroom.from_url({postgresql!r})\n"
+        "app.consumer('jobs', broker=None).on('postroom:jobs:job')(lambda message: None)"
+    )
+    empty_shop.cli("--app=only_jobs:app", "init")
+    app = sys.modules["only_jobs"].app
+    for kind in ("postroom:jobs:job", "other"):
+        with app.begin() as session:
+            app.put(session, {}, type=kind)
+        result = empty_shop.cli("--app=only_jobs:app", "run", "--until-empty")
+        assert (result.code, "no broker is configured" in result.err) == (0, kind == "other")
+    session.get_bind().dispose()
+    del sys.modules["only_jobs"]

@@ -50,6 +50,7 @@ from postroom.observe.logs import LogObserver, handler
 from postroom.operations.members import AnyConsumer
 from postroom.operations.status.monitor import Monitor, configured_meter_provider
 from postroom.outboxes import Outboxes
+from postroom.outboxes.outboxes import sample_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings, suggestion
 
@@ -205,6 +206,7 @@ async def opened(
         else:
             brokers = None if app is None else app.brokers
             application = Postroom(settings, brokers=brokers, observers=observers, patient=patient)
+        application._command_consumers = [*map(sample_of, consumers)]  # noqa: SLF001
         monitoring = (
             _monitoring(context, application, health, consumers) if service else nullcontext()
         )
