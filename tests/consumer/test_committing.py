@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from postroom import events
+from postroom import RetryAfter, events
 from postroom.connections import aiosqlite_transactions, run, run_async, sqlite3_transactions
 from postroom.consumer import IgnoreStale, Mode, ParkGaps
+from postroom.errors import NoTransaction
 from postroom.inbox import Inbox
 from postroom.message import Message
 from postroom.statement import Statement
@@ -60,11 +61,12 @@ def committing(billing: Billing, *then: Statement) -> Any:
 
 
 async def finish(billing: Billing, order: OrderPlaced | Message = ORDER, **options: Any) -> None:
-    """Let one order be handled, and ask that nothing of it was lost."""
+    """Handle one order with a consumer that accepts the repeat, and check that nothing is lost."""
     await billing.publish(order)
 
     await billing.consume(
-        billing.consumer(**QUICK, **options), until=lambda: 2 in numbers(billing.effects(), "ann")
+        billing.consumer(**QUICK, errors={NoTransaction: "retry"}, **options),
+        until=lambda: 2 in numbers(billing.effects(), "ann"),
     )
 
     assert numbers(billing.effects(), "ann") == [1, 1, 2], "what it committed happens again"
@@ -94,6 +96,34 @@ async def test_the_rest_is_done_in_every_mode(simple: Billing, mode: Mode, batch
     if batch > 1:
         await simple.publish(OrderPlaced("bob", 1))
     await finish(simple, mode=mode, batch=batch)
+
+
+@pytest.mark.parametrize(
+    ("mode", "batch", "error"),
+    [
+        ("direct", 1, sqlite3.OperationalError("database is locked")),
+        ("direct", 10, RetryAfter(0.01, count_attempt=False)),
+        ("store-first", 1, RetryAfter(0.01)),
+        ("broker", 1, ValueError("declined")),
+    ],
+)
+async def test_by_default_it_is_dead_after_one_attempt(simple, mode, batch, error):
+    def invoke(order, context):
+        if order.customer == "ann":
+            context.connection.commit()
+            raise error
+
+    simple.invoke = invoke
+    await simple.publish(OrderPlaced("bob", 1), ORDER)
+    consumer = simple.consumer(**QUICK, mode=mode, batch=batch)
+
+    await simple.consume(
+        consumer, until=lambda: simple.count(events.DeadLettered) and len(simple.effects()) > 1
+    )
+
+    assert sorted(simple.effects()) == [("ann", 1), ("bob", 1)]
+    (dead,) = [event for event in simple.events if isinstance(event, events.DeadLettered)]
+    assert "It is not retried" in dead.error
 
 
 @pytest.mark.parametrize("rule", [IgnoreStale(), ParkGaps()])

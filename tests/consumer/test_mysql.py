@@ -197,10 +197,11 @@ async def test_ddl_in_a_handler_counts_as_its_own_commit(billing, fails):
     on_handling(billing, work)
     await billing.publish(OrderPlaced("ann", 1))
 
-    await billing.consume(billing.consumer(), until=billing.done(1))
+    ending = events.DeadLettered if fails else events.Committed
+    await billing.consume(billing.consumer(), until=lambda: billing.count(ending))
 
-    assert billing.query("select id from orders") == [("rest",)]
-    assert len(billing.effects()) == 1 + fails
+    assert billing.query("select id from orders") == ([] if fails else [("rest",)])
+    assert len(billing.effects()) == 1
     assert any("by itself" in getattr(one, "problem", "") for one in billing.events)
 
 

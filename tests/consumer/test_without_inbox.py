@@ -7,6 +7,7 @@ import pytest
 
 from postroom import events
 from postroom.consumer.handlers import Handlers
+from postroom.errors import NoTransaction
 from tests.connections.mysql import on_servers
 from tests.consumer.conftest import Invoiced, OrderPlaced, _message, billing_on, numbers
 from tests.consumer.postgresql import SERVERS, postgresql_billing
@@ -73,10 +74,19 @@ async def test_a_rollback_by_the_handler_does_not_lose_the_effect(billing):
 
     billing.invoke = roll_back
     await billing.publish(*orders(1, keys=1))
-    await billing.consume(without_inbox(billing), until=billing.done(1))
+    consumer = without_inbox(billing, errors={NoTransaction: "retry"})
+    await billing.consume(consumer, until=billing.done(1))
 
     assert numbers(billing.effects(), "key-0") == [0]
     assert billing.count(events.HandlerFailed) == 1
+
+
+async def test_a_commit_by_the_handler_is_not_repeated(simple):
+    simple.invoke = lambda _order, context: context.connection.commit()
+    await simple.publish(*orders(1, keys=1))
+    await simple.consume(without_inbox(simple), until=lambda: simple.count(events.DeadLettered))
+
+    assert numbers(simple.effects(), "key-0") == [0]
 
 
 async def test_other_handlers_of_a_batch_keep_their_inbox(simple):

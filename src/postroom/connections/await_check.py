@@ -54,7 +54,7 @@ class _Call:
         # A bound outbox has the connection; the others take it as their first argument.
         writer, *others = self.arguments
         connection = unwrapped(getattr(writer, "_connection", others[0] if others else None))
-        if _is_sqlalchemy(connection):
+        if is_sqlalchemy(connection):
             from postroom.connections.sqlalchemy_sessions import refuse_commit
 
             refuse_commit(connection, _NOT_AWAITED_BEFORE_COMMIT % self.site)
@@ -162,7 +162,7 @@ class HookAwaitCheck(AwaitCheck):
         if call.site is None or not (caller == self._owner or _in_greenlet()):
             return
         connection = unwrapped(self.connection)
-        if not _is_sqlalchemy(connection):
+        if not is_sqlalchemy(connection):
             return
         from postroom.connections.sqlalchemy_sessions import check_commit
 
@@ -186,7 +186,8 @@ def _in_greenlet() -> bool:
     return greenlet is not None and greenlet.getcurrent().parent is not None
 
 
-def _is_sqlalchemy(connection: object) -> bool:
+def is_sqlalchemy(connection: object) -> bool:
+    """Return whether it is a session or connection of SQLAlchemy, without importing that."""
     return any(base.__module__.startswith("sqlalchemy.") for base in type(connection).__mro__)
 
 

@@ -17,7 +17,9 @@ from dataclasses import dataclass, replace
 from functools import cache
 
 from postroom.connections import mssql, mysql
+from postroom.connections.await_check import is_sqlalchemy
 from postroom.connections.outages import FailedTransaction, code_of, lost_savepoint
+from postroom.connections.sqlite import CLOSED
 from postroom.connections.steps import SavepointSql, savepoint_name
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import NoTransaction
@@ -36,6 +38,18 @@ ENDED = (
     "a failed statement, and PostgreSQL turns the commit into a rollback: use a savepoint; or "
     "it continued after a deadlock, which rolls back everything: let that error propagate)"
 )
+
+
+class EndedByHandler(NoTransaction):
+    """A retry could repeat what the handler has committed, so the message becomes a dead letter."""
+
+    def __init__(self, reason: str) -> None:
+        """`reason` is what the attempt failed with."""
+        super().__init__(
+            f"{reason}. It is not retried, because the handler ended the consumer's transaction "
+            "and a retry would repeat what it has committed; use flush() or a savepoint in place "
+            "of commit() and rollback(), and check its writes before you retry the message"
+        )
 
 
 @dataclass(slots=True)
@@ -62,6 +76,8 @@ class CommitGuard:
     False once the transaction is known to be intact, because a commit that raises may still have
     succeeded.
     """
+    bypassed: bool = False
+    """A handler without an inbox row has ended the transaction, perhaps with a commit."""
 
     def __enter__(self) -> None:
         """Wrap the call of the handler; `require` follows."""
@@ -116,19 +132,34 @@ class CommitGuard:
 class _RowlessGuard(CommitGuard):
     """A transaction without an inbox row, in which a handler's commit looks like a rollback."""
 
+    _allow_commits: Callable[[], None] | None = None
+
     def __enter__(self) -> None:
-        pass
+        if is_sqlalchemy(self.joined.connection):
+            from postroom.connections.sqlalchemy_sessions import check_commit
+
+            self._allow_commits = check_commit(self.joined.connection, _refuse_commit)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        pass
+        if self._allow_commits is not None:
+            self._allow_commits()
 
     async def require(self) -> None:
         try:
             intact = self._has_setting() or await self._has_marker()
         except NoTransaction as error:
+            by_server = isinstance(error, FailedTransaction) or error.reason == CLOSED
+            self.bypassed = not (by_server or self._allow_commits)
             raise NoTransaction(ENDED) from error
         if intact is False:
+            self.bypassed = not self._allow_commits
             raise NoTransaction(ENDED)
+
+
+def _refuse_commit() -> None:
+    raise NoTransaction(
+        "the handler tried to commit, and was rolled back; leave that to the consumer"
+    )
 
 
 async def check_and_guard(

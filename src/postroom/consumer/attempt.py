@@ -7,6 +7,7 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.connections import outage, persistently_async
+from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import (
     caused_by_data,
     caused_by_server,
@@ -193,6 +194,7 @@ class AttemptRunner:
 
     def forget(self, message: Message) -> None:
         """Drop the error history of a message that will not be retried."""
+        self._deduplicator.stopped.pop(message.id, None)
         self._outages.forget(message.id)
 
     async def _attempt(
@@ -207,7 +209,10 @@ class AttemptRunner:
         claim: Claim | None,
     ) -> AttemptOutcome:
         if self.delayed and (request := self.delayed.pop(message.id, None)) is not None:
-            return Failed(request)
+            if (reason := await self._check(self._deduplicator.unmark(message))) is not None:
+                return Unavailable(reason)
+            if message.id not in self._deduplicator.stopped:
+                return Failed(request)
         began = self._clock.elapsed()
         outcome = await self._apply(
             message, attempt, is_head, span, admission=admission, suspect=suspect, claim=claim
@@ -287,11 +292,22 @@ class AttemptRunner:
                 span.fail(cause or error)
             if (reason := await self._check(self._deduplicator.unmark(message))) is not None:
                 return Unavailable(reason)
-            return await self._classify(message, error)
+            return self._refused_retry(message, error) or await self._classify(message, error)
+
+    def _refused_retry(self, message: Message, error: BaseException) -> Failed | None:
+        """Return the final failure of a handler that has committed, unless its error is ignored."""
+        reason = self._deduplicator.stopped.get(message.id)
+        if reason is None or self._failures.action(error) == "ignore":
+            return None
+        refusal = EndedByHandler(reason).with_traceback(error.__traceback__)
+        refusal.__cause__ = None if isinstance(error, EndedByHandler) else error
+        return Failed(refusal)
 
     def _batch_call(self, message: Message) -> Call | None:
         """Return the call for a message; None if it is likely to fail the whole batch."""
         if not self.may_share_batch(message) or message.id in self.delayed:
+            return None
+        if message.id in self._deduplicator.stopped:
             return None
         try:
             handler, event = self._handlers.of(message, self._max_bytes)
@@ -343,6 +359,8 @@ class AttemptRunner:
 
     def _committed(self, result: Result, message: Message, seconds: float) -> None:
         """Record that the message's transaction committed, and emit its event."""
+        if result is not Result.STORED:
+            self._deduplicator.stopped.pop(message.id, None)
         self._outages.forget(message.id)
         self._versions.committed(message)
         event: events.Event

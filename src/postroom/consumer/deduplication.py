@@ -9,13 +9,18 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NoReturn, TypeVar
+from typing import NamedTuple, NoReturn, TypeVar
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import to_its_end
 from postroom.chain import caused_by
-from postroom.connections.commit_guard import CommitGuard, check_and_guard, commits_blocked
+from postroom.connections.commit_guard import (
+    CommitGuard,
+    EndedByHandler,
+    check_and_guard,
+    commits_blocked,
+)
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.admission import Admission
 from postroom.consumer.database import ConsumerDatabase, checks_of
@@ -27,7 +32,7 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.threads import Timeout
 from postroom.consumer.versions import VersionGapError, VersionTracker
-from postroom.errors import StoreUnavailable
+from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.events import Handled, Handling, RolledBack
 from postroom.inbox import SeenBefore
 from postroom.lane import Lane
@@ -149,6 +154,14 @@ class _Progress:
         raise NotBegunError from error
 
 
+class _Exposed(NamedTuple):
+    """Inbox rows that a failed handler may have committed."""
+
+    mark: Statement
+    messages: Sequence[Message]
+    reason: str
+
+
 class Deduplicator:
     """Runs a handler unless its message is a duplicate, in one transaction with the inbox row."""
 
@@ -166,8 +179,10 @@ class Deduplicator:
         self._versions = versions
         self._observers = observers
         self._middleware = MiddlewareStack(options.name, options.handlers)
-        self._exposed = BoundedCache[str, Statement]()
-        """By message id: the INSERT of an inbox row that a failed handler may have committed."""
+        self._exposed = BoundedCache[str, _Exposed]()
+        self._repeats_commits = options.failures.errors.get(NoTransaction) == "retry"
+        self.stopped = BoundedCache[str, str]()
+        """By message id: the failure of a handler that must not run again; see EndedByHandler."""
         self._warned_of_commit = False
 
     async def apply(
@@ -204,6 +219,8 @@ class Deduplicator:
                 return guard
             if handler is not None:
                 progress.marked = True
+                if message.id in self.stopped:
+                    raise EndedByHandler(self.stopped[message.id])
                 admission.start()
                 context = transaction.context(message, attempt, span)
                 invocation = Invocation(0, [message], handler, event, context)
@@ -367,17 +384,19 @@ class Deduplicator:
     async def unmark(self, message: Message) -> None:
         """Delete the message's inbox row if its handler committed it and then failed.
 
-        Otherwise the retry would look like a duplicate, and the handler's remaining work would be
+        Otherwise the message would count as handled, and the handler's remaining work would be
         lost. Raises during an outage; the next attempt then repeats this step first.
         """
-        if (mark := self._exposed.get(message.id)) is None:
+        if (exposed := self._exposed.get(message.id)) is None:
             return
         try:
-            if await self._database.write(self._options.store.unmark(mark)):
-                self._versions.unmarked(message)
+            if await self._database.write(self._options.store.unmark(exposed.mark)):
+                for unmarked in exposed.messages:
+                    self._versions.unmarked(unmarked)
+                self._stop(exposed.messages, exposed.reason)
                 self._warn(
-                    "a handler committed by itself and then failed; the retry repeats what it "
-                    "committed",
+                    f"the handler of message {message.id} committed by itself and then failed; a "
+                    "retry repeats what it committed",
                     _COMMIT_FIX,
                 )
         except Exception as error:
@@ -388,6 +407,10 @@ class Deduplicator:
                 "grant the consumer DELETE on the inbox table",
             )
         self._exposed.pop(message.id, None)
+
+    def _stop(self, messages: Sequence[Message], reason: str) -> None:
+        if not self._repeats_commits:
+            self.stopped.update((message.id, reason) for message in messages)
 
     async def _mark(
         self,
@@ -413,12 +436,15 @@ class Deduplicator:
         """Run the transaction; on failure, record inbox rows that handlers may have committed."""
         try:
             result = await self._database.run(work, cause, span)
-        except BaseException:
+        except BaseException as error:
             exposed: list[Message] = []
             for guard, messages in progress.started:
                 if guard is not None and guard.exposed:
-                    self._exposed.update((message.id, guard.mark) for message in messages)
+                    rows = _Exposed(guard.mark, messages, reason_of(error))
+                    self._exposed.update((message.id, rows) for message in messages)
                     exposed += messages
+                elif guard is not None and guard.bypassed:
+                    self._stop(messages, reason_of(error))
                 self._emit(RolledBack, messages)
             if exposed and (self._database.stopping or is_cancelled()):
                 await to_its_end(self._unmark_before_exit(exposed))

@@ -11,6 +11,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
 from postroom._internal.redact import without_credentials
 from postroom.connections import outage
+from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import caused_by_setup
 from postroom.connections.redaction import error_text
 from postroom.consumer.versions import VersionGapError
@@ -134,7 +135,7 @@ class FailurePolicy:
 
     def action(self, error: BaseException) -> Action:
         """Return what to do about an error."""
-        if isinstance(error, HandlerNeverEnded):
+        if isinstance(error, HandlerNeverEnded | EndedByHandler):
             return "dead"
         if isinstance(error, VersionGapError | AmbiguousError | RetryAfter):
             return "retry"

@@ -95,7 +95,8 @@ class _Attempt:
         options = {field.name: getattr(consumer, field.name) for field in fields(ConsumerOptions)}
         # In the mode `broker`, a failure stores no row, so the next delivery is its retry.
         options |= {"mode": "broker", "broker": DEFAULT_BROKER, "handlers": handlers}
-        options |= {"errors": {}, "retry": RetryPolicy(), "observers": [self._observe]}
+        options["errors"] = {NoTransaction: "retry"}  # the check shows what a retry would repeat
+        options |= {"retry": RetryPolicy(), "observers": [self._observe]}
         if isinstance(consumer.versions, ParkGaps):
             options["versions"] = IgnoreStale()
 
