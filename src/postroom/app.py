@@ -25,7 +25,7 @@ from functools import cached_property, partial
 from itertools import count
 from pathlib import Path
 from secrets import token_hex
-from types import TracebackType
+from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Self, Unpack, overload
 from weakref import WeakSet
 
@@ -258,6 +258,7 @@ class Postroom:
             patient=patient,
         )
         app._database = database
+        database.create_tables_if_in_memory(app.store)
         return app
 
     @classmethod
@@ -294,8 +295,13 @@ class Postroom:
         """Open a session in a transaction, for `with`, or `async with` if the engine is async."""
         return self._require_database().begin()
 
-    def _call_sessions(self) -> CallSessions:
-        return no_call_sessions() if self._database is None else self._database.call_sessions()
+    def _begin_for_handler(self) -> Any:
+        return self._require_database().begin_for_handler()
+
+    def _call_sessions(self, awaited: bool) -> CallSessions:
+        if self._database is None:
+            return no_call_sessions(awaited)
+        return self._database.call_sessions(awaited)
 
     def _require_database(self) -> "Database":
         if self._database is None:
@@ -372,6 +378,9 @@ class Postroom:
         if "begin" not in options:
             self._require_database()
             arguments["begin"] = self.begin
+        # A subclass or a test may have replaced `begin`.
+        if arguments["begin"] == MethodType(_BEGIN, self):
+            arguments["begin"] = self._begin_for_handler
         return self.add_consumer(Consumer(name, **arguments))
 
     def add_consumer(self, consumer: Consumer) -> Consumer:
@@ -708,6 +717,9 @@ class Postroom:
             if running.done():
                 await running
             yield
+
+
+_BEGIN = Postroom.begin
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Let an application set up the threads and sessions of a call without a transaction."""
+"""Let an integration set up the scope of a handler without a transaction."""
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
@@ -6,27 +6,25 @@ from typing import TypeVar
 
 B = TypeVar("B")
 CallScope = Callable[[], AbstractContextManager[object]]
+"""Surrounds a sync handler, or a function of `run_sync`, in its thread."""
 CallSessions = AbstractAsyncContextManager[CallScope]
 """Surrounds one whole call, and yields the scope of that call's threads."""
-_ATTRIBUTE = "_postroom_call_scope"
+OpenCall = Callable[[bool], CallSessions]
+"""Takes whether the handler is async."""
+_ATTRIBUTE = "_call_sessions"
 
 
-def with_call_scope(begin: B, scope: CallScope) -> B:
-    """Return `begin`, whose consumers then run such handlers in `scope()`."""
-    setattr(begin, _ATTRIBUTE, scope)
+def with_call_scope(begin: B, open_call: OpenCall) -> B:
+    """Return `begin`, whose consumers then run such handlers in the block of `open_call`."""
+    setattr(begin, _ATTRIBUTE, open_call)
     return begin
 
 
-def call_scope_of(begin: object) -> CallScope:
-    """Return the scope of `begin`, or one that does nothing."""
-    return getattr(begin, _ATTRIBUTE, nullcontext)
-
-
-def no_call_sessions() -> CallSessions:
-    """Return the block for an application that has no scoped session."""
+def no_call_sessions(_awaited: bool) -> CallSessions:
+    """Return the block for an application that has no sessions."""
     return nullcontext(nullcontext)
 
 
-def call_sessions_of(begin: object) -> Callable[[], CallSessions] | None:
-    """Return the sessions of the application whose method `begin` is, if it is one."""
-    return getattr(getattr(begin, "__self__", None), "_call_sessions", None)
+def call_sessions_of(begin: object) -> OpenCall | None:
+    """Return the scope of `begin`, or of the application whose method it is."""
+    return getattr(getattr(begin, "__self__", begin), _ATTRIBUTE, None)

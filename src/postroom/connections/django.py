@@ -5,9 +5,8 @@ Django is imported on first use, so that this module can be imported without it.
 
 import logging
 import sys
-import threading
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from typing import Any, Protocol
 
@@ -15,6 +14,7 @@ from postroom.connections import mysql, mysql_errors, psycopg, psycopg2
 from postroom.connections.at_once import at_once
 from postroom.connections.call_scope import with_call_scope
 from postroom.connections.detect import unwrapped
+from postroom.connections.django_scope import call_sessions, like_a_request, nothing_uncommitted
 from postroom.connections.outages import ROLLED_BACK, FailedTransaction, read_only
 from postroom.connections.paramstyle import bind, positional
 from postroom.connections.redaction import redact_error
@@ -219,28 +219,19 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
         _require_native_thread()
         connection = connections[using]
         if connection.in_atomic_block:
-            with savepoint(connection):
+            with savepoint(connection), nothing_uncommitted():
                 yield connection
             return
         with ExitStack() as stack:
-            stack.enter_context(_like_a_request())
+            stack.enter_context(like_a_request())
             if connection.vendor == "sqlite":
                 release = stack.enter_context(writers.turn())
                 connection.ensure_connection()
                 stack.enter_context(releasing(connection.connection, release))
-            with _transaction(connection):
+            with _transaction(connection), nothing_uncommitted():
                 yield connection
 
-    return with_call_scope(begin, _like_a_request)
-
-
-@contextmanager
-def _like_a_request() -> Iterator[None]:
-    _recycle_connections()
-    try:
-        yield
-    finally:
-        _recycle_connections()
+    return with_call_scope(begin, call_sessions)
 
 
 def _require_native_thread() -> None:
@@ -289,36 +280,3 @@ def _is_lost(driver: object) -> bool:
     if mysql.is_driver(driver):
         return not mysql.is_open(driver)
     return getattr(driver, "broken", False) or getattr(driver, "closed", 0) == _PSYCOPG2_LOST
-
-
-class _ThreadConnections:
-    """Closes the persistent connections of a thread when the thread ends; Django does not."""
-
-    def __init__(self) -> None:
-        self.connections: list[Any] = []
-
-    def __del__(self) -> None:
-        for connection in self.connections:
-            # Django refuses this in another thread, which protects the parent of a fork.
-            with suppress(Exception):
-                if not connection.in_atomic_block:  # or it is shared with a test
-                    connection.close()
-
-
-_thread = threading.local()
-
-
-def _recycle_connections() -> None:
-    """Do what Django does before and after a request."""
-    from django.db import Error, connections
-
-    used = connections.all(initialized_only=True)
-    for connection in used:
-        if not connection.in_atomic_block:
-            connection.queries_log.clear()
-            with suppress(Error):  # must not turn a commit into a failure
-                connection.close_if_unusable_or_obsolete()
-    if threading.current_thread() is not threading.main_thread():
-        if not hasattr(_thread, "owned"):
-            _thread.owned = _ThreadConnections()
-        _thread.owned.connections = used

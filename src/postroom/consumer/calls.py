@@ -17,7 +17,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
-from postroom.connections.call_scope import CallScope, call_scope_of, call_sessions_of
+from postroom.connections.call_scope import CallScope, call_sessions_of
 from postroom.consumer.admission import Admission
 from postroom.consumer.deduplication import Deduplicator
 from postroom.consumer.failures import LeaseLostError, warning
@@ -175,7 +175,7 @@ class CallRunner:
 
         async def run() -> BaseException | None:
             try:
-                async with self._sessions() as state.thread_scope:
+                async with self._sessions(awaited) as state.thread_scope:
                     if awaited:
                         with self._running(message, span, scope):
                             require_run(await call())
@@ -197,7 +197,7 @@ class CallRunner:
         def in_scope() -> object:
             self.running.add(function)
             try:
-                with call_scope_of(self._options.begin)(), sessions():
+                with sessions():
                     return function()
             finally:
                 self.running.discard(function)

@@ -20,7 +20,7 @@ from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, must_await
-from postroom.connections.call_scope import CallScope, CallSessions, no_call_sessions
+from postroom.connections.call_scope import CallScope, OpenCall, no_call_sessions
 from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
@@ -237,8 +237,8 @@ class Handlers:
         self.middleware: list[Middleware] = []
         self.app_middleware: Sequence[Middleware] = ()
         """The list of the consumer's application, which runs outside its own."""
-        self.app_sessions: Callable[[], CallSessions] = no_call_sessions
-        """Isolates that application's scoped session, for a handler without a transaction."""
+        self.app_sessions: OpenCall = no_call_sessions
+        """Isolates that application's sessions, for a handler without a transaction."""
 
     def __iter__(self) -> Iterator[Handler]:
         """Iterate over the handlers."""

@@ -2,26 +2,25 @@
 
 import shlex
 import threading
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Unpack
+from weakref import WeakKeyDictionary
 
 import click
 from flask import Flask, current_app
 from flask.cli import ScriptInfo
 from flask_sqlalchemy import SQLAlchemy
 
-from postroom.app import Postroom, applications
+from postroom.app import Postroom, applications, require_unique_names
 from postroom.codecs import PutOptions
 from postroom.connections import SqlalchemySession, SyncConnection
-from postroom.connections.call_scope import with_call_scope
 from postroom.consumer import Consumer
 from postroom.consumer.options import ConsumerArguments, M
 from postroom.errors import SettingsError
+from postroom.integrations._flask_scope import context_per_message, transactions
 from postroom.message import Message
-from postroom.sessions.database import scoped_transaction
 from postroom.settings import Settings, SettingsArguments, suggestion
 
 _OPTIONS = {*SettingsArguments.__annotations__, "store", "store_options", "settings", "observers"}
@@ -45,8 +44,13 @@ class FlaskPostroom:
             )
         self._db = db
         self._declared = Postroom(Settings(store="memory:", broker="memory:"))
-        """Holds the consumers and middleware, which may precede any Flask application."""
+        """Creates the consumers and holds the middleware, which may precede any application."""
         applications.discard(self._declared)
+        self._declared.middleware(partial(context_per_message, db))
+        self._declarations: dict[tuple[str, str | None], dict[int, Consumer]] = {}
+        """By name and broker, then by the count of applications: a factory repeats them."""
+        self._app_count = 0
+        self._app_numbers = WeakKeyDictionary[Flask, int]()
         self._lock = threading.Lock()
         if app is not None:
             self.init_app(app)
@@ -64,6 +68,9 @@ class FlaskPostroom:
         with app.app_context():
             postroom = app.extensions["postroom"] = Postroom.from_engine(self._db.engine, **options)
         postroom._middleware = self._declared._middleware  # noqa: SLF001
+        with self._lock:
+            self._app_count += 1
+            self._app_numbers[app] = self._app_count
 
         @click.command(
             add_help_option=False,
@@ -85,12 +92,27 @@ class FlaskPostroom:
             raise SettingsError("this Flask application has no Postroom: call init_app(app)")
         with self._lock:
             added = {consumer.handlers for consumer in postroom.consumers}
-            for consumer in self._declared.consumers:
-                if consumer.handlers not in added:
-                    begin = with_call_scope(partial(self._begin, flask), flask.app_context)
-                    bound = replace(consumer, begin=begin, store=postroom.store)
-                    postroom.add_consumer(bound.within(postroom.routes))
+            number = self._app_numbers.get(flask, self._app_count)
+            for declarations in self._declarations.values():
+                consumer = self._declared_for(number, declarations)
+                if consumer.handlers in added:
+                    continue
+                # The factory may have used this application before it declared the consumer again.
+                outdated = {declared.handlers for declared in declarations.values()}
+                kept = [bound for bound in postroom.consumers if bound.handlers not in outdated]
+                postroom._consumers[:] = kept  # noqa: SLF001
+                bound = replace(consumer, begin=transactions(flask, self._db), store=postroom.store)
+                postroom.add_consumer(bound.within(postroom.routes))
         return postroom
+
+    def _declared_for(self, app_number: int, declarations: dict[int, Consumer]) -> Consumer:
+        """Return the declaration from that application's call of the factory, or the only one."""
+        precedes_init_app = 0 in declarations
+        if precedes_init_app and app_number == self._app_count and app_number in declarations:
+            require_unique_names(declarations.values())  # the last one would never run
+        latest = app_number - 1 if precedes_init_app else app_number
+        candidates = [count for count in declarations if count <= latest]
+        return declarations[max(candidates, default=min(declarations))]
 
     @property
     def settings(self) -> Settings:
@@ -107,7 +129,14 @@ class FlaskPostroom:
         if options.keys() & {"begin", "store"}:
             raise SettingsError(f"consumer {name!r} uses `db`: leave out `begin` and `store`")
         defaults: ConsumerArguments = {"begin": _needs_flask, "routes": None}
-        return self._declared.consumer(name, **(defaults | options))
+        with self._lock:
+            consumer = self._declared.consumer(name, **(defaults | options))
+            self._declared._consumers.clear()  # noqa: SLF001
+            declarations = self._declarations.setdefault((consumer.group, consumer.broker), {})
+            if self._app_count in declarations:
+                require_unique_names([declarations[self._app_count], consumer])
+            declarations[self._app_count] = consumer
+        return consumer
 
     def middleware(self, function: M) -> M:
         """Add a middleware to all consumers; see `Consumer.middleware`."""
@@ -121,11 +150,6 @@ class FlaskPostroom:
     ) -> tuple[Message, ...]:
         """Put the events into the transaction of `db.session`; see `Postroom.put`."""
         return self.for_app().put(session, *events, **options)
-
-    @contextmanager
-    def _begin(self, app: Flask) -> Iterator[object]:
-        with app.app_context(), scoped_transaction(self._db.session) as session:
-            yield session
 
 
 def _needs_flask() -> Any:

@@ -1,16 +1,17 @@
 """The application's database: its SQLAlchemy engine, and transactions on it."""
 
 import os
+import sqlite3
 import sys
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cached_property
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 from weakref import WeakSet
 
-from sqlalchemy import Engine, NullPool, create_engine, make_url
+from sqlalchemy import Engine, NullPool, create_engine, event, make_url
 from sqlalchemy.exc import ArgumentError
 from sqlalchemy.ext.asyncio import (
     AsyncEngine,
@@ -21,10 +22,17 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
-from postroom.connections.call_scope import CallSessions, no_call_sessions
+from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY
+from postroom.connections.call_scope import CallSessions
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import SettingsError
-from postroom.sessions.scoped_calls import own_sessions
+from postroom.sessions.handler_scope import (
+    async_handler_transaction,
+    call_sessions,
+    handler_transaction,
+)
+from postroom.sessions.uncommitted import watch_sqlite_readers
+from postroom.store import Store
 
 _STORE_OPTIONS = (
     "schema",
@@ -62,20 +70,45 @@ class Database:
             )
         self._async_engine = engine if isinstance(engine, AsyncEngine) else None
         self.engine: Engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
+        watch_sqlite_readers(self.engine)
 
     def begin(self) -> Any:
         """Return a context manager that yields a session in a transaction."""
         if isinstance(self._source, scoped_session):
-            return scoped_transaction(self._source)
+            return _scoped_transaction(self._source)
         if isinstance(self._source, async_scoped_session):
             return _async_scoped_transaction(self._source)
         return self._sessions.begin()
 
-    def call_sessions(self) -> CallSessions:
-        """Return the block that keeps a scoped session's state from outliving a handler's call."""
-        if isinstance(self._source, scoped_session | async_scoped_session):
-            return own_sessions(self._source)
-        return no_call_sessions()
+    def begin_for_handler(self) -> Any:
+        """Like `begin`, in the scope of a handler or a webhook view."""
+        if self._async_engine is None:
+            return handler_transaction(self._sessions)
+        return async_handler_transaction(self._sessions)
+
+    def call_sessions(self, awaited: bool) -> CallSessions:
+        """Return the scope of a handler without a transaction."""
+        return call_sessions(self._source, awaited)
+
+    def create_tables_if_in_memory(self, store: Store) -> None:
+        """Let puts work in a test's in-memory database, which no command could migrate."""
+        url = str(getattr(store, "url", ""))
+        if not url.startswith(IN_MEMORY):
+            return
+
+        def create_tables(connection: Any, record: Any, _proxy: object) -> None:
+            # A script would commit the open transaction of a shared connection.
+            if url in record.info or record.driver_connection.in_transaction:
+                return
+            record.info[url] = True
+            with suppress(sqlite3.OperationalError):  # the application may have created them
+                if self._async_engine is None:
+                    connection.executescript(store.schema())
+                else:
+                    connection.run_async(lambda driver: driver.executescript(store.schema()))
+            connection.rollback()
+
+        event.listen(self.engine, "checkout", create_tables)
 
     async def release(self) -> None:
         """Close the idle connections of our own engine, and async ones, whose loop may end now."""
@@ -113,7 +146,7 @@ class Database:
 
 
 @contextmanager
-def scoped_transaction(sessions: scoped_session[Any]) -> Iterator[Session]:
+def _scoped_transaction(sessions: scoped_session[Any]) -> Iterator[Session]:
     """Begin on the scope's own session, so that code which uses the registry joins in."""
     session = sessions()
     transaction = session.begin()
@@ -149,6 +182,8 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
         url = url.set(drivername=f"{backend}+{client}".rstrip("+")).difference_update_query(options)
         create = create_async_engine if url.get_dialect().is_async else create_engine
         if backend == "sqlite":  # an open SQLite connection does not survive a fork
+            if url.database in {None, "", ":memory:"}:  # each connection would have its own
+                raise SettingsError(CANNOT_OPEN)
             return begin_immediately(create(url, poolclass=NullPool)), options
         engine = create(url)
     except (ArgumentError, ValueError):  # their text may have the password

@@ -9,6 +9,7 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from sqlalchemy import Engine
 
+from postroom._internal.in_memory import IN_MEMORY
 from postroom.errors import SettingsError
 
 _CLIENT_ARGUMENTS = {
@@ -51,10 +52,7 @@ def _sqlite(name: str, query: Mapping[str, object]) -> str:
     if name.startswith("file:") and "uri" in query:
         name = unquote(urlsplit(name).path)
     if name in {"", ":memory:"} or query.get("mode") == "memory":
-        raise SettingsError(
-            "Postroom opens its own connections, which cannot see an in-memory SQLite database: "
-            'use a file, in tests f"sqlite:///{tmp_path}/test.db"'
-        )
+        return IN_MEMORY
     return f"sqlite:///{quote(str(Path(name).absolute()))}"
 
 

@@ -206,11 +206,7 @@ class WebhookSender:
 
     async def _find(self, name: str, context: AsyncCallContext) -> tuple[Endpoint, bool]:
         """Return the endpoint, and whether it may have any address."""
-        try:
-            settings = self._app.settings
-        except RuntimeError:  # Flask's application context exists only in handler threads
-            settings = await context.run_sync(lambda: self._app.settings)
-        for configured in settings.webhooks:
+        for configured in self._app.settings.webhooks:
             if configured.name == name:
                 return configured, True
         lock = self._lookup_locks.setdefault(name, threading.Lock())

@@ -10,12 +10,10 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from postroom._internal.in_memory import IN_MEMORY as IN_MEMORY  # noqa: PLC0414
 from postroom.errors import SettingsError
 from postroom.integrations.django.mysql_url import mysql_url
 from postroom.stores.passwords import LoginSource, UrlWithLogin
-
-IN_MEMORY = "sqlite:////in-memory-database/postroom.db"
-"""Stands for an in-memory database: enough to build statements, but it cannot be opened."""
 
 _CLIENT_OPTIONS = frozenset(
     {

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import fields, replace
 from typing import Any, TypeVar
 
@@ -96,7 +96,8 @@ def _on_test_connections(consumer: DjangoConsumer) -> Iterator[Consumer]:
     postroom = get_postroom(consumer.using)
     options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
     options["routes"] = consumer.routes or postroom.routes
-    local = Consumer(**_ignoring_stored_rows(options) | {"begin": with_call_scope(begin, sharing)})
+    options["begin"] = with_call_scope(begin, lambda _awaited: nullcontext(sharing))
+    local = Consumer(**_ignoring_stored_rows(options))
     for connection in shared:
         connection.inc_thread_sharing()
     try:

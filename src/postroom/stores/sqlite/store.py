@@ -10,7 +10,9 @@ from typing import TypeVar
 from urllib.parse import quote
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
+from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY_PATH
 from postroom.diagnostics import Problem
+from postroom.errors import SettingsError
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
@@ -103,6 +105,8 @@ class SqliteStore(SqlStore):
 
     async def open(self) -> None:
         """Start the threads, and connect if the file exists; idempotent."""
+        if self.path.as_posix().endswith(IN_MEMORY_PATH):
+            raise SettingsError(CANNOT_OPEN)
         require_library()
         await self._file.open()
 
