@@ -3,14 +3,17 @@
 import json
 
 import pytest
+from celery import Celery
 from flask import Flask, current_app, g
 from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import NullPool
 
 from postroom import RetryPolicy, Route
-from postroom.errors import SettingsError
+from postroom.errors import NoTransaction, SettingsError
+from postroom.integrations.celery import CeleryOutbox
 from postroom.integrations.flask import FlaskPostroom
 from postroom.testing.harness import Harness
+from postroom.webhooks import GitHub, WebhookReceiver
 from tests.integrations.conftest import OrderPlaced
 
 db = SQLAlchemy(engine_options={"poolclass": NullPool})
@@ -96,3 +99,108 @@ def test_a_mistake_is_explained(tmp_path):
         postroom.init_app(Flask("shop"))
     with pytest.raises(SettingsError, match="SQLAlchemy object first"):
         FlaskPostroom(Flask("shop"))
+
+
+def extension(folder):
+    app = Flask("shop")
+    app.config["SQLALCHEMY_DATABASE_URI"] = f"sqlite:///{folder}/shop.db"
+    db.init_app(app)
+    with app.app_context():
+        db.create_all()
+    return app, FlaskPostroom(db, app)
+
+
+def handle(app, postroom):
+    """Handle one order, and return the invoices."""
+    with Harness(postroom.for_app(app)) as outbox, app.app_context():
+        postroom.put(db.session, OrderPlaced("1"))
+        db.session.commit()
+        outbox.drain()
+        return db.session.scalars(db.select(Invoice.text)).all()
+
+
+def test_a_write_in_a_nested_context_is_not_dropped(tmp_path):
+    app, postroom = extension(tmp_path)
+
+    @postroom.consumer("billing").on(OrderPlaced)
+    def nested(_order):
+        with app.app_context():
+            db.session.add(Invoice(text="1"))
+
+    with pytest.raises(RuntimeError, match="nested application context"):
+        handle(app, postroom)
+
+
+def test_a_handler_cannot_replace_its_session(tmp_path):
+    app, postroom = extension(tmp_path)
+
+    @postroom.consumer("billing").on(OrderPlaced)
+    def replace_session(_order):
+        db.session.remove()
+        pytest.fail("each attempt could now commit a write without the inbox row")
+
+    with pytest.raises(NoTransaction, match=r"called remove\(\)"):
+        handle(app, postroom)
+
+
+def test_run_sync_reads_g_and_a_teardown_may_commit(tmp_path):
+    app, postroom = extension(tmp_path)
+    closed = []
+
+    @app.teardown_appcontext
+    def teardown(_error):
+        db.session.commit()
+        closed.append(g.get("reader"))
+
+    @postroom.consumer("billing").on(OrderPlaced, transaction=False)
+    async def call(_order, context):
+        g.reader = "ann"
+        await context.run_sync(lambda: db.session.add(Invoice(text=g.reader)))
+
+    assert handle(app, postroom) == ["ann"]
+    assert closed.count("ann") == 1
+
+
+@pytest.mark.parametrize("when", ["before init_app", "after init_app", "after first use"])
+def test_a_factory_may_declare_consumers(when):
+    postroom, declared = FlaskPostroom(db), {}
+
+    def declare(app):
+        receiver = WebhookReceiver(postroom, "github", GitHub("secret"))
+        tasks = CeleryOutbox(postroom, Celery(broker="memory://", set_as_current=False))
+        declared[app] = {receiver.consumer.handlers, tasks.consumer.handlers}
+
+    for app in [Flask("shop") for _ in range(3)]:
+        app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite:////unused.db"
+        db.init_app(app)
+        if when == "before init_app":
+            declare(app)
+        postroom.init_app(app)
+        if when == "after first use":
+            postroom.for_app(app)
+        if when != "before init_app":
+            declare(app)
+
+    for app, handlers in declared.items():
+        assert {consumer.handlers for consumer in postroom.for_app(app).consumers} == handlers
+    with pytest.raises(SettingsError, match="two consumers are called"):  # noqa: PT012
+        declare(app)
+        postroom.for_app(app)
+
+
+def test_an_in_memory_database_takes_puts_but_cannot_be_opened():
+    app = Flask("shop")
+    app.config["SQLALCHEMY_DATABASE_URI"] = "sqlite://"
+    in_memory = SQLAlchemy(app)
+    postroom = FlaskPostroom(in_memory, app)
+
+    with app.app_context():
+        postroom.put(in_memory.session, OrderPlaced("1"))
+        in_memory.session.commit()
+        assert in_memory.session.scalar(db.text("select count(*) from postroom_outbox")) == 1
+        in_memory.session.close()
+        in_memory.engine.dispose()
+
+    with pytest.raises(SettingsError, match="in-memory"), Harness(postroom.for_app(app)):
+        pass
+    assert "in-memory SQLite" in app.test_cli_runner().invoke(args="postroom init").output

@@ -153,3 +153,35 @@ async def test_objects_stay_usable_between_threads_without_a_connection(
 
     assert await handle(app, engine, change, "a") == []
     assert place.query("select state from orders") == [("mailed",)]
+
+
+@on_sqlite
+async def test_a_scoped_session_that_the_application_did_not_name(place, engine, sessions):
+    names = ["left", "good"]
+
+    def save(_order):
+        sessions.add(Order(names.pop(0)))
+        if not names:
+            sessions.commit()
+
+    (error,) = await handle(application(place, engine), engine, save, "ab")
+
+    assert "uncommitted changes" in error
+    assert place.orders() == ["good"]
+
+
+@on_sqlite
+async def test_a_shared_session_keeps_the_changes_of_a_running_call(place, engine, sessions):
+    both_used = asyncio.Barrier(2)
+
+    async def save(order):
+        sessions.get(Order, "none")
+        if order.order_id == "b":
+            sessions.add(Order("b"))
+        await both_used.wait()
+        if order.order_id == "b":
+            await asyncio.sleep(0.01)
+            sessions.commit()
+
+    assert await handle(application(place, engine), engine, save, "ab", concurrency=2) == []
+    assert place.orders() == ["b"]

@@ -18,7 +18,13 @@ from functools import cache
 
 from postroom.connections import mssql, mysql
 from postroom.connections.await_check import is_sqlalchemy
-from postroom.connections.outages import FailedTransaction, code_of, lost_savepoint
+from postroom.connections.outages import (
+    FailedTransaction,
+    code_of,
+    conflict,
+    lost_savepoint,
+    outage,
+)
 from postroom.connections.sqlite import CLOSED
 from postroom.connections.steps import SavepointSql, savepoint_name
 from postroom.connections.transaction import JoinedTransaction
@@ -102,6 +108,9 @@ class CommitGuard:
         if gone:
             raise NoTransaction(ENDED)
 
+    async def note_failure(self, error: Exception) -> None:
+        """Look at the transaction of a handler that has raised, if no inbox row will tell."""
+
     async def _is_gone(self) -> bool:
         if self.count_own_rows is not None:
             return not await self.joined.run(self.count_own_rows())
@@ -143,6 +152,12 @@ class _RowlessGuard(CommitGuard):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if self._allow_commits is not None:
             self._allow_commits()
+
+    async def note_failure(self, error: Exception) -> None:
+        may_be_rolled_back = outage(error) or conflict(error) or code_of(error)
+        if not (may_be_rolled_back or self._allow_commits):
+            with suppress(Exception):
+                await self.require()
 
     async def require(self) -> None:
         try:

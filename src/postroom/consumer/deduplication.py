@@ -32,7 +32,7 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.threads import Timeout
 from postroom.consumer.versions import VersionGapError, VersionTracker
-from postroom.errors import NoTransaction, StoreUnavailable
+from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
 from postroom.events import Handled, Handling, RolledBack
 from postroom.inbox import SeenBefore
 from postroom.lane import Lane
@@ -438,12 +438,13 @@ class Deduplicator:
             result = await self._database.run(work, cause, span)
         except BaseException as error:
             exposed: list[Message] = []
+            is_interrupted = isinstance(error, HandlerTimeout | asyncio.CancelledError)
             for guard, messages in progress.started:
                 if guard is not None and guard.exposed:
                     rows = _Exposed(guard.mark, messages, reason_of(error))
                     self._exposed.update((message.id, rows) for message in messages)
                     exposed += messages
-                elif guard is not None and guard.bypassed:
+                elif guard is not None and guard.bypassed and not is_interrupted:
                     self._stop(messages, reason_of(error))
                 self._emit(RolledBack, messages)
             if exposed and (self._database.stopping or is_cancelled()):
@@ -473,9 +474,14 @@ class Deduplicator:
             progress.started.append((guard, messages))
             for one in messages:
                 self._observers.emit(Handling(consumer=options.name, message=one, handler=name))
-            with guard or nullcontext():
-                handler = self._middleware.around(invocation.handler)
-                await transaction.call(handler, invocation.event, invocation.context)
+            handler = self._middleware.around(invocation.handler)
+            try:
+                with guard or nullcontext():
+                    await transaction.call(handler, invocation.event, invocation.context)
+            except Exception as error:
+                if guard is not None:
+                    await guard.note_failure(error)
+                raise
             if guard is not None:
                 await guard.require()
 

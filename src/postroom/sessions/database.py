@@ -11,7 +11,7 @@ from importlib.util import find_spec
 from typing import Any
 from weakref import WeakSet
 
-from sqlalchemy import Engine, NullPool, create_engine, event, make_url
+from sqlalchemy import Engine, NullPool, QueuePool, create_engine, event, make_url
 from sqlalchemy.exc import ArgumentError
 from sqlalchemy.ext.asyncio import (
     AsyncEngine,
@@ -51,6 +51,7 @@ _CLIENTS = {
 }
 """For a URL that names no client: the first of these that is installed."""
 _created: WeakSet[Engine] = WeakSet()
+_pooled: WeakSet[Engine] = WeakSet()
 
 
 class Database:
@@ -71,6 +72,8 @@ class Database:
         self._async_engine = engine if isinstance(engine, AsyncEngine) else None
         self.engine: Engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
         watch_sqlite_readers(self.engine)
+        if isinstance(self.engine.pool, QueuePool):  # not an in-memory database
+            _pooled.add(self.engine)
 
     def begin(self) -> Any:
         """Return a context manager that yields a session in a transaction."""
@@ -200,7 +203,7 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
 
 
 def _drop_inherited_connections() -> None:
-    for engine in _created:
+    for engine in _pooled:
         engine.dispose(close=False)
 
 

@@ -5,7 +5,6 @@ not commit is discarded and fails the attempt, and its connections go back to th
 """
 
 import threading
-from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import partial
@@ -24,6 +23,14 @@ from postroom.sessions.uncommitted import (
     require_unchanged,
     sqlite_readers,
 )
+
+
+class _HandlerThread(threading.local):
+    def __init__(self) -> None:
+        self.busy = threading.Lock()
+
+
+_thread = _HandlerThread()
 
 
 @contextmanager
@@ -66,7 +73,7 @@ def call_sessions(factory: Any, awaited: bool) -> CallSessions:
 @contextmanager
 def _sync_call(factory: Any) -> Iterator[None]:
     scoped = _own_sessions(factory) if isinstance(factory, scoped_session) else nullcontext()
-    with scoped as own, _nothing_uncommitted():
+    with _thread.busy, scoped as own, _nothing_uncommitted():
         yield
         require_unchanged(own.finished() if own else [])
 
@@ -78,10 +85,8 @@ async def _async_call(factory: Any) -> AsyncIterator[CallScope]:
     threads = _CallThreads(factory)
     try:
         async with scoped as own, _nothing_uncommitted_async() as used:
-            try:
-                yield threads.scope
-            finally:
-                used.finished_threads = threads.finished()
+            used.finished_threads = threads.finished
+            yield threads.scope
             require_unchanged(own.finished() if own else [])
             require_unchanged(threads.idle_sessions())
     finally:
@@ -137,23 +142,21 @@ class _CallThreads:
     def __init__(self, factory: Any) -> None:
         self._factory = factory
         self._lock = threading.Lock()
-        self._running = Counter[int]()
+        self.finished: dict[object, threading.Lock] = {}
+        """See `UsedSessions.finished_threads`."""
         self._idle: list[OwnSessions] = []
         self._ended = False
 
     @contextmanager
     def scope(self) -> Iterator[None]:
         thread = threading.get_ident()
-        self._running[thread] += 1
+        is_scoped = isinstance(self._factory, scoped_session)
+        self.finished.pop(thread, None)
         try:
-            with self._sessions() if isinstance(self._factory, scoped_session) else nullcontext():
+            with _thread.busy, self._sessions() if is_scoped else nullcontext():
                 yield
         finally:
-            self._running[thread] -= 1
-
-    def finished(self) -> set[int]:
-        """Return the threads that have run functions of this call, and now run none."""
-        return {thread for thread, count in list(self._running.items()) if not count}
+            self.finished[thread] = _thread.busy
 
     def idle_sessions(self) -> list[Session]:
         with self._lock:

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -44,8 +45,8 @@ class UsedSessions:
     def __init__(self) -> None:
         self.has_ended = False
         self.has_dropped_changes = False
-        self.finished_threads: set[int] = set()
-        """The threads in which `run_sync` functions have run, and none still runs."""
+        self.finished_threads: dict[object, threading.Lock] = {}
+        """The threads that have finished its `run_sync` functions; each lock is held while busy."""
         self._handler = running_task_or_thread()
         self._last_users: dict[Session, object] = {}
 
@@ -76,9 +77,9 @@ class UsedSessions:
             if users or session in _used_outside:
                 continue
             # A pool's thread may already run another message, with the same thread-local session.
-            is_in_pool = user in self.finished_threads
+            busy = self.finished_threads.get(user)
             is_done = isinstance(user, asyncio.Task) and user.done()
-            if not (user == self._handler or is_done or is_in_pool):
+            if not (user == self._handler or is_done or busy):
                 continue
             is_changed = has_changes(session)
             self.has_dropped_changes |= is_changed
@@ -87,8 +88,13 @@ class UsedSessions:
             if is_changed:
                 with suppress(SQLAlchemyError):
                     session.rollback()
-            elif not is_in_pool:
+            elif busy is None:
                 end_reading(session)
+            elif busy.acquire(blocking=False):
+                try:
+                    end_reading(session)
+                finally:
+                    busy.release()
 
     def require_committed(self) -> None:
         """Fail the attempt if changes were discarded."""

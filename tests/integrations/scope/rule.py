@@ -1,0 +1,143 @@
+"""The rule for a handler's scope, as one scenario that any integration runs on any path."""
+
+import asyncio
+import hmac
+import json
+
+from postroom import Backoff, RetryPolicy, events
+from postroom.webhooks import GitHub, WebhookReceiver
+from tests.integrations.conftest import Changed, OrderPlaced
+from tests.support.waiting import until
+
+WITH_TRANSACTION = ("single", "batch", "batch_handler", "no_inbox", "middleware", "webhook")
+WITHOUT_TRANSACTION = ("sync_call", "async_call", "run_sync", "call_middleware", "task")
+PATHS = WITH_TRANSACTION + WITHOUT_TRANSACTION
+OPTIONS = {
+    "concurrency": 1,  # so that each message gets the thread of the one before
+    "retry": RetryPolicy(max_attempts=2, backoff=Backoff(initial="1ms", maximum="1ms")),
+    "poll": "10ms",
+}
+
+
+class Scenario:
+    """Messages whose names say what their handler does; a good one follows each mistake."""
+
+    def __init__(self, integration, path):
+        self.integration = integration
+        self.path = path
+        self.has_transaction = path not in WITHOUT_TRANSACTION
+        self.names = ["good0", "good1", "raises", "good2", "leaves", "good3", "reads", "good4"]
+        if self.has_transaction:
+            self.names += ["commits", "good5"]
+        self.inherited = []
+        self.errors = {}
+
+    def run(self, name, context=None):
+        integration = self.integration
+        work = integration.work(getattr(context, "connection", None))
+        if (earlier := work.swap_state(name)) and self.path != "batch_handler":
+            self.inherited.append((earlier, name))
+        if name == "reads":
+            work.read()
+        elif name == "leaves":
+            work.leave_uncommitted(name)
+        else:
+            work.write(name)
+        if name == "commits" or (name.startswith("good") and not self.has_transaction):
+            work.commit()
+        if name in {"raises", "commits"}:
+            raise Changed
+
+    def handler(self, function, *, awaited):
+        async def in_task(event, context):
+            await self.integration.run_async(function, event, context)
+
+        return in_task if awaited else function
+
+    def declare(self):
+        """Return the path's consumer, and a function that stores the messages."""
+        integration, path = self.integration, self.path
+        if path.endswith("task"):
+            return integration.declare_task(self)
+        if path == "webhook":
+            return self._declare_receiver()
+        batch = 4 if "batch" in path else 1
+        consumer = integration.host.consumer("mail", broker=None, batch=batch, **OPTIONS)
+        awaited = path in {"async_call", "call_middleware"}
+        awaited |= self.has_transaction and integration.is_async
+        on = consumer.on(OrderPlaced, transaction=self.has_transaction, inbox=path != "no_inbox")
+
+        def handle(order, context):
+            self.run(order.order_id, context)
+
+        def handle_all(orders, context):
+            for order in orders:
+                handle(order, context)
+
+        async def in_thread(order, context):
+            await context.run_sync(handle, order, context)
+
+        if path == "batch_handler":
+            consumer.on_batch(OrderPlaced)(self.handler(handle_all, awaited=awaited))
+        elif path.endswith("middleware"):
+            on(self.handler(lambda *_: None, awaited=awaited))
+            consumer.middleware(self._after_async if awaited else self._after)
+        else:
+            on(in_thread if path == "run_sync" else self.handler(handle, awaited=awaited))
+        return consumer, lambda: integration.put(map(OrderPlaced, self.names), key="same")
+
+    def _after(self, context):
+        yield
+        self.run(json.loads(context.message.payload)["order_id"], context)
+
+    async def _after_async(self, context):
+        yield
+        name = json.loads(context.message.payload)["order_id"]
+        await self.integration.run_async(self.run, name, context)
+
+    def _declare_receiver(self):
+        integration = self.integration
+        receiver = WebhookReceiver(integration.host, "mail", GitHub("secret"), **OPTIONS)
+
+        def handle(message, context):
+            self.run(message.id, context)
+
+        async def post_all():
+            signature = "sha256=" + hmac.digest(b"secret", b"{}", "sha256").hex()
+            for name in self.names:
+                headers = {"x-hub-signature-256": signature, "x-github-event": "push"}
+                headers["x-github-delivery"] = name
+                reply = await integration.in_request(receiver, headers, b"{}")
+                assert reply.status == 200
+
+        receiver.on("push")(self.handler(handle, awaited=integration.is_async))
+        return receiver.consumer, post_all
+
+    def observe(self, event):
+        if isinstance(event, events.DeadLettered | events.Committed | events.Duplicate):
+            self.errors[event.message.id] = getattr(event, "error", "")
+
+    async def check(self):
+        integration = self.integration
+        declared, store_messages = self.declare()
+        app, consumer = integration.bound(declared)
+        await store_messages()
+        async with app:
+            async with app.running_consumer(consumer.within(observers=[self.observe])):
+                await until(lambda: len(self.errors) == len(self.names), within=20)
+            await until(lambda: not integration.connections_in_use(), within=5)
+
+        rows = sorted(await asyncio.to_thread(integration.rows))
+        errors = list(filter(None, self.errors.values()))
+        assert self.inherited == []
+        assert len(rows) == len(set(rows)), rows
+        assert not {"raises", "leaves", "request"} & set(rows), rows
+        assert sum("uncommitted changes" in error for error in errors) == 1, errors
+        missing = [name for name in self.names if name.startswith("good") and name not in rows]
+        mistakes = 2 + self.has_transaction
+        # A batch handler that commits and fails takes the other messages of that call with it.
+        if self.path == "batch_handler" and len(errors) > mistakes:
+            assert all("It is not retried" in error for error in errors[2:]), errors
+            assert set(missing) <= {"good5"}
+        else:
+            assert (missing, len(errors)) == ([], mistakes), errors
