@@ -127,10 +127,11 @@ def test_durations_may_be_seconds_or_text():
 
 FORKING = """
 import asyncio, os, sys
-from sqlalchemy import text
+from sqlalchemy import create_engine, text
 from postroom import Message, Postroom
 
-app = Postroom.from_url(sys.argv[1], broker="memory:")
+engine = create_engine(sys.argv[1].replace("postgresql:", "postgresql+psycopg:"))
+app = Postroom.from_engine(engine, broker="memory:")
 
 async def migrate():
     async with app:

@@ -52,6 +52,8 @@ _CLIENTS = {
 """For a URL that names no client: the first of these that is installed."""
 _created: WeakSet[Engine] = WeakSet()
 _pooled: WeakSet[Engine] = WeakSet()
+_inherited_pools: list[object] = []
+"""Kept in a forked child: some clients end the parent's connection when they are collected."""
 
 
 class Database:
@@ -204,6 +206,7 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
 
 def _drop_inherited_connections() -> None:
     for engine in _pooled:
+        _inherited_pools.append(engine.pool)
         engine.dispose(close=False)
 
 
