@@ -120,7 +120,8 @@ class ForeignTests:
         ended = await self._consumed(broker, tmp_path, ids.native)
 
         for (name, odd), end in zip(ODD.items(), ended, strict=True):
-            lives = odd.known_as is not None or self.names_messages
+            has_id = odd.known_as is not None and odd.body != _MASSTRANSIT
+            lives = has_id or self.names_messages
             assert end.startswith("dead: ") is not lives, name
 
     @pytest.mark.parametrize(

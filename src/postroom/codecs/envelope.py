@@ -16,7 +16,6 @@ from postroom.codecs.foreign import (
     charset,
     media_type,
     plain_json,
-    sender_id,
 )
 from postroom.message import Message
 
@@ -36,13 +35,11 @@ _bytes = msgspec.json.Decoder(bytes).decode
 def received(message: Message, *, typed: bool) -> Message:
     """Return a foreign CloudEvent, in either mode, with its attributes as message fields.
 
-    Any other message is unchanged, except that one without an id gets its `sender_id`. The payload
-    of a `typed` message, which has a Postroom type from its sender, is never unwrapped. An envelope
-    that cannot be read as one event gets an empty id, because the transport's id is not the
-    event's; `flaw` returns the reason. Never raises.
+    Any other message is returned unchanged. The payload of a `typed` message, which has a Postroom
+    type from its sender, is never unwrapped. An envelope that cannot be read as one event gets an
+    empty id, because the transport's id is not the event's; `flaw` returns the reason. Never
+    raises.
     """
-    if not message.id and (message_id := sender_id(message)):
-        message = replace(message, id=message_id)
     if typed or (media := media_type(message.content_type)) not in {ENVELOPE, _BATCH}:
         # An envelope in another format may have its attributes in the headers too.
         return understood(message)

@@ -1,6 +1,7 @@
 """Turn JSON as other systems send it into plain UTF-8 JSON."""
 
 import codecs
+import json
 import re
 import zlib
 from collections.abc import Iterator
@@ -26,6 +27,8 @@ _KOMBU_ZLIB = "application/x-gzip"
 _REGISTRY_PREFIX = 5
 """Confluent's Schema Registry puts byte 0 and a schema id of four bytes before the payload."""
 _REGISTRY_JSON = re.compile(rb"\0.{4}\s*[{\[]", re.DOTALL)
+SERVICE_ID = "postroom-service-id"
+"""A header that repeats the id if the broker chose it, and the message also has a `sender_id`."""
 _BOMS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),
@@ -168,7 +171,7 @@ def envelope_types(message: Message) -> list[str]:
     """Return the types that MassTransit lists: in its envelope, or for raw JSON in a header."""
     if media_type(message.content_type) == _MASSTRANSIT:
         with suppress(KeyError, *JSON_ERRORS):
-            return _strings(_members(plain_json(message, MAX_DECOMPRESSED))["messageType"])
+            return _strings(_envelope_member(message, "messageType"))
     names = (name.strip() for name in _header(message, "mt-messagetype").split(";"))
     return [name for name in names if name]
 
@@ -179,11 +182,23 @@ def sender_id(message: Message) -> str:
     is_envelope = _MASSTRANSIT in map(media_type, content_types)
     if is_envelope:
         with suppress(KeyError, *JSON_ERRORS):
-            return _string(_members(plain_json(message, MAX_DECOMPRESSED))["messageId"])
+            return _string(_envelope_member(message, "messageId"))
     # From an unknown sender, a header with so common a name need not be unique.
     if is_envelope or _header(message, "mt-messagetype"):
         return _header(message, "messageid")
     return _header(message, "nservicebus.messageid")
+
+
+def _envelope_member(message: Message, name: str) -> bytes:
+    """Return a member's JSON. Raises KeyError or one of `JSON_ERRORS`."""
+    envelope = plain_json(message, MAX_DECOMPRESSED)
+    try:
+        return bytes(_members(envelope)[name])
+    except msgspec.DecodeError:
+        members = json.loads(envelope)  # which allows half a surrogate pair in another member
+        if not isinstance(members, dict):
+            raise
+        return json.dumps(members[name]).encode()
 
 
 def _takes_envelope(cls: Any) -> bool:

@@ -23,13 +23,14 @@ from postroom.consumer.failures import (
     retry_event,
     warning,
 )
+from postroom.consumer.former_ids import known_by_former_id
 from postroom.consumer.identity import id_error, stable_name, with_position
 from postroom.consumer.locks import LOCKED, LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.result import Failed, Locked, Result, Unavailable
 from postroom.consumer.versions import VersionGapError, VersionTracker
-from postroom.errors import BrokerError, DeliveryLost, NoTransaction, printable
+from postroom.errors import BrokerError, DeliveryLost, NoTransaction, StoreUnavailable, printable
 from postroom.outcome import Dead, Retry
 from postroom.retry import RetryAfter
 from postroom.store import Kept
@@ -52,6 +53,7 @@ class DeliveryProcessor:
         active: ActiveTasks,
         admission: Admission,
     ) -> None:
+        self._options = options
         self._consumer = options.name
         self._failures = options.failures
         self._broker_retries = options.mode == "broker"
@@ -85,6 +87,11 @@ class DeliveryProcessor:
         that must be handled alone.
         """
         messages = [one.message if self._may_share_batch(one) else None for one in deliveries]
+        try:
+            for index in await known_by_former_id(self._options, self._database, deliveries):
+                messages[index] = None
+        except StoreUnavailable:
+            return 0  # the single-message path reports the error
         suspects = {i: one.message.id for i, one in enumerate(deliveries) if one.redelivered}
         with self._acks.subscription.ending_on_error():
             try:
@@ -112,9 +119,17 @@ class DeliveryProcessor:
             attempt = self._failed_attempts.get(message.id, 0) + 1
         if (missing_id := id_error(delivery)) is not None:
             return await self._failed(delivery, missing_id, attempt)
+        if (result := await self._skip_if_known(delivery)) is not None:
+            return result
         if self._is_copy(message):
             # Handling it now would bypass its row's backoff, or revive it out of order if dead.
             return await self._leave_to_inbox(delivery, attempt)
+        return await self._attempt(delivery, attempt, may_wait=may_wait)
+
+    async def _attempt(
+        self, delivery: Delivery, attempt: int, *, may_wait: bool
+    ) -> Result | Locked:
+        message = delivery.message
         outcome = await self._attempts.attempt(
             message,
             attempt,
@@ -138,6 +153,17 @@ class DeliveryProcessor:
                 return outcome
             case _:
                 assert_never(outcome)
+
+    async def _skip_if_known(self, delivery: Delivery) -> Result | None:
+        """Acknowledge a delivery that the inbox has under its former id; None if it is new."""
+        try:
+            if not await known_by_former_id(self._options, self._database, [delivery]):
+                return None
+        except StoreUnavailable as error:
+            return await self._requeue(delivery, error.reason)
+        self._emit(events.Duplicate(consumer=self._consumer, message=delivery.message))
+        await self._acks.ack(delivery)
+        return Result.DUPLICATE
 
     async def _store_batch(self, deliveries: Sequence[Delivery]) -> bool:
         """Store a batch with locked rows, to save a lock timeout per part; False if it cannot."""
@@ -333,9 +359,11 @@ class StoreFirstWriter:
 
     async def _store(self, deliveries: Sequence[Delivery]) -> None:
         acks, first = self._acks, deliveries[0]
+        known = await known_by_former_id(self._options, self._database, deliveries)
+        new = [delivery for index, delivery in enumerate(deliveries) if index not in known]
         try:
-            rows = [stored_row(self._options, delivery) for delivery in deliveries]
-            await self._database.store_messages(rows)
+            if rows := [stored_row(self._options, delivery) for delivery in new]:
+                await self._database.store_messages(rows)
         except Exception as error:
             if outage(error) is not None:
                 raise

@@ -14,8 +14,9 @@ from postroom.codecs import (
     MAX_TYPE_BYTES,
     flaw,
 )
+from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.errors import Undecodable, printable
-from postroom.ids import Ids, every_delivery
+from postroom.ids import Ids, every_delivery, own
 from postroom.message import Message, new_id
 
 _POSITION = "postroom-broker-position"
@@ -38,6 +39,15 @@ class IdResolver:
     def __call__(self, delivery: Delivery) -> Delivery:
         """Return the delivery with an id, and with fields that fit in a row."""
         message = delivery.message
+        has_own_id = bool(message.id)
+        if SERVICE_ID in message.headers:
+            headers = dict(message.headers)
+            has_own_id = headers.pop(SERVICE_ID) != message.id
+            message = message.with_headers(headers)
+            delivery = IdentifiedDelivery(delivery, message)
+        # Only the default rule: the inbox holds the ids that a configured one has given so far.
+        if not has_own_id and self._ids is own and (identified := _with_sender_id(delivery)):
+            return identified
         found, problem = self._id(delivery)
         stored = fit_to_row(message, found)
         if stored is message and problem is None and self._requeued is None:
@@ -65,6 +75,20 @@ class IdResolver:
         return delivery.native_id or str(new_id()), printable(problem)
 
 
+def _with_sender_id(delivery: Delivery) -> Delivery | None:
+    """Return the delivery under the id from MassTransit or NServiceBus; None without one."""
+    message = delivery.message
+    message_id = sender_id(message)
+    if not message_id or flaw(message):
+        return None
+    identified = IdentifiedDelivery(delivery, fit_to_row(message, message_id))
+    # A rewind, or a second copy from SNS, is not reported as a redelivery.
+    is_new = message.id == delivery.native_id and not delivery.redelivered
+    if not is_new and (broker_id := message.id or delivery.native_id):
+        identified.former_id = _fit_text(broker_id, _MAX_ID_BYTES)
+    return identified
+
+
 class IdentifiedDelivery:
     """A delivery whose message has been assigned its inbox id."""
 
@@ -73,13 +97,15 @@ class IdentifiedDelivery:
         delivery: Delivery,
         message: Message,
         *,
-        problem: str | None,
-        requeued: "_RequeuedIds | None",
+        problem: str | None = None,
+        requeued: "_RequeuedIds | None" = None,
     ) -> None:
         """Wrap `delivery`, which still does the acknowledging."""
         self.message = message
         self.problem = problem
         """Why the message must not be handled; None if it has a usable id."""
+        self.former_id: str | None = None
+        """The broker's id, under which Postroom up to 0.3.0 may have handled or stored it."""
         self._delivery = delivery
         self._requeued = requeued
 

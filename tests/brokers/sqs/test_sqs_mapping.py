@@ -124,26 +124,3 @@ def test_a_damaged_message_is_kept_without_an_id(encoding):
     received = decode(body, text_attributes(attributes))
 
     assert (received.id, received.payload, received.headers) == ("", body.encode(), attributes)
-
-
-MASSTRANSIT = {"Content-Type": "application/vnd.masstransit+json"}
-
-
-@pytest.mark.parametrize(
-    ("body", "attributes", "expected"),
-    [
-        ('{"messageId": "7", "message": {}}', MASSTRANSIT, "7"),
-        ("{}", {"MT-MessageType": "urn:message:Shop:Paid", "MessageId": "7"}, "7"),
-        ("{}", {"NServiceBus.MessageId": "7"}, "7"),
-        ('{"messageId": "7"}', {**MASSTRANSIT, "postroom-id": "8"}, "8"),
-        ('{"messageId": null}', MASSTRANSIT, None),
-        ("[", MASSTRANSIT, None),
-        ('{"messageId": "7"}', {"MessageId": "7"}, None),
-    ],
-)
-def test_the_id_of_a_known_sender_replaces_that_of_the_service(body, attributes, expected):
-    in_envelope = {name: {"Type": "String", "Value": text} for name, text in attributes.items()}
-    notification = {**ENVELOPE, "Message": body, "MessageAttributes": in_envelope}
-
-    assert decode(body, text_attributes(attributes)).id == (expected or "sqs-1")
-    assert decode(json.dumps(notification)).id == (expected or "sns-1")

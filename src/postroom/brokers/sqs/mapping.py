@@ -8,7 +8,7 @@ import re
 import zlib
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Literal
 
 import msgspec
@@ -20,7 +20,7 @@ from postroom.brokers.mapping import INT64, decode_text, invalid_unicode, sender
 from postroom.brokers.sqs.client import Fields
 from postroom.brokers.sqs.names import FIFO, Source
 from postroom.codecs import received
-from postroom.codecs.foreign import sender_id
+from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, REPLAY, Message
 
@@ -275,9 +275,9 @@ def _foreign_message(
         payload=body.encode(),
         headers=headers or NO_HEADERS,
     )
-    if "postroom-id" not in attributes:
-        # The service's id differs each time that the sender retries.
-        message = replace(message, id=sender_id(message) or message_id)
+    if "postroom-id" not in attributes and sender_id(message):
+        # In a header, so that a replayed dead letter still has it.
+        message = message.with_headers({**headers, SERVICE_ID: message_id})
     return received(message, typed=TYPE in attributes)
 
 

@@ -1,0 +1,44 @@
+"""Find deliveries that the inbox knows under the broker's id instead of the sender's."""
+
+from collections.abc import Sequence
+
+from postroom.broker import Delivery
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.executor import HandlerTransaction, run_and_roll_back
+from postroom.consumer.failures import reason_without_sql
+from postroom.consumer.identity import IdentifiedDelivery
+from postroom.consumer.options import ConsumerOptions
+from postroom.errors import StoreUnavailable
+from postroom.message import Message
+
+
+async def known_by_former_id(
+    options: ConsumerOptions, database: ConsumerDatabase, deliveries: Sequence[Delivery]
+) -> list[int]:
+    """Return the indexes of those that were handled or stored. Raises StoreUnavailable."""
+    former_ids = {
+        index: delivery.former_id
+        for index, delivery in enumerate(deliveries)
+        if isinstance(delivery, IdentifiedDelivery) and delivery.former_id
+    }
+    if not former_ids:
+        return []
+
+    # A consumer's store may offer only writes, so the lookup writes and rolls back.
+    async def is_known(transaction: HandlerTransaction, former_id: str) -> bool:
+        probe = Message(id=former_id, type="postroom.probe", payload=b"{}")
+        if options.mode != "broker" and not await database.inbox.keep(transaction.joined, probe):
+            return True
+        return not await transaction.joined.run(options.store.mark(options.name, former_id))
+
+    async def look_up(transaction: HandlerTransaction) -> set[str]:
+        in_lock_order = sorted(set(former_ids.values()))
+        return {former_id for former_id in in_lock_order if await is_known(transaction, former_id)}
+
+    try:
+        async with database.own_connection:
+            known_ids = await run_and_roll_back(database.executor, look_up)
+    except Exception as error:
+        database.note_failure(error)
+        raise StoreUnavailable(f"cannot read the inbox: {reason_without_sql(error)}") from error
+    return [index for index, former_id in former_ids.items() if former_id in known_ids]
