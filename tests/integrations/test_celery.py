@@ -19,6 +19,7 @@ from postroom.integrations.celery import CeleryOutbox
 from postroom.integrations.flask import FlaskPostroom
 from postroom.testing.harness import Harness
 from tests.integrations.conftest import OrderPlaced
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.filterwarnings(r"ignore:\s*The 'priority' task attribute")
 VALUES = [datetime(2030, 1, 2, tzinfo=UTC), uuid4(), Decimal("1.10"), b"\xff\0", "é"]
@@ -239,3 +240,88 @@ def test_a_task_that_kombu_would_drop_fails(app, tasks, ship, kind, monkeypatch)
 
     with pytest.raises(RefusedForNow, match=name):
         send(app, tasks, ship.s(1), queue=queue, exchange=name, routing_key="us")
+
+
+@pytest.fixture
+def rebuild(celery, monkeypatch):
+    """A task that is skipped while it is locked."""
+    monkeypatch.setattr("postroom.integrations.celery.skips._COMMIT_SECONDS", 0)
+
+    class Once(Task):
+        holder, returns_holder = None, True
+
+        def apply_async(self, *args, **options):
+            if self.holder is not None:
+                return self.holder if self.returns_holder else None
+            self.holder = super().apply_async(*args, **options)
+            return self.holder
+
+    @celery.task(base=Once, shared=False, lazy=False)
+    def rebuild(order):
+        pass
+
+    return rebuild
+
+
+@pytest.mark.parametrize("returns_holder", [False, True])
+@pytest.mark.parametrize("options", [{}, {"task_id": "chosen"}])
+def test_a_skipped_task_replaces_a_rolled_back_one(
+    app, tasks, celery, rebuild, returns_holder, options
+):
+    rebuild.returns_holder = returns_holder
+    with suppress(KeyError), app.begin() as session:
+        holder_id = tasks.send(session, rebuild.s(1), **options)
+        raise KeyError
+
+    for _ in range(2):
+        send(app, tasks, rebuild.s(1))
+
+    assert [message.headers["id"] for message in received(celery)] == [holder_id]
+
+
+def test_another_process_replaces_it_with_the_committed_arguments(app, tasks, celery, rebuild):
+    CeleryOutbox(app, celery, name="other").message(rebuild.s("rolled back"))
+
+    send(app, tasks, rebuild.s("committed"))
+
+    assert [message.payload[0] for message in received(celery)] == [["committed"]]
+
+
+def test_a_lock_from_a_direct_call_is_respected(app, tasks, celery, rebuild, caplog):
+    direct = rebuild.delay(1)
+
+    send(app, tasks, rebuild.s(1))
+
+    assert [message.headers["id"] for message in received(celery)] == [direct.id]
+    assert "an unknown call" in caplog.text
+
+
+def test_a_second_override_is_not_bypassed(app, tasks, celery, rebuild):
+    class WithTenant(type(rebuild)):
+        def apply_async(self, *args, **options):
+            return super().apply_async(*args, headers={"tenant": "acme"}, **options)
+
+    @celery.task(base=WithTenant, shared=False)
+    def task():
+        pass
+
+    tasks.message(task.s())
+
+    with pytest.raises(Undecodable, match="release the task class's lock"):
+        send(app, tasks, task.s())
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("is_committed", [False, True])
+async def test_restarted_senders_send_a_locked_task_once(simple, celery, rebuild, is_committed):
+    for commits in (is_committed, True, True):
+        app = Postroom.from_engine(simple.engine(poolclass=NullPool), broker="memory:")
+        tasks = CeleryOutbox(app, celery)
+        with suppress(KeyError), app.begin() as session:
+            tasks.send(session, rebuild.s(1))
+            if not commits:
+                raise KeyError
+        async with app, app.running_consumer(tasks.consumer):
+            await until(lambda: not simple.rows("state"))
+
+    assert len(received(celery)) == 1

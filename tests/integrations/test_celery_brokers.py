@@ -22,6 +22,7 @@ from sqlalchemy import NullPool
 from postroom import Postroom
 from postroom.errors import RefusedForNow
 from postroom.integrations.celery import CeleryOutbox
+from postroom.lab.servers import redis as redis_server
 from postroom.lab.servers.proxy import Proxy
 from postroom.lab.servers.rabbitmq import RabbitmqServer, installed
 from tests.docs.test_docs import environment
@@ -325,3 +326,29 @@ def test_a_task_that_kafka_refuses_fails(server, simple):
         send_and_drain(app, tasks, celery.signature("ship", ["x"]), queue=topic)
         with pytest.raises(RefusedForNow, match="too large"):
             send_and_drain(app, tasks, celery.signature("ship", ["x" * 9000]), queue=topic)
+
+
+@pytest.fixture
+def own_redis():
+    if not (programs := redis_server.installed()):
+        missing("Redis")
+    server = redis_server.RedisServer(next(iter(programs.values())))
+    server.start()
+    yield server
+    server.remove()
+
+
+@pytest.mark.parametrize("kind", ["direct", "topic"])
+async def test_a_task_arrives_after_redis_restarts_without_data(own_redis, simple, tmp_path, kind):
+    queue = Queue("orders", Exchange("shop", kind), "eu")
+    route = {"queue": queue, "exchange": "shop", "routing_key": "eu"}
+    with shop_on(own_redis.url, tmp_path) as shop:
+        send(shop, 1, **route)
+        await settle(shop, simple)
+        own_redis.kill()
+        own_redis.start()
+
+        second = send(shop, 2, **route)
+        await settle(shop, simple)
+
+        assert take(shop, "orders") == [second]

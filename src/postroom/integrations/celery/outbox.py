@@ -2,7 +2,7 @@
 
 import struct
 from datetime import UTC, datetime, timedelta
-from typing import Any, Unpack
+from typing import Any, Unpack, cast
 
 from amqp.exceptions import AMQPError
 from celery import Celery
@@ -26,8 +26,10 @@ from postroom.errors import (
 )
 from postroom.integrations.celery.publisher import Publisher
 from postroom.integrations.celery.recording import record
+from postroom.integrations.celery.skips import LockHolders, Replacements
 from postroom.message import Message, new_id_text
 from postroom.route import local_type
+from postroom.store import Store
 
 _CONNECTION_OPTIONS = ("connection", "producer", "publisher")
 _INVALID_CALL = (
@@ -68,6 +70,8 @@ class CeleryOutbox:
         check_span("socket_timeout", timeout, least=timedelta(milliseconds=1))
         self._app, self._celery = app, celery
         self._publisher = Publisher(celery, timeout)
+        self._holders = LockHolders()
+        self._replacements = Replacements()
         self._type = local_type(name, "task")
         options["errors"] = {BrokerUnavailable: "pause", **options.get("errors", {})}
         options["broker"] = None
@@ -89,7 +93,7 @@ class CeleryOutbox:
 
         The options are those of `apply_async`. Raises InvalidMessage for a task that cannot be
         sent, with Celery's error as the cause. If the task's `apply_async` skips it, the message
-        publishes nothing.
+        publishes nothing, unless the call that it duplicates was rolled back.
         """
         self._require_own_task(signature)
         options = signature.options | options
@@ -98,6 +102,7 @@ class CeleryOutbox:
         options["task_id"] = str(options.get("task_id") or message_id)
         if any(options.get(name) for name in _CONNECTION_OPTIONS):
             raise InvalidMessage("the outbox has its own connections: omit connection and producer")
+        key = None
         try:
             deliver_at = self._due(options.pop("countdown", None), options.pop("eta", None))
             signature = Signature(dict(signature, options=options), app=self._celery)
@@ -106,15 +111,21 @@ class CeleryOutbox:
             else:
                 recording = record(signature)
                 payload = json.dumps({"publish": recording.publications})
-                if not recording.publications:
-                    deliver_at = None
-                    options["task_id"] = str(recording.duplicate_of or options["task_id"])
+                if recording.publications:
+                    self._holders.note(signature, message_id)
+                else:
+                    skip = self._holders.skip(signature, recording.duplicate_of)
+                    payload = json.dumps({"publish": [], "skip": skip})
+                    if skip and skip["publications"]:
+                        key = skip["holder_id"]  # so that only one call replaces the holder
+                    options["task_id"] = recording.duplicate_of or options["task_id"]
         except _INVALID_CALL as error:
             reason = error.reason if isinstance(error, PostroomError) else error
             raise InvalidMessage(f"task {signature.task} cannot be sent: {reason}") from error
         return Message(
             type=self._type,
             id=message_id,
+            key=key,
             payload=payload.encode(),
             headers={"task": signature.task, "task-id": options["task_id"]},
             deliver_at=deliver_at,
@@ -156,10 +167,20 @@ class CeleryOutbox:
 
     async def _publish_in_thread(self, message: Message, context: AsyncCallContext) -> None:
         """Async, because the application's middleware may be."""
-        await context.run_sync(self._publish, message)
-
-    def _publish(self, message: Message) -> None:
         stored = json.loads(message.payload)
+        if not stored.get("skip"):
+            self._replacements.note(message)
+            await context.run_sync(self._publish, stored)
+        elif task := await self._replacements.of(message, stored["skip"], self._store()):
+            await context.put(task)
+
+    def _store(self) -> Store:
+        """Flask gives the consumer its database later."""
+        handlers = self.consumer.handlers
+        bound = (consumer for consumer in self._app.consumers if consumer.handlers is handlers)
+        return cast("Store", next(bound, self.consumer).store)
+
+    def _publish(self, stored: dict[str, Any]) -> None:
         if "eager" in stored:
             signature = self._deserialize(*stored["eager"])
             if self._celery.conf.task_always_eager:

@@ -5,13 +5,14 @@ the sender needs neither the task's code nor a deserializer.
 """
 
 import gc
-import logging
 import time
 import weakref
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, NamedTuple, TypedDict
 
 from amqp.serialization import dumps as amqp_dumps
+from celery import Task
 from celery.signals import before_task_publish
 from kombu import Exchange, Queue, binding, compression, serialization
 
@@ -22,7 +23,6 @@ _MAX_AMQP_HEADERS = 120_000
 """RabbitMQ closes the connection if the properties exceed one frame, by default 128 KiB."""
 _published: ContextVar[list[str]] = ContextVar("postroom_celery_published")
 """The names of the tasks that Celery publishes during a recording, through any producer."""
-_log = logging.getLogger(__name__)
 
 
 class Publication(TypedDict):
@@ -44,9 +44,13 @@ class Recording(NamedTuple):
     """The task id that was returned for a skipped task."""
 
 
-def record(signature: Any) -> Recording:
+def record(signature: Any, *, overrides: bool = True) -> Recording:
     """Call the task's `apply_async`. Raises InvalidMessage if that bypasses the outbox."""
     app = signature.app
+    apply_async = signature.apply_async
+    if not overrides:
+        arguments = signature.type, signature.args, signature.kwargs
+        apply_async = partial(Task.apply_async, *arguments, **signature.options)
     known_queues = [*app.amqp.queues.values(), signature.options.get("queue")]
     published: list[str] = []
     with app.connection_for_write() as connection:  # it never connects
@@ -54,7 +58,7 @@ def record(signature: Any) -> Recording:
         token = _published.set(published)
         try:
             # Without ignore_result, Celery would subscribe at the result backend now.
-            result = signature.apply_async(producer=producer, ignore_result=True)
+            result = apply_async(producer=producer, ignore_result=True)
         finally:
             _published.reset(token)
     if producer.publications:
@@ -73,8 +77,8 @@ def record(signature: Any) -> Recording:
             "its apply_async did not publish through the given `producer`; an override must call "
             "super().apply_async at once, with all options"
         )
-    _log.info("task %s was skipped by its apply_async", signature.task)
-    return Recording([], getattr(result, "id", None))
+    task_id = getattr(result, "id", None)
+    return Recording([], str(task_id) if task_id else None)
 
 
 def _note_publish(sender: str, **_: object) -> None:

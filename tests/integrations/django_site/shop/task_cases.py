@@ -16,6 +16,7 @@ from django.utils import timezone
 
 from postroom import Backoff, RetryPolicy
 from postroom.errors import InvalidMessage, NoTransaction, UnknownType
+from postroom.integrations.django.celery import OutboxTask
 from postroom.integrations.django.tables import outbox_entries
 from postroom.integrations.django.tasks import signals
 from postroom.integrations.django.testing import deliver, outbox_messages
@@ -147,6 +148,33 @@ class Running(TransactionTestCase):
         with jobs.celery.connection() as connection, connection.SimpleQueue("celery") as queue:
             received = [queue.get_nowait().headers["id"] for _ in range(queue.qsize())]
         assert sorted(received) == sorted(sent)
+
+    @tag("soak")
+    def test_a_celery_task_that_skips_duplicates_is_sent_once(self):
+        locks = {}
+
+        class Once(OutboxTask):
+            def apply_async(self, args, kwargs, **options):
+                if args[0] not in locks:
+                    locks[args[0]] = super().apply_async(args, kwargs, **options)
+                return locks[args[0]]
+
+        @jobs.celery.task(base=Once, queue="once", shared=False)
+        def rebuild(order):
+            pass
+
+        with suppress(KeyError), transaction.atomic():
+            rebuild.delay_on_commit("a")
+            raise KeyError
+        with transaction.atomic():
+            jobs.bill.enqueue("a")
+            sent = {rebuild.delay_on_commit(order) for order in "aaabb"}
+
+        run()
+
+        with jobs.celery.connection() as connection, connection.SimpleQueue("once") as queue:
+            received = [queue.get_nowait().headers["id"] for _ in range(queue.qsize())]
+        assert (sorted(received), len(sent), invoices()) == (sorted(sent), 2, ["a1"])
 
     def test_a_failing_task_becomes_a_dead_letter(self):
         jobs.bill.enqueue("a", fail=True)
