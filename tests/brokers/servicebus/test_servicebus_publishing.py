@@ -383,3 +383,31 @@ async def test_a_batch_that_costs_more_than_a_seconds_credits_is_halved():
             assert bus.counters().throttled
     finally:
         server.remove()
+
+
+@soak
+@pytest.mark.parametrize("is_alone", [False, True])
+async def test_an_entity_that_refuses_the_credentials_waits_alone(bus, is_alone):
+    bus.create()
+    foreign, policy = bus.create("-foreign"), POLICIES["send"]
+
+    class OfOneEntity:
+        def get_token(self, *_scopes):
+            audience, expiry = f"sb://127.0.0.1/{bus.topic}", int(time.time()) + 3600
+            return AccessToken(
+                generate_sas_token(audience, policy.name, policy.key, expiry), expiry
+            )
+
+    url = f"servicebus://127.0.0.1:{bus.port}?emulator=true"
+    if is_alone:
+        url += f"&entity={bus.topic}"
+    broker = await bus.broker(url=url, credential=OfOneEntity())
+    messages = [bus.message("k1", "k", topic=foreign), bus.message("k2", "k")]
+    others = [] if is_alone else [bus.message("other")]
+
+    refusal, successor, *_ = await broker.publish([*messages, *others], timeout=TIMEOUT)
+
+    assert (type(refusal), type(successor)) == (RefusedForNow, NotAttempted)
+    assert not refusal.count_attempt
+    assert bus.arrived() == [message.id for message in others]
+    await broker.ping()

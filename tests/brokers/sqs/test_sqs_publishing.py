@@ -326,3 +326,32 @@ async def test_a_raised_topic_limit_applies_to_what_fits_in_the_queues(sns, cloc
     assert await attempt(broker, plain) == [RefusedForGood]
     problems = await broker.check_subscription("billing", ["orders"], repair=True)
     assert any("takes 262144 bytes" in problem.problem for problem in problems)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("reply", [("RequestThrottled", 403), ("InternalError", 500)])
+@pytest.mark.parametrize("service", ["sqs", "sns"])
+async def test_a_destination_that_stays_busy_waits_alone(sqs, sns, service, reply):
+    account, action = (sqs, SEND) if service == "sqs" else (sns, "PublishBatch")
+    lookup = "GetQueueUrl" if service == "sqs" else "ListSubscriptionsByTopic"
+    broker = await account.broker("billing", topics=["orders", "busy"], max_requests=1)
+    messages = [message("k1", "k", topic="busy"), message("k2", "k"), message("other")]
+
+    def refuse_busy(request):
+        return error(*reply)(request) if "busy" in str(request) else None
+
+    account.before[action] = refuse_busy
+    for _ in range(3):
+        assert (await attempt(broker, *messages))[0] is BrokerUnavailable
+
+    refusal, successor, other = await broker.publish(messages, timeout=TIMEOUT)
+    assert (type(refusal), type(successor), other) == (RefusedForNow, NotAttempted, None)
+    assert not refusal.count_attempt
+
+    account.before[lookup] = error("ServiceUnavailable", 503)
+    assert await attempt(broker, messages[0]) == [BrokerUnavailable]
+
+    account.before.clear()
+    await publish(broker, *messages)
+    account.before[action] = refuse_busy
+    assert await attempt(broker, messages[0]) == [BrokerUnavailable]

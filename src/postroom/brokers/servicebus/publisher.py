@@ -167,7 +167,8 @@ class Publisher:
         try:
             await self._assign_partitions(topic, messages, call)
             await self._send_all(topic, messages, call, _Batching.ANY)
-        except BrokerError as error:
+        except BrokerError as failure:
+            error = await self._refusal_of_entity(failure, topic, call) or failure
             if isinstance(error, RefusedForNow):
                 for one in messages:
                     if call.sendable(one) is not None:
@@ -176,6 +177,31 @@ class Publisher:
                 # Only the batch in flight has an unknown outcome, and it is already finished.
                 unknown = isinstance(error, OutcomeUnknown)
                 call.finish(messages, BrokerUnavailable(error.reason) if unknown else error)
+
+    async def _refusal_of_entity(
+        self, failure: BrokerError, topic: str, call: _Call
+    ) -> RefusedForNow | None:
+        """Return a refusal if this entity refuses credentials that another one accepts."""
+        cause = failure.__cause__
+        if not isinstance(failure, BrokerUnavailable):
+            return None
+        if not isinstance(cause, ServiceBusAuthenticationError):
+            return None
+        candidates = [name for name, (sender, _) in self._senders.items() if not sender.closed]
+        other = next((name for name in (*candidates, self._probe) if name != topic), _PROBE)
+        link = self._namespace.sender(other)
+        try:
+            async with asyncio.timeout(call.remaining / 2):
+                await link.open()
+        except Exception as error:  # noqa: BLE001 - the SDK does not wrap all of its errors
+            if not errors.is_missing(error):
+                return None
+        finally:
+            link.close()
+        refusal = RefusedForNow(failure.reason, count_attempt=False)
+        self._refused[topic] = _now(), refusal
+        self._probe, self._ping_result = other, (_now(), None)
+        return refusal
 
     async def _assign_partitions(
         self, topic: str, messages: Sequence[Outgoing], call: _Call

@@ -5,7 +5,7 @@ therefore has only one message in flight.
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
@@ -28,6 +28,9 @@ from postroom.message import Message
 
 _PROBE = "postroom-ping"
 """A name that need not exist: "not found" shows that the service accepts the credentials."""
+_LASTING = 3
+"""After so many calls in a row with only busy replies, a queue or topic may wait by itself."""
+_BUSY = (errors.Throttled, errors.ServerError)
 
 Batch = dict[int, Encoded]
 """Messages of one topic, by their positions in the call."""
@@ -44,6 +47,11 @@ class _Call:
         """For each key, the messages that wait for an earlier one."""
         self.in_flight: set[int] = set()
         self.lookups: dict[str, asyncio.Task[str | BrokerError]] = {}
+        self.busy: set[str] = set()
+        """The topics that were throttled or had a server error."""
+        self.confirmed: set[str] = set()
+        self.isolated: set[str] = set()
+        """The topics whose busy replies are no outage."""
         self.outage: BrokerError | None = None
         self.answered = False
         self.ended = asyncio.Event()
@@ -78,6 +86,8 @@ class _Call:
     def record(self, position: int, result: BrokerError | None) -> None:
         self.answered = True
         self._results.record(position, result)
+        if result is None:
+            self.confirmed.add(self._messages[position].topic)
         if isinstance(result, BrokerUnavailable | OutcomeUnknown):
             self.outage = result
         elif result is None and (waiting := self.successors.get(self._messages[position].key)):
@@ -106,6 +116,7 @@ class Publisher:
         self._max_requests = max_requests
         self._requests = asyncio.Semaphore(max_requests)
         self._calls: set[_Call] = set()
+        self._busy_calls = Counter[str]()
         self.topics = Topics(client)
         self._uses_sns = False
 
@@ -135,6 +146,9 @@ class Publisher:
         finally:
             self._calls.remove(call)
             call.ended.set()
+        self._busy_calls.update(call.busy)
+        for topic in call.confirmed | (call.lookups.keys() - call.busy):
+            del self._busy_calls[topic]
         return call.results(f"{self._client.options.address.place} did not answer in time")
 
     async def _send_all(self, call: _Call, *, last_start: float) -> None:
@@ -145,7 +159,7 @@ class Publisher:
                 if may_start and (ready := call.next_batch()):
                     topic, batch = ready
                     if topic not in call.lookups:
-                        call.lookups[topic] = group.create_task(self._look_up(topic))
+                        call.lookups[topic] = group.create_task(self._look_up(call, topic))
                     running.add(group.create_task(self._send(call, topic, batch)))
                 elif running:
                     _, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
@@ -162,23 +176,26 @@ class Publisher:
             return
         async with self._requests:
             call.in_flight.update(batch)
-            results = await self._request(topic, target, [item.fields for item in batch.values()])
+            entries = [item.fields for item in batch.values()]
+            results = await self._request(call, topic, target, entries)
             call.in_flight.difference_update(batch)
         refused = []
         for position, error in zip(batch, results, strict=True):
             if isinstance(error, errors.InvalidRequest) and len(batch) > 1:
                 refused.append(position)
             else:
-                call.record(position, error and self._result(error, topic))
+                call.record(position, error and self._result(call, error, topic))
         # The service may refuse a whole batch for one entry, or for its total size.
         for position in refused:
             await self._send(call, topic, {position: batch[position]})
 
     async def _request(
-        self, topic: str, target: str, entries: Sequence[Fields]
+        self, call: _Call, topic: str, target: str, entries: Sequence[Fields]
     ) -> list[BrokerUnavailable | None]:
+        send = self._client.call_batch
         # Only throttling proves that nothing was sent, which an at-most-once route depends on.
-        send, retry = self._client.call_batch, (errors.Throttled,)
+        # Retries for an isolated topic would delay the others.
+        retry = () if topic in call.isolated else (errors.Throttled,)
         if self._names.is_queue(topic):
             return await send("sqs:SendMessageBatch", entries, retry=retry, QueueUrl=target)
         entries = [
@@ -187,9 +204,12 @@ class Publisher:
         ]
         return await send("sns:PublishBatch", entries, retry=retry, TopicArn=target)
 
-    async def _look_up(self, topic: str) -> str | BrokerError:
+    async def _look_up(self, call: _Call, topic: str) -> str | BrokerError:
         """Return the queue's URL, the topic's ARN, or the result of all of its messages."""
         try:
+            if self._busy_calls[topic] >= _LASTING:
+                await self.ping()  # if this fails too, it is an outage
+                call.isolated.add(topic)
             if self._names.is_queue(topic):
                 self._uses_sns = False
                 return await self._client.queue_url(self._names.queue(topic))
@@ -197,8 +217,8 @@ class Publisher:
             arn = await self._client.topic_arn(name)
             self._uses_sns = True
             return await self.topics.check_subscribers(name) or arn
-        except (errors.NotFound, errors.AccessDenied) as error:
-            return self._result(error, topic)
+        except (errors.NotFound, errors.AccessDenied, *_BUSY) as error:
+            return self._result(call, error, topic)
         except BrokerUnavailable as error:
             return BrokerUnavailable(error.reason)
 
@@ -210,7 +230,11 @@ class Publisher:
         except BrokerUnavailable as error:
             return RefusedForNow(error.reason, count_attempt=False)
 
-    def _result(self, error: BrokerUnavailable, topic: str) -> BrokerError:
+    def _result(self, call: _Call, error: BrokerUnavailable, topic: str) -> BrokerError:
+        if isinstance(error, _BUSY):
+            call.busy.add(topic)
+            if topic in call.isolated:
+                error = errors.DestinationUnusable(error.reason)
         match error:
             case errors.NotFound() if self._names.is_queue(topic):
                 # Never `no_subscribers`: SQS says the same of a queue that may not be accessed.
