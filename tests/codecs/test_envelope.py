@@ -101,7 +101,9 @@ def test_the_payload_is_the_data_as_it_was_written(
         (envelope(datacontenttype="text/plain", data={}), "Expected `str`"),
         (envelope(datacontenttype="text/plain; charset=x-none", data="a"), "x-none"),
         (envelope(datacontenttype="text/plain; charset=ascii", data="ä"), "ascii"),
-        (envelope(subject="a").replace(b'"a"', b'"\\ud800"'), "truncated"),
+        (envelope(id="\ud800"), "id has half a surrogate pair"),
+        (envelope(id=["\ud800"]), "id has half a surrogate pair"),
+        (envelope(source="/\udc00"), "source has half a surrogate pair"),
         (envelope(subject="a").replace(b'"a"', b'"\xff"'), "UTF-8"),
     ],
 )
@@ -142,3 +144,18 @@ def test_on_nats_an_envelope_needs_no_header() -> None:
         b"orders", b"NATS/1.0\r\nContent-Type: application/json\r\n\r\n", b"{}"
     )
     assert plain.message.content_type == "application/json"
+
+
+@pytest.mark.parametrize(
+    ("content_type", "payload"),
+    [("application/json", rb'"a\ufffd"'), ("text/plain", "a\ufffd".encode())],
+)
+def test_half_a_surrogate_pair_outside_the_id_is_replaced(content_type, payload):
+    name = "\ufffd\U0001f600"
+
+    event = arrived(
+        envelope(id=name, subject="\ud83d", data="a\ud83d", datacontenttype=content_type)
+    )
+
+    assert (event.id, event.payload) == (f"/mycontext {name}", payload)
+    assert event.headers["ce-subject"] == "\ufffd"

@@ -3,11 +3,14 @@
 The result is the same message as in binary mode, where the attributes are headers.
 """
 
+import json
+import re
 from dataclasses import replace
 
 import msgspec
 
 from postroom._internal.cloudevents import understood
+from postroom.codecs.decoding import without_lone_surrogates
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     CHARSET,
@@ -25,6 +28,7 @@ _BATCH = "application/cloudevents-batch+json"
 
 _REQUIRED = ("specversion", "id", "source", "type")
 _VERSION = "1."
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
 _NULL = b"null"
 _OF_ENVELOPE = {"content-type", CONTENT_ENCODING}
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
@@ -74,7 +78,8 @@ def _unwrap(message: Message, media: str) -> Message:
         raise _InvalidEnvelopeError(
             "CloudEvents batches are not supported; send each event separately"
         )
-    envelope = plain_json(message, MAX_DECOMPRESSED)
+    original = plain_json(message, MAX_DECOMPRESSED)
+    envelope = without_lone_surrogates(original)
     members = {name: bytes(value) for name, value in _members(envelope).items()}
     encoded, data = members.pop("data_base64", _NULL), members.pop("data", None)
     attributes = {name: _attribute(value) for name, value in members.items() if value != _NULL}
@@ -84,6 +89,8 @@ def _unwrap(message: Message, media: str) -> Message:
         raise _InvalidEnvelopeError(
             f"a CloudEvent of version {attributes['specversion']:.20}, not 1.0"
         )
+    if envelope != original:
+        _require_valid_identity(original)
     content_type = attributes.pop("datacontenttype", "") or "application/json"
     beside = {
         name: text for name, text in message.headers.items() if name.lower() not in _OF_ENVELOPE
@@ -94,6 +101,16 @@ def _unwrap(message: Message, media: str) -> Message:
         content_type=content_type,
         headers={**beside, **{f"ce-{name}": text for name, text in attributes.items()}},
     )
+
+
+def _require_valid_identity(envelope: bytes) -> None:
+    """Refuse half a surrogate pair where its replacement could make two ids or keys equal."""
+    members = json.loads(envelope)  # which, unlike msgspec, keeps such a half
+    for name in ("id", "source", "partitionkey"):
+        if _SURROGATE.search(json.dumps(members.get(name), ensure_ascii=False)):
+            raise _InvalidEnvelopeError(
+                f"a CloudEvent whose {name} has half a surrogate pair; send valid Unicode"
+            )
 
 
 def _attribute(value: bytes) -> str:
