@@ -2,12 +2,15 @@
 
 import sys
 
+import psycopg
 import pytest
 
-from postroom import Postroom, Route
+from postroom import Postroom, Route, Settings, events
 from postroom.operations import Operations
+from postroom.outboxes import Outboxes
 from tests.cli.conftest import empty_shop, postgresql  # noqa: F401
 from tests.integrations.test_django import Site
+from tests.support.waiting import until
 
 # ruff: noqa: F811
 pytestmark = pytest.mark.soak
@@ -61,3 +64,24 @@ def test_the_log_warns_at_the_first_publish(empty_shop, postgresql):
         assert (result.code, "no broker is configured" in result.err) == (0, kind == "other")
     session.get_bind().dispose()
     del sys.modules["only_jobs"]
+
+
+async def test_many_outboxes_warn_at_the_first_publish(postgresql, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    routes = (Route(name="mail", types=("mail",), consumers=("mail",)),)
+    settings, observed = Settings(outboxes={"acme": postgresql}, routes=routes), []
+
+    def has_seen(kind):
+        return any(isinstance(event, kind) for event in observed)
+
+    async with Outboxes(settings, observers=[observed.append]) as outboxes, outboxes["acme"] as app:
+        await app.store.migrate()
+        async with outboxes.running_relay():
+            await until(lambda: has_seen(events.RelayStarted))
+            assert "no broker is configured" not in str(observed)
+
+            with psycopg.connect(postgresql) as connection, connection.transaction():
+                app.put(connection, {}, type="other")
+            await until(lambda: has_seen(events.Sent))
+
+    assert str(observed).count("no broker is configured") == 1

@@ -24,7 +24,7 @@ from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import task_group
 from postroom.app import Postroom, applications, in_background, require_unique_names
 from postroom.broker import Broker
-from postroom.checks.broker import implicit_broker
+from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of, store_of
 from postroom.errors import PostroomError, SettingsError, StoreError
@@ -113,6 +113,8 @@ class Outboxes:
         self._emit = Observers((self.health, *self._observers)).emit
         self._discoverer = None if callback is None else Discoverer(callback)
         self._warn_of_broker = DEFAULT_BROKER not in given
+        self._started: dict[str, Consumer] = {}
+        """The consumers that were run, which need not have been added."""
         self._actor = actor
         self.patient = patient
         """Whether `async with` survives a failed discovery, and retries it."""
@@ -332,8 +334,8 @@ class Outboxes:
         """Relay every outbox, also those discovered later, until `stop` is set, or forever."""
 
         async def relay(postroom: Postroom, stop: asyncio.Event) -> None:
-            self._check_broker(postroom)
-            await postroom.run_relay(stop, relay=postroom.relay(name=name))
+            with self._checking_broker(postroom):
+                await postroom.run_relay(stop, relay=postroom.relay(name=name))
 
         stopping = asyncio.Event()
         async with task_group() as group:
@@ -351,6 +353,7 @@ class Outboxes:
         error restarts it, for that outbox only.
         """
         self._check(consumer)
+        self._started[consumer.name] = sample_of(consumer)
         part, stop = consumer_part(consumer.name), stop or asyncio.Event()
 
         async def consume(postroom: Postroom, stop: asyncio.Event) -> None:
@@ -459,12 +462,26 @@ class Outboxes:
         if sample.broker is not None:
             require_broker(sample.broker, self.brokers, f"consumer {sample.name!r} consumes from")
 
-    def _check_broker(self, postroom: Postroom) -> None:
-        """Warn once if database servers are paired with the default local broker file."""
-        found = implicit_broker(self.settings, postroom.store, postroom.broker)
-        if found is not None and self._warn_of_broker:
-            self._warn_of_broker = False
-            self._emit(events.Warned(about=found.about, problem=found.problem, cure=found.fix))
+    def _checking_broker(self, postroom: Postroom) -> AbstractContextManager[object]:
+        """Warn once if a database server's messages go to the default local broker file."""
+        finding = implicit_broker(self.settings, postroom.store, postroom.broker)
+        if finding is None or not self._warn_of_broker:
+            return nullcontext()
+        warning = events.Warned(about=finding.about, problem=finding.problem, cure=finding.fix)
+
+        def warn() -> None:
+            if self._warn_of_broker:
+                self._warn_of_broker = False
+                self._emit(warning)
+
+        def warn_at_publish(event: events.Event) -> None:
+            if isinstance(event, events.Published) and event.route == "default":
+                warn()
+
+        consumers = [*map(sample_of, self.consumers), *self._started.values()]
+        if uses_default_broker(self.settings, consumers):
+            warn()
+        return postroom.observing(warn_at_publish)
 
 
 def sample_of(consumer: Consumer | TenantConsumer) -> Consumer:
