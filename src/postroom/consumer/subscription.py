@@ -15,6 +15,7 @@ from postroom.consumer.checks import SubscriptionChecks
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.delivery import DeliveryProcessor, StoreFirstWriter, stored_event, stored_row
 from postroom.consumer.failures import warning
+from postroom.consumer.former_ids import known_by_former_id
 from postroom.consumer.identity import IdResolver
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks, Job, KeyScheduler, slot_of
@@ -297,6 +298,8 @@ class StallMonitor:
             self._active.note_stored(one.message.id, job.task)
         rows = [stored_row(self._options, one) for one in (*running, *waiting)]
         try:
+            if await known_by_former_id(self._options, self._database, [*running, *waiting]):
+                return False  # stored under the sender's id, it would take effect again
             await self._database.write(self._options.store.keep(rows))
         except Exception:
             return False  # they keep waiting; the inbox worker reports an outage
