@@ -44,6 +44,8 @@ ENDED = (
     "a failed statement, and PostgreSQL turns the commit into a rollback: use a savepoint; or "
     "it continued after a deadlock, which rolls back everything: let that error propagate)"
 )
+ENDED_BY_HANDLER = "the handler ended the consumer's transaction"
+"""The start of the stored error of `EndedByHandler`."""
 
 
 class EndedByHandler(NoTransaction):
@@ -52,9 +54,9 @@ class EndedByHandler(NoTransaction):
     def __init__(self, reason: str) -> None:
         """`reason` is what the attempt failed with."""
         super().__init__(
-            f"{reason}. It is not retried, because the handler ended the consumer's transaction "
-            "and a retry would repeat what it has committed; use flush() or a savepoint in place "
-            "of commit() and rollback(), and check its writes before you retry the message"
+            f"{ENDED_BY_HANDLER} and then failed. It is not retried, because that would repeat "
+            "what it has committed: check its writes before a replay, and use flush() or a "
+            f"savepoint in place of commit() and rollback(). It failed with {reason}"
         )
 
 
