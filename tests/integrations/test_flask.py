@@ -1,5 +1,6 @@
 """The Flask extension, with an application factory."""
 
+import asyncio
 import json
 
 import pytest
@@ -204,3 +205,27 @@ def test_an_in_memory_database_takes_puts_but_cannot_be_opened():
     with pytest.raises(SettingsError, match="in-memory"), Harness(postroom.for_app(app)):
         pass
     assert "in-memory SQLite" in app.test_cli_runner().invoke(args="postroom init").output
+
+
+def test_an_object_stays_attached_from_one_run_sync_to_the_next(tmp_path):
+    app, postroom = extension(tmp_path)
+
+    @postroom.consumer("billing").on(OrderPlaced, transaction=False)
+    async def call(_order, context):
+        await context.run_sync(db.session.add, Invoice(text="new"))
+        await context.run_sync(db.session.commit)
+        invoice = await context.run_sync(db.session.get, Invoice, "new")
+        invoice.text = "paid"
+        await context.run_sync(db.session.commit)
+
+    assert handle(app, postroom) == ["paid"]
+
+
+def test_a_thread_with_the_handlers_context_shares_its_transaction(tmp_path):
+    app, postroom = extension(tmp_path)
+
+    @postroom.consumer("billing").on(OrderPlaced)
+    def in_thread(_order):
+        asyncio.run(asyncio.to_thread(db.session.add, Invoice(text="1")))
+
+    assert handle(app, postroom) == ["1"]

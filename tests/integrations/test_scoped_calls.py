@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import NullPool, create_engine, text
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import scoped_session, sessionmaker
 
@@ -185,3 +185,15 @@ async def test_a_shared_session_keeps_the_changes_of_a_running_call(place, engin
 
     assert await handle(application(place, engine), engine, save, "ab", concurrency=2) == []
     assert place.orders() == ["b"]
+
+
+@on_sqlite
+async def test_a_write_that_sqlite_has_committed_is_no_failure(place, engine):
+    sessions = scoped_session(sessionmaker(create_engine(engine.url, poolclass=NullPool)))
+
+    def save(_order):
+        with sessions.begin_nested():
+            sessions.add(Order("1"))
+
+    assert await handle(application(place, sessions), engine, save, "a") == []
+    assert place.orders() == ["1"]

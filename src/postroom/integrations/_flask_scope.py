@@ -56,18 +56,23 @@ async def _call(app: Flask, db: SQLAlchemy, awaited: bool) -> AsyncIterator[Call
     # The context is innermost, because a teardown function may commit.
     async with call_sessions(db.session, awaited) as sessions:
         with app.app_context() if awaited else nullcontext() as context:
-            yield partial(_in_thread, app, sessions, {} if context is None else vars(context.g))
+            yield partial(_in_thread, app, db, sessions, vars(context.g) if context else {})
 
 
 @contextmanager
-def _in_thread(app: Flask, sessions: CallScope, handler_values: dict[str, Any]) -> Iterator[None]:
+def _in_thread(
+    app: Flask, db: SQLAlchemy, sessions: CallScope, handler_values: dict[str, Any]
+) -> Iterator[None]:
     """Use a new context, whose teardown runs in this thread, with a copy of the handler's `g`."""
     with sessions(), app.app_context() as context:
         values = vars(context.g)
         copied = {name: value for name, value in list(handler_values.items()) if name not in values}
         values.update(copied)
+        # The next `run_sync` may change an object that this one has loaded.
+        registry = getattr(db.session, "registry", None)  # a test may have replaced the session
         try:
-            yield
+            with getattr(registry, "carrying_session", nullcontext)():
+                yield
         finally:
             for name, value in copied.items():
                 if name in values and values[name] is value:

@@ -149,7 +149,7 @@ class _CallThreads:
 
     @contextmanager
     def scope(self) -> Iterator[None]:
-        thread = threading.get_ident()
+        thread = threading.current_thread()
         is_scoped = isinstance(self._factory, scoped_session)
         self.finished.pop(thread, None)
         try:
@@ -160,14 +160,14 @@ class _CallThreads:
 
     def idle_sessions(self) -> list[Session]:
         with self._lock:
-            return [session for own in self._idle for session in own.creators]
+            return [session for own in self._idle for session in own.last_users]
 
     def close(self) -> None:
         """Close the sessions that no thread uses; a running thread closes its own."""
         with self._lock:
             self._ended = True
             idle, self._idle = self._idle, []
-        close_all([session for own in idle for session in own.creators])
+        close_all([session for own in idle for session in own.last_users])
 
     @contextmanager
     def _sessions(self) -> Iterator[None]:
@@ -177,12 +177,12 @@ class _CallThreads:
             with own.in_use():
                 yield
         except BaseException:
-            for session in own.creators:
+            for session in own.last_users:
                 with suppress(SQLAlchemyError):
                     session.rollback()
             raise
         finally:
-            for session in own.creators:
+            for session in own.last_users:
                 end_reading(session)
             with self._lock:
                 self._idle.append(own)

@@ -5,7 +5,6 @@ one session, and a webhook view must leave its request's session alone. The scop
 registry is therefore wrapped, and is unchanged outside of runs.
 """
 
-import asyncio
 import sys
 import threading
 from collections.abc import Iterator
@@ -21,7 +20,8 @@ from sqlalchemy.util import ScopedRegistry
 from postroom.connections.await_check import running_task_or_thread
 from postroom.errors import NoTransaction
 from postroom.sessions.targets import sync_session
-from postroom.sessions.uncommitted import has_changes, note_dropped_changes
+from postroom.sessions.uncommitted import changes_in, note_dropped
+from postroom.sessions.workers import current_worker, has_finished
 
 _current = ContextVar["OwnSessions | None"]("postroom_own_sessions", default=None)
 _wrapping = threading.Lock()
@@ -45,31 +45,51 @@ class _Registry:
 
     def _active(self) -> Any:
         sessions = _current.get()
-        if sessions and sessions.replaces is self and sessions.thread == threading.get_ident():
+        if sessions and sessions.replaces is self:
             return sessions
         return self.original
 
 
 class OwnSessions(ScopedRegistry[Any]):
-    """The registry of one run, which one thread uses at a time."""
+    """The registry of one run, also in the tasks and threads that inherit its context."""
 
     def __init__(self, scoped: Any) -> None:
         with _wrapping:
             if not isinstance(scoped.registry, _Registry):
                 scoped.registry = _Registry(scoped.registry)
         self.replaces = scoped.registry
-        super().__init__(self._create, getattr(self.replaces.original, "scopefunc", lambda: None))
-        self.thread: int | None = None
-        self.creators: dict[Session, object] = {}
-        """The task or thread that first used each session."""
+        original = self.replaces.original
+        super().__init__(original.createfunc, getattr(original, "scopefunc", self._thread_scope))
+        self._thread: int | None = None
+        self._handler: object = None
+        self.last_users: dict[Session, object] = {}
+        """The task or thread that last asked for each session."""
         self.transactional: Session | None = None
         """The session with the uncommitted inbox row."""
-        self._changed: set[object] = set()
+        self._changes: dict[object, set[str]] = {}
+        self._carried: Session | None = None
+
+    def __call__(self) -> Any:
+        """Return the scope's session."""
+        session = super().__call__()
+        self.last_users[sync_session(session)] = current_worker(self._handler)
+        return session
+
+    @contextmanager
+    def carrying_session(self) -> Iterator[None]:
+        """Continue with the session of the last such block, and hide it from a later `remove()`."""
+        if self._carried is not None:
+            self.set(self._carried)
+        self._carried = None
+        try:
+            yield
+        finally:
+            self._carried = self.registry.get(self.scopefunc())
 
     @contextmanager
     def in_use(self) -> Iterator[None]:
         """Replace the original registry during the block."""
-        self.thread = threading.get_ident()
+        self._thread, self._handler = threading.get_ident(), running_task_or_thread()
         token = _current.set(self)
         try:
             yield
@@ -79,10 +99,11 @@ class OwnSessions(ScopedRegistry[Any]):
     def has(self) -> bool:
         """`remove()` calls this before it closes the session, and `clear` afterwards."""
         scope = self.scopefunc()
-        self._changed.discard(scope)
-        if scope in self.registry and has_changes(sync_session(self.registry[scope])):
-            self._changed.add(scope)
-        return scope in self.registry
+        session = self.registry.get(scope)
+        if session is None or session is self._carried:
+            return False
+        self._changes[scope] = changes_in(sync_session(session))
+        return True
 
     def clear(self) -> None:
         """Forget the scope's session, unless a new one could then commit without the inbox row."""
@@ -94,23 +115,22 @@ class OwnSessions(ScopedRegistry[Any]):
             if is_failing:
                 return
             raise NoTransaction(_REMOVED)
-        if scope in self._changed and not (is_failing or session.in_transaction()):
-            note_dropped_changes()
+        changes = self._changes.pop(scope, set())
+        if not (is_failing or session.in_transaction()):
+            note_dropped(changes)
         super().clear()
 
     def finished(self) -> list[Session]:
-        """Return the sessions, except those of tasks that outlive the handler."""
-        handler = running_task_or_thread()
+        """Return the sessions, except those of tasks and threads that outlive the handler."""
         return [
             session
-            for session, creator in self.creators.items()
-            if creator is handler or not isinstance(creator, asyncio.Task) or creator.done()
+            for session, user in list(self.last_users.items())
+            if user == self._handler or has_finished(user)
         ]
 
-    def _create(self) -> Any:
-        created = self.replaces.original.createfunc()
-        self.creators[sync_session(created)] = running_task_or_thread()
-        return created
+    def _thread_scope(self) -> int | None:
+        thread = threading.get_ident()
+        return None if thread == self._thread else thread
 
 
 def close_all(sessions: list[Session]) -> None:

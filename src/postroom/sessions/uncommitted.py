@@ -1,9 +1,9 @@
 """Find the work that a handler leaves uncommitted in any SQLAlchemy session, and discard it."""
 
-import asyncio
 import re
 import threading
 from collections.abc import Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from weakref import WeakKeyDictionary, WeakSet
@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from postroom.connections.await_check import running_task_or_thread
 from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection
 from postroom.sessions.pending import PendingMessages
+from postroom.sessions.workers import current_worker, has_finished
 
 _WRITE = re.compile(
     r"(?:\s|--[^\n]*|/\*.*?\*/)*+"  # comments
@@ -24,9 +25,9 @@ _WRITE = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 _UNCOMMITTED = (
-    "the handler left uncommitted changes in a session, which were discarded; Postroom commits "
-    "only `context.connection` (in Flask, `db.session` outside a nested application context), so "
-    "call commit() or rollback() on any other session, and on each one with transaction=False"
+    "the handler left uncommitted changes in a session ({}), which were discarded. With "
+    "transaction=False, call commit() or rollback() where you made them; in a transaction, write "
+    "only on `context.connection`, or Flask's `db.session` outside a nested application context"
 )
 _current = ContextVar["UsedSessions | None"]("postroom_used_sessions", default=None)
 _users = WeakKeyDictionary[Session, set[int]]()
@@ -44,7 +45,7 @@ class UsedSessions:
 
     def __init__(self) -> None:
         self.has_ended = False
-        self.has_dropped_changes = False
+        self.dropped_changes: set[str] = set()
         self.finished_threads: dict[object, threading.Lock] = {}
         """The threads that have finished its `run_sync` functions; each lock is held while busy."""
         self._handler = running_task_or_thread()
@@ -66,7 +67,7 @@ class UsedSessions:
 
     def add(self, session: Session) -> None:
         """Record that the running task or thread uses the session."""
-        self._last_users[session] = running_task_or_thread()
+        self._last_users[session] = current_worker(self._handler)
         _users.setdefault(session, set()).add(id(self))
 
     def end_transactions(self, *, can_await: bool) -> None:
@@ -76,21 +77,20 @@ class UsedSessions:
             users.discard(id(self))
             if users or session in _used_outside:
                 continue
-            # A pool's thread may already run another message, with the same thread-local session.
             busy = self.finished_threads.get(user)
-            is_done = isinstance(user, asyncio.Task) and user.done()
-            if not (user == self._handler or is_done or busy):
+            if not (user == self._handler or has_finished(user) or busy):
                 continue
-            is_changed = has_changes(session)
-            self.has_dropped_changes |= is_changed
+            changes = changes_in(session)
+            self.dropped_changes |= changes
             if async_session(session) is not None and not can_await:
                 continue
-            if is_changed:
+            # A pool's thread may already run other work, with the same thread-local session.
+            if changes:
                 with suppress(SQLAlchemyError):
                     session.rollback()
-            elif busy is None:
+            elif busy is None and not isinstance(user, Future):
                 end_reading(session)
-            elif busy.acquire(blocking=False):
+            elif busy is not None and busy.acquire(blocking=False):
                 try:
                     end_reading(session)
                 finally:
@@ -98,35 +98,47 @@ class UsedSessions:
 
     def require_committed(self) -> None:
         """Fail the attempt if changes were discarded."""
-        if self.has_dropped_changes:
-            raise RuntimeError(_UNCOMMITTED)
+        _refuse(self.dropped_changes)
 
 
 def require_unchanged(sessions: list[Session]) -> None:
     """Fail the attempt if closing these sessions will discard changes."""
-    if any(map(has_changes, sessions)):
-        raise RuntimeError(_UNCOMMITTED)
+    _refuse({change for session in sessions for change in changes_in(session)})
 
 
-def note_dropped_changes() -> None:
-    """Make the running handler's attempt fail when it ends."""
+def _refuse(changes: set[str]) -> None:
+    if changes:
+        raise RuntimeError(_UNCOMMITTED.format(", ".join(sorted(changes))))
+
+
+def note_dropped(changes: set[str]) -> None:
+    """Make the running handler's attempt fail when it ends, if there are any."""
     if (used := _current.get()) is not None:
-        used.has_dropped_changes = True
+        used.dropped_changes |= changes
 
 
-def has_changes(session: Session) -> bool:
-    """Return whether ending its transaction without a commit would lose a write or a put."""
+def changes_in(session: Session) -> set[str]:
+    """Name what ending its transaction without a commit would lose."""
     transaction = session.get_transaction()
     if transaction is None:
-        return False
+        return set()
+    changed = [*session.new, *session.deleted, *filter(session.is_modified, session.dirty)]
+    changes = {type(instance).__name__ for instance in changed}
+    if transaction in _written and not all(map(_has_autocommitted, connections_of(session))):
+        changes.add("executed writes")
     queues = [value for value in session.info.values() if isinstance(value, PendingMessages)]
-    return bool(
-        transaction in _written
-        or session.new
-        or session.deleted
-        or any(map(session.is_modified, session.dirty))
-        or any(queue.unwritten() for queue in queues)
-    )
+    if any(queue.unwritten() for queue in queues):
+        changes.add("puts")
+    return changes
+
+
+def _has_autocommitted(connection: Connection) -> bool:
+    """By default, sqlite3 begins no transaction for a savepoint or for `WITH ... INSERT`."""
+    if connection.dialect.name != "sqlite" or connection.closed or not connection.in_transaction():
+        return False
+    if connection.invalidated:
+        return False
+    return not getattr(connection.connection.driver_connection, "in_transaction", True)
 
 
 def end_reading(session: Session) -> None:
@@ -134,7 +146,7 @@ def end_reading(session: Session) -> None:
     transaction = session.get_transaction()
     if transaction is None or session.in_nested_transaction() or joins_connection(session):
         return
-    if not has_changes(session):
+    if not changes_in(session):
         with suppress(SQLAlchemyError):
             transaction.close()
 

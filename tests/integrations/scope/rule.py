@@ -25,7 +25,7 @@ class Scenario:
     def __init__(self, integration, path):
         self.integration = integration
         self.path = path
-        self.has_transaction = path not in WITHOUT_TRANSACTION
+        self.has_transaction = path not in {*WITHOUT_TRANSACTION, "to_thread"}
         self.names = ["good0", "good1", "raises", "good2", "leaves", "good3", "reads", "good4"]
         if self.has_transaction:
             self.names += ["commits", "good5"]
@@ -75,15 +75,18 @@ class Scenario:
                 handle(order, context)
 
         async def in_thread(order, context):
-            await context.run_sync(handle, order, context)
+            run = asyncio.to_thread if path == "to_thread" else context.run_sync
+            await run(handle, order, context)
 
         if path == "batch_handler":
             consumer.on_batch(OrderPlaced)(self.handler(handle_all, awaited=awaited))
         elif path.endswith("middleware"):
             on(self.handler(lambda *_: None, awaited=awaited))
             consumer.middleware(self._after_async if awaited else self._after)
+        elif path in {"run_sync", "to_thread"}:
+            on(in_thread)
         else:
-            on(in_thread if path == "run_sync" else self.handler(handle, awaited=awaited))
+            on(self.handler(handle, awaited=awaited))
         return consumer, lambda: integration.put(map(OrderPlaced, self.names), key="same")
 
     def _after(self, context):

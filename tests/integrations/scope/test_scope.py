@@ -31,6 +31,11 @@ async def test_on_sqlalchemy(place, kind, path):
         await integration.close()
 
 
+@pytest.mark.parametrize("kind", ["scoped", "flask"])
+async def test_in_a_thread_of_asyncio(simple, kind):
+    await test_on_sqlalchemy(simple, kind, "to_thread")
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize(
     "server",
