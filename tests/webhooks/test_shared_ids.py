@@ -1,12 +1,16 @@
 """GitHub gives the deliveries of one event to several Apps the same id."""
 
 import asyncio
+from contextlib import contextmanager, suppress
+from uuid import uuid4
 
+import psycopg
 import pytest
 
 from postroom import Postroom, Query, Settings
 from postroom.testing.harness import Harness
 from postroom.webhooks import GitHub, Stripe, WebhookReceiver
+from tests.consumer.postgresql import SERVERS, postgresql_billing
 from tests.consumer.test_without_inbox import billing  # noqa: F401 - a fixture
 from tests.support.waiting import until
 from tests.webhooks.test_receiving import SECRET, github, stripe
@@ -73,6 +77,42 @@ async def test_a_webhook_of_an_earlier_release_stays_a_duplicate(billing, caplog
 
     assert await stored(billing) == [BODIES[0]]
     assert "duplicate by its id alone" in caplog.text
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", SERVERS[:1])
+@pytest.mark.parametrize("inbox_grants", ["select", "select, insert"])
+@pytest.mark.parametrize("suppressed", [(), (psycopg.Error,)])
+async def test_a_role_that_may_not_change_the_inbox_stores_by_id(
+    server, inbox_grants, suppressed, caplog
+):
+    role = f"receiver_{uuid4().hex}"
+    async with postgresql_billing("psycopg", server) as database:
+        begin_as_owner = database.begin
+
+        @contextmanager
+        def begin():
+            with suppress(*suppressed), begin_as_owner() as connection:
+                connection.execute(f"set local role {role}")
+                yield connection
+
+        database.begin = begin
+        receiver = receiver_on(database, GitHub(SECRET))
+        database.query(
+            f"create role {role}; grant usage on schema {database.place.path} to {role};"
+            f"grant select, insert on postroom_outbox to {role};"
+            f"grant usage on postroom_place to {role};"
+            f"grant select, update on postroom_asleep to {role};"
+            f"grant {inbox_grants} on postroom_inbox to {role}"
+        )
+        try:
+            for body in BODIES[:2]:
+                await post(receiver, body)
+        finally:
+            database.query(f"drop owned by {role}; drop role {role}")
+
+        assert await stored(database) == BODIES[:1]
+    assert "by its id alone; grant the receiver's database role SELECT, INSERT" in caplog.text
 
 
 async def test_a_unique_id_is_a_duplicate_whatever_its_body(make_app):

@@ -4,13 +4,14 @@ import asyncio
 import logging
 from collections.abc import Mapping
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Unpack
 from uuid import uuid4
 
 from postroom._internal.host import Host
 from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
+from postroom.connections.outages import caused_by_setup
 from postroom.connections.suppression import SUPPRESSED, inspector_for
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer import Consumer
@@ -23,7 +24,7 @@ from postroom.outbox import captures
 from postroom.store import Addressed, Kept, consumer_of, driver_of, inbox_route
 from postroom.webhooks import views
 from postroom.webhooks.errors import WebhookRefused
-from postroom.webhooks.shared_ids import keep_each_body
+from postroom.webhooks.shared_ids import Deduplication, keep_each_body, warn_of_missing_grant
 from postroom.webhooks.signatures import Verifier
 from postroom.webhooks.views import Reply
 
@@ -110,14 +111,17 @@ class WebhookReceiver:
     async def _store(self, message: Message, *, awaited: bool) -> Reply:
         consumer = self._bound()
         inspector = inspector_for(consumer.begin)
+        deduplication = Deduplication(by_body=not getattr(self._verifier, "unique_ids", True))
 
-        async def keep_once() -> int | None:
+        async def transact() -> int | None:
             block: Any = consumer.begin()
             async with inspector.wrap(block if awaited else Awaited(block)) as connection:
                 transaction = join_async(connection) if awaited else join(connection)
                 await transaction.require(driver_of(consumer.store))
-                return await self._keep(consumer, transaction, message)
+                return await self._keep(consumer, transaction, message, deduplication)
             return None
+
+        keep_once = partial(deduplication.with_fallback, transact)
 
         async def keep() -> int | None:
             # Concurrent duplicates can deadlock, and some senders never retry.
@@ -130,7 +134,9 @@ class WebhookReceiver:
             # If `begin` may hide a failed commit, only a duplicate proves that the row is there.
             is_doubtful = added and (inspector.suppressed_by or consumer.confirm_commits)
             if added is not None and (not is_doubtful or await keep() == 0):
-                if not added:
+                if deduplication.is_denied:
+                    warn_of_missing_grant(consumer, message, is_duplicate=not added)
+                elif not added:
                     _log.info("webhook %s for %s is a duplicate", message.id, consumer.name)
                 return _ACCEPTED
         except Exception as error:  # noqa: BLE001 - the sender retries after any error
@@ -139,15 +145,26 @@ class WebhookReceiver:
         return Reply(503, "it could not be stored; send it again")
 
     async def _keep(
-        self, consumer: Consumer, transaction: JoinedTransaction, message: Message
+        self,
+        consumer: Consumer,
+        transaction: JoinedTransaction,
+        message: Message,
+        deduplication: Deduplication,
     ) -> int:
         async def keep(identified: Message) -> int:
             return await transaction.run(consumer.store.keep(_rows(consumer, identified)))
 
-        if getattr(self._verifier, "unique_ids", True):
+        if not deduplication.by_body or deduplication.is_denied:
             return await keep(message)
         scope = self._test_scope(consumer)
-        return await keep_each_body(consumer, message, run=transaction.run, keep=keep, scope=scope)
+        try:
+            return await keep_each_body(
+                consumer, message, run=transaction.run, keep=keep, scope=scope
+            )
+        except Exception as error:
+            # Noted inside the transaction, because `begin` may suppress the error.
+            deduplication.is_denied = caused_by_setup(error)
+            raise
 
     def _test_scope(self, consumer: Consumer) -> str:
         """Return a name for the active test harness, because other tests may use the same ids."""

@@ -6,9 +6,10 @@ gets its digest appended. Two inbox rows record that the id is taken, and by whi
 
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from hashlib import sha256
 
+from postroom._internal.combinations import warn_once
 from postroom.consumer import Consumer
 from postroom.message import Message
 from postroom.statement import Statement
@@ -16,6 +17,26 @@ from postroom.statement import Statement
 _log = logging.getLogger(__name__)
 _KEPT_ID_CHARACTERS = 50
 """With the digest, this fits the 255 bytes of an id in any script."""
+_GRANT = "grant the receiver's database role SELECT, INSERT and DELETE on the inbox table"
+
+
+@dataclass(slots=True)
+class Deduplication:
+    """How one request is checked for being a duplicate."""
+
+    by_body: bool
+    is_denied: bool = False
+    """The role may not write the inbox rows, so only ids can be compared."""
+
+    async def with_fallback(self, transact: Callable[[], Awaitable[int | None]]) -> int | None:
+        """Run the transaction, and repeat it if it was denied; None stands for a hidden error."""
+        try:
+            added = await transact()
+        except Exception:
+            if not self.is_denied:
+                raise
+            added = None
+        return await transact() if added is None and self.is_denied else added
 
 
 async def keep_each_body(
@@ -55,6 +76,16 @@ async def keep_each_body(
             consumer.name,
         )
     return added
+
+
+def warn_of_missing_grant(consumer: Consumer, message: Message, *, is_duplicate: bool) -> None:
+    """Warn once, and of each webhook that was dropped although its body may be new."""
+    if is_duplicate:
+        problem = "webhook %s for %s counts as a duplicate by its id alone; %s"
+        _log.warning(problem, message.id, consumer.name, _GRANT)
+    else:
+        problem = "webhooks that share an id count as duplicates, whatever their bodies"
+        warn_once(f"consumer {consumer.name}", problem, _GRANT)
 
 
 def _digest(content: bytes) -> str:
