@@ -16,6 +16,7 @@ _MAX_QUEUED = 10_000
 _BATCH = 500
 _MAX_ERROR = 1000
 _RETRY_DELAY = 1.0
+_NOTE_DELAY = 0.2
 _CLOSE_TIMEOUT = 2.0
 _FAILURES = frozenset(
     {
@@ -129,6 +130,10 @@ class _Queue:
 
     async def _drain(self, log: FailureLog) -> None:
         while self._queued:
+            if len(self._queued) < _BATCH and self._queued[-1][0].outcome == "note":
+                # Every webhook has a note; a transaction for each would slow the sender.
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._closing.wait(), _NOTE_DELAY)
             last_try = self._closing.is_set()
             try:
                 await self._write(log)
