@@ -164,13 +164,17 @@ class _Handler:
             self._last_transactions[tenant] = tenant.database.transactions
         tenant.journal.runs.append(run)
         try:
-            writing = context.put(Effect(context.consumer, order.label))
+            if self._plan.puts:
+                writing = context.put(Effect(context.consumer, order.label))
+                if world.plan.is_async:
+                    await writing
             put = tenant.journal.puts.get(context.message.id)
             if world.plan.is_async:
-                await writing
                 await self._behave(tenant, put)
             else:
                 await_only(self._behave(tenant, put))
+            if not self._plan.puts:
+                tenant.calls.setdefault((context.consumer, context.message.id), order.label)
         finally:
             run.ended = min(run.ended, world.clock.elapsed())
 

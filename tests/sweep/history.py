@@ -54,6 +54,8 @@ class ConsumerPlan:
     options: dict
     handler: dict
     takes_batches: bool
+    puts: bool = True
+    """Without a put, the effect is a successful call whose inbox row was committed."""
 
 
 @dataclass(frozen=True)

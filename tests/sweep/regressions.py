@@ -42,10 +42,10 @@ def pause(at, seconds=20):
     return Step(at, "pause", {"consumer": "mail", "seconds": seconds, "whole_route": False})
 
 
-def play(consumers, steps, *, route="local", processes=1):
+def play(consumers, steps, *, route="local", processes=1, seed=1):
     routes = {plan.route: route for plan in consumers}
     plan = Plan(processes, is_async=True, holds_keys=True, routes=routes, consumers=consumers)
-    journals = world.play(Memory(), 1, plan, steps, verbose="--trace" in sys.argv)
+    journals = world.play(Memory(), seed, plan, steps, verbose="--trace" in sys.argv)
     problems = list(checker.problems_in(plan, journals))
     assert not problems, problems[:3]
     return journals[0]

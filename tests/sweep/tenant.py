@@ -43,6 +43,8 @@ class Tenant:
         self.store = self.database.store()
         suffix = f"@{name}" if name else ""
         self.groups = {consumer.name: consumer.name + suffix for consumer in self.plan.consumers}
+        self.calls = {}
+        """By consumer and message id: the label of each successful call that put nothing."""
         self.fixed = set()
         """The labels of the messages whose handler works from now on."""
         self._backend = backend
@@ -279,3 +281,6 @@ class Tenant:
     async def note_effects(self):
         rows = await self.store.find(Query(route=inbox_route(LEDGER)), limit=_ALL)
         self.journal.effects = [tuple(json.loads(row.message.payload).values()) for row in rows]
+        for (consumer, message_id), label in list(self.calls.items()):
+            if consumer in await self.store.handled(message_id):
+                self.journal.effects.append((consumer, label))

@@ -71,6 +71,12 @@ def test_fresh_seeds(store):
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(900)
+def test_calls_that_share_a_commit():
+    run("call_groups")
+
+
+@pytest.mark.soak
 def test_a_seed_repeats_whatever_ran_before_it():
     alone = run("simulate", "--seed=4", "--trace").splitlines()[:-1]
     after_others = run("simulate", "--count=4", "--trace").splitlines()[:-1]

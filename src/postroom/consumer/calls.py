@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
+from postroom._internal.call_groups import CallGroups
 from postroom._internal.observers import Observers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
@@ -34,6 +35,7 @@ from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
+from postroom.consumer.shared_steps import SharedStep
 from postroom.consumer.threads import ThreadPool, Timeout
 from postroom.errors import StoreError, StoreUnavailable, printable
 from postroom.lane import Lane
@@ -77,6 +79,11 @@ class CallRunner:
         self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")
         self._inbox = options.store if isinstance(options.store, InboxLookup) else None
         self._lookups = asyncio.Semaphore(2)  # the store must stay free for the lease
+        self._groups = options.store if isinstance(options.store, CallGroups) else None
+        self._shared_lookup = SharedStep(self._are_new)
+        self._shared_record: SharedStep[tuple[Message, Lane]] | None = None
+        if self._groups is not None:
+            self._shared_record = SharedStep(partial(deduplicator.record_calls, self._groups))
         self.unrecorded = BoundedCache[tuple[int, str], Puts]()
         """By seq and id: calls that succeeded, so that a database error does not repeat them."""
         self.running: set[object] = set()
@@ -107,11 +114,13 @@ class CallRunner:
             span=span,
         )
         puts = self.unrecorded.get((claim.seq, message.id)) if claim else None
+        # Only a transaction of its own checks versions, and waits for a former owner's commit.
+        is_plain = claim is not None and not suspect and options.versions is None
+        # A record that has failed would also make each group fail.
+        shared_record = self._shared_record if is_plain and puts is None else None
         if puts is None:
             handler, event = options.handlers.of(message, options.max_payload_bytes)
-            # Only a transaction checks versions, and waits for the commit of a former owner.
-            lookup_suffices = claim is not None and not suspect and options.versions is None
-            if not (lookup_suffices and await self._is_new(message)):
+            if not (is_plain and await self._is_new(message)):
                 check = partial(record, None, is_head=is_head)
                 if (checked := await persistently_async(check, options.clock)) is not Result.DONE:
                     return checked
@@ -121,7 +130,12 @@ class CallRunner:
                 puts = await self._call(handler, event, message, attempt, claim=claim, span=span)
                 if claim is not None:
                     self.unrecorded[claim.seq, message.id] = puts
-            result = await persistently_async(lambda: record(puts, is_head=True), options.clock)
+            alone = partial(persistently_async, partial(record, puts, is_head=True), options.clock)
+            if shared_record is None or claim is None or puts:
+                result = await alone()
+            else:
+                call = (message, claim.lane)
+                result = await shared_record.run(call, success=Result.DONE, alone=alone)
         finally:
             if result is not Result.DONE:
                 self._emit(events.RolledBack(consumer=options.name, message=message))
@@ -129,11 +143,20 @@ class CallRunner:
 
     async def _is_new(self, message: Message) -> bool:
         """Return True if the store sees no inbox row, which is cheaper than a transaction."""
-        if self._inbox is None:
+        alone = partial(self._are_new, [message.id])
+        if self._groups is None:
+            return await alone()
+        return await self._shared_lookup.run(message.id, success=True, alone=alone)
+
+    async def _are_new(self, ids: Sequence[str]) -> bool:
+        if (inbox := self._inbox) is None:
             return False
         try:
             async with self._lookups:
-                return self._options.name not in await self._inbox.handled(message.id)
+                if self._groups is not None:
+                    return not await self._groups.any_marked(self._options.name, ids)
+                (message_id,) = ids
+                return self._options.name not in await inbox.handled(message_id)
         except StoreError as error:
             if not isinstance(error, StoreUnavailable):
                 self._inbox = None  # its role may not read the inbox

@@ -12,6 +12,7 @@ from functools import partial
 from typing import NamedTuple, NoReturn, TypeVar
 
 from postroom._internal.cache import BoundedCache
+from postroom._internal.call_groups import CallGroups
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import to_its_end
 from postroom.chain import caused_by
@@ -279,6 +280,28 @@ class Deduplicator:
             return Result.DONE
         except Exception as error:
             progress.fail(error)
+
+    async def record_calls(self, store: CallGroups, calls: Sequence[tuple[Message, Lane]]) -> bool:
+        """Commit the inbox rows of calls without puts, all or none, fenced as in `record_call`.
+
+        After False, each needs `record_call`, which finds and reports the one at fault.
+        """
+        messages = [message for message, _ in calls]
+        lanes = {lane for _, lane in calls}
+        is_head = True
+        mark = partial(self._admit_all, messages, is_head)
+
+        async def work(transaction: HandlerTransaction) -> None:
+            await self._mark(transaction, mark, likely_locked=True)
+            if await transaction.joined.run(store.owned_many(lanes)) != len(lanes):
+                raise LeaseLostError
+
+        try:
+            async with self._database.own_connection:
+                await self._database.run(work)
+        except Exception:
+            return False
+        return True
 
     async def _admit(
         self, message: Message, is_head: bool, joined: JoinedTransaction

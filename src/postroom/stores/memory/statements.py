@@ -81,7 +81,11 @@ class MemoryWriter:
 
     def owned(self, lane: Lane) -> Statement:
         """Return the statement that counts 1 if the lane still has this epoch."""
-        return _statement("has-epoch", lambda changes: changes.owned(lane))
+        return self.owned_many([lane])
+
+    def owned_many(self, lanes: Collection[Lane]) -> Statement:
+        """Return the statement that counts the lanes that still have their epochs."""
+        return _statement("has-epoch", lambda changes: sum(map(changes.owned, lanes)))
 
     def unblocked(self, consumer: str, key: str | None) -> Statement:
         """Return the statement that counts 1 unless a stored message of the key must go first."""

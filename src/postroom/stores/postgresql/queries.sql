@@ -259,9 +259,11 @@ values (:consumer, :key_hash, :key, :version, true, {now})
 on conflict (consumer, key_hash) do update set version = excluded.version;
 
 -- name: has-epoch
-select 1 from postroom_lane
-where route = cast(:route as text) and number = cast(:number as smallint)
-    and epoch = cast(:epoch as bigint) and owner is not null;
+select 1
+from unnest(cast(:route as text[]), cast(:number as smallint[]), cast(:epoch as bigint[]))
+    as claimed (route, number, epoch)
+join postroom_lane as lane using (route, number, epoch)
+where lane.owner is not null;
 
 -- name: unblocked
 select 1 where not postroom_behind(cast(:route as text), cast(:key as text));

@@ -1,4 +1,4 @@
-"""Run the relay's read and the sweep's check as prepared statements on a dedicated connection.
+"""Run the most frequent reads as prepared statements on a dedicated connection.
 
 It is used only without a pooler. Parsing, planning, BEGIN and COMMIT take half as long as executing
 the read for a full batch, and longer than executing it for the message or two that wake a relay. On
@@ -20,7 +20,7 @@ from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
 
-QUERIES = ("read", "look")
+QUERIES = ("read", "look", "marked-among")
 PAUSE = 10.0
 """Seconds between attempts to open the connection."""
 _OPEN_TIMEOUT = 5.0

@@ -44,7 +44,7 @@ from postroom.stores.postgresql.shared_pool import POOL_SIZE, SHARE_SIZE, PoolSh
 from postroom.stores.postgresql.stalled_sessions import blocked_renewals
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.postgresql.watcher import Watch
-from postroom.stores.rows import micros, used_lanes
+from postroom.stores.rows import digest, micros, used_lanes
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
 from postroom.stores.sql.queries import check_prefix
@@ -417,6 +417,13 @@ class PostgresqlStore(SqlStore):
         return await (self._reader or self._database).read(
             lambda tx: sweeping.look(tx, lanes, self._progress, orphans=orphans)
         )
+
+    async def any_marked(self, consumer: str, message_ids: Sequence[str]) -> bool:
+        """Return whether the consumer's inbox has one of the ids."""
+        keys = [digest(message_id) for message_id in message_ids]
+        reader = self._reader or self._database
+        marked = await reader.read(lambda tx: tx.rows("marked-among", consumer=consumer, keys=keys))
+        return bool(marked)
 
     async def wait(self, timeout: timedelta) -> None:
         """Wait for the timeout, or until another connection commits messages.

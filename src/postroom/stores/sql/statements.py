@@ -83,8 +83,14 @@ class SqlWriter:
 
     def owned(self, lane: Lane) -> Statement:
         """Return the statement that counts 1 if the lane still has this epoch."""
-        row: Values = {"route": lane.route, "number": lane.number, "epoch": lane.epoch}
-        return self._statement("has-epoch", [row])
+        return self.owned_many([lane])
+
+    def owned_many(self, lanes: Collection[Lane]) -> Statement:
+        """Return the statement that counts the lanes that still have their epochs."""
+        rows: list[Values] = [
+            {"route": lane.route, "number": lane.number, "epoch": lane.epoch} for lane in lanes
+        ]
+        return self._statement("has-epoch", rows)
 
     def unblocked(self, consumer: str, key: str | None) -> Statement:
         """Return the statement that counts 1 unless a stored message of the key must go first."""

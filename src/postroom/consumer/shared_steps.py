@@ -1,0 +1,56 @@
+"""Let concurrent calls share a database round trip."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+_MAX_WAIT = 0.05
+"""Seconds that a group waits for the previous one, which may be stuck on a lock."""
+
+
+@dataclass(slots=True)
+class _Group(Generic[T]):
+    items: list[T]
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    succeeded: bool = False
+
+
+class SharedStep(Generic[T]):
+    """Runs a step once for all the items that arrive while its previous run lasts."""
+
+    def __init__(self, step: Callable[[Sequence[T]], Awaitable[bool]]) -> None:
+        self._step = step
+        self._waiting: _Group[T] | None = None
+        self._running: _Group[T] | None = None
+
+    async def run(self, item: T, *, success: R, alone: Callable[[], Awaitable[R]]) -> R:
+        """Return `success` if the step succeeded for a whole group, or else call `alone`."""
+        if (group := self._waiting) is not None:
+            group.items.append(item)
+            await group.ended.wait()
+            return success if group.succeeded else await alone()
+        group = self._waiting = _Group([item])
+        try:
+            await self._await_turn()
+            self._running = group
+            if len(group.items) == 1:
+                return await alone()
+            group.succeeded = await self._step(group.items)
+        finally:
+            group.ended.set()
+        return success if group.succeeded else await alone()
+
+    async def _await_turn(self) -> None:
+        try:
+            await asyncio.sleep(0)  # calls that were woken together stay together
+            if self._running is not None and not self._running.ended.is_set():
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(_MAX_WAIT):
+                        await self._running.ended.wait()
+        finally:
+            self._waiting = None

@@ -1,0 +1,98 @@
+"""Calls that end together share the transaction that records them."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from postroom import Query
+from postroom.consumer.deduplication import Deduplicator
+from postroom.consumer.handlers import Handlers
+from postroom.consumer.shared_steps import SharedStep
+from postroom.lane import Lane
+from tests.consumer.conftest import OrderPlaced, billing_on
+from tests.consumer.test_inbox_worker import orders
+from tests.consumer.test_without_inbox import billing  # noqa: F401 - a fixture
+
+
+@pytest.mark.soak_except("billing0")
+@pytest.mark.parametrize("obstacle", [None, "duplicate", "equal ids", "lost lane"])
+async def test_each_call_is_made_and_recorded_once(billing, monkeypatch, obstacle):  # noqa: F811
+    ids, outcomes, recorded = [], [], []
+    together = asyncio.Barrier(4)
+    record_calls = Deduplicator.record_calls
+
+    async def observed(deduplicator, store, calls):
+        message, lane = calls[-1]
+        if obstacle == "duplicate":
+            await record_calls(deduplicator, store, calls[:1])
+        elif obstacle == "equal ids":
+            calls = [*calls, (message, lane)]
+        elif obstacle == "lost lane":
+            calls = [*calls[:-1], (message, Lane(lane.route, lane.number, lane.epoch - 1))]
+        outcomes.append(await record_calls(deduplicator, store, calls))
+        recorded.append(await store.any_marked(consumer.name, ["unknown", message.id]))
+        return outcomes[-1]
+
+    async def call(_order, context):
+        ids.append(context.message.id)
+        await together.wait()
+
+    monkeypatch.setattr(Deduplicator, "record_calls", observed)
+    consumer = replace(billing.consumer(mode="store-first", concurrency=4), handlers=Handlers())
+    consumer.on(OrderPlaced, transaction=False)(call)
+    await billing.publish(*orders(4, keys=4))
+
+    await billing.consume(consumer, until=lambda: recorded)
+
+    assert outcomes == recorded == [obstacle is None]
+    assert len(ids) == len(set(ids)) == 4
+    assert not await billing.store.unmarked(consumer.name, ids)
+    assert not await billing.store.find(Query(), limit=9)
+
+
+async def test_a_store_without_groups_records_each_call(tmp_path, monkeypatch):
+    monkeypatch.setattr("postroom.consumer.calls.CallGroups", type(None))
+    ids = []
+    async with asynccontextmanager(billing_on)("sqlite3", tmp_path / "billing.db") as database:
+        consumer = replace(database.consumer(mode="store-first"), handlers=Handlers())
+        consumer.on(OrderPlaced, transaction=False)(lambda _, call: ids.append(call.message.id))
+        await database.publish(*orders(4, keys=4))
+
+        await database.consume(consumer, until=lambda: len(ids) == 4)
+
+        assert not await database.store.unmarked(consumer.name, ids)
+
+
+def start(step, item):
+    alone = partial(asyncio.sleep, 0, "alone")
+    return asyncio.create_task(step.run(item, success="shared", alone=alone))
+
+
+@pytest.mark.parametrize("turns", [1, 2], ids=["before the step", "during the step"])
+@pytest.mark.parametrize(("cancelled", "expected"), [(0, "alone"), (1, "shared")])
+async def test_a_cancellation_does_not_reach_the_rest_of_the_group(turns, cancelled, expected):
+    released = asyncio.Event()
+    step = SharedStep(lambda _items: released.wait())
+    tasks = [start(step, item) for item in range(3)]
+    for _ in range(turns):
+        await asyncio.sleep(0)
+
+    tasks.pop(cancelled).cancel()
+    released.set()
+
+    assert await asyncio.gather(*tasks) == [expected, expected]
+    assert await start(step, 3) == "alone"
+
+
+async def test_a_stuck_group_does_not_stop_later_items():
+    released = asyncio.Event()
+    step = SharedStep(lambda _items: released.wait())
+    stuck = [start(step, item) for item in range(2)]
+    await asyncio.sleep(0)
+
+    assert await start(step, 2) == "alone"
+    released.set()
+    assert await asyncio.gather(*stuck) == ["shared", "shared"]
