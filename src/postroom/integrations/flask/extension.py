@@ -1,4 +1,4 @@
-"""A Flask extension, for the database of Flask-SQLAlchemy."""
+"""`FlaskPostroom`: one `Postroom` for each Flask application, and its command."""
 
 import shlex
 import threading
@@ -19,7 +19,7 @@ from postroom.connections import SqlalchemySession, SyncConnection
 from postroom.consumer import Consumer
 from postroom.consumer.options import ConsumerArguments, M
 from postroom.errors import SettingsError
-from postroom.integrations._flask_scope import context_per_message, transactions
+from postroom.integrations.flask.scope import context_per_message, transactions
 from postroom.message import Message
 from postroom.settings import Settings, SettingsArguments, suggestion
 
