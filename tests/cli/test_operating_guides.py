@@ -90,6 +90,31 @@ def test_restoring_a_consumers_database(apps):
         assert run("find").out.count("invoice") == 3
 
 
+def test_restoring_a_backup_from_before_a_prune(apps):
+    apps.send(1)
+    apps.bill()
+    copy_database("billing.db", "backup.db")
+    apps.send(2, 3)
+    apps.bill()
+    sql("shop.db", "update postroom_outbox set settled_at = settled_at - 5000000")
+    apps.succeed("--app=shop:app", "prune", "--sent-older-than=1s", "--archive=archive")
+    copy_database("backup.db", "billing.db")
+    apps.send(4)
+    apps.bill()
+    reconcile = ("--app=shop:app", "reconcile", "billing:consumer")
+
+    result = apps.succeed(*reconcile)
+
+    assert "not compared before the prune cutoff 2" in result.out
+    assert "replay --archive" in result.err
+    assert apps.succeed(*reconcile, "--json").json["pruned_before"]
+    with following(apps, "restore.md", "Pruned messages") as run:
+        run("replay", DIR="archive", TIME="1d")
+        run("relay")
+    apps.bill()
+    assert apps.bills() == [1, 4, 2, 3]
+
+
 def test_restoring_a_producers_database(apps):
     shop = import_module("shop").app
     with shop.begin() as session:

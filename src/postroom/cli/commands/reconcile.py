@@ -153,10 +153,12 @@ def _checked(reports: Reports) -> set[str]:
 
 def _document(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> dict[str, Any]:
     unchecked = {name for report in reports.values() for name in report.unchecked}
+    cutoffs = [report.pruned_before for report in reports.values() if report.pruned_before]
     return {
         "sent": sum(report.sent for report in reports.values()),
         "missing": sum(report.missing for report in reports.values()),
         "unchecked": sorted(unchecked - _checked(reports)),
+        "pruned_before": max(cutoffs, default=None),
         "consumers": [
             outbox_field(name) | asdict(row) for name in reports for row in reports[name].consumers
         ],
@@ -175,6 +177,7 @@ def _print(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> None:
         return
     missing = document["missing"]
     unchecked = ", ".join(document["unchecked"])
+    cutoff = document["pruned_before"]
     undecided = {
         name: sum(row[name] for row in document["consumers"]) for name in ("in_flight", "unknown")
     }
@@ -183,4 +186,5 @@ def _print(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> None:
         + (f", of which --limit lists {len(listed)}" if len(listed) < missing else "")
         + "".join(f"; {n} {name.replace('_', ' ')}" for name, n in undecided.items() if n)
         + (f"; nothing was compared for {unchecked}" if unchecked else "")
+        + (f"; not compared before the prune cutoff {format_time(cutoff)}" if cutoff else "")
     )

@@ -60,11 +60,7 @@ async def compare(
             for account in accounts
         ]
     await _note_gaps(sources)
-    if selection.since and selection.since < (cutoff := histories[sources.main].sent_cutoff):
-        text = (
-            f"messages sent before {cutoff:%Y-%m-%d %H:%M:%S %Z} were pruned, and are not compared"
-        )
-        sources.warnings.append(Notice(code="not_kept", message=text))
+    pruned_before = _note_prune(sources, histories[sources.main].sent_cutoff, selection.since)
     balances = tuple(task.result() for task in closings)
     empty = {
         account: balance
@@ -84,6 +80,7 @@ async def compare(
         sent=sent,
         consumers=balances,
         unchecked=tuple(balance.consumer for balance in unchecked),
+        pruned_before=pruned_before,
         warnings=sources.notices,
         incomplete=sources.incomplete,
         _sources=sources,
@@ -129,6 +126,19 @@ def _chosen(sources: Sources, name: str | None) -> Sequence[Consumer]:
     if len({consumer.name for consumer in chosen}) < len(chosen):
         raise InvalidOperation("two consumers have the same name", fix="check one at a time")
     return chosen
+
+
+def _note_prune(sources: Sources, cutoff: datetime, since: datetime | None) -> datetime | None:
+    """Warn of a prune that has shortened the period, and return its cutoff."""
+    was_pruned = cutoff.timestamp() > 0
+    if not was_pruned or (since is not None and since >= cutoff):
+        return None
+    text = (
+        f"messages sent before {cutoff:%Y-%m-%d %H:%M:%S %Z} were pruned, and are not compared; "
+        "if they were archived, `postroom replay --archive DIR --since TIME` sends them again"
+    )
+    sources.warnings.append(Notice(code="not_kept", message=text))
+    return cutoff
 
 
 async def _note_gaps(sources: Sources) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 
 from postroom.operations.notices import Notice
 from postroom.operations.reconcile.candidates import Candidates, MissingMessage
@@ -40,6 +41,8 @@ class Reconciliation:
     """Whether a broker or a consumer's database was unreachable."""
     unchecked: Sequence[str] = ()
     """The consumers for which nothing could be compared, so that their 0 proves nothing."""
+    pruned_before: datetime | None = None
+    """Where the comparison starts, if a prune has deleted earlier messages of the period."""
     _sources: Sources = field(repr=False, compare=False)
     _candidates: Mapping[str, Candidates] = field(repr=False, compare=False)
 
