@@ -66,7 +66,7 @@ def signed(body):
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("action", ["body", "form", "body+form", "stream"])
 @pytest.mark.parametrize("site", SITES)
-async def test_middleware_that_reads_the_request(post, site, action, when):
+async def test_middleware_that_reads_the_request(post, site, action, when, caplog):
     keeps_no_copy = action == "stream" or (action == "form" and not site.startswith("django"))
 
     visit, stored = await post(action, when)
@@ -75,6 +75,8 @@ async def test_middleware_that_reads_the_request(post, site, action, when):
     if when == "before" and keeps_no_copy:
         assert (visit.status, stored) == (500, [])
         assert "already read by middleware" in visit.text
+        assert "signature" not in caplog.text
+        assert ("request.data" in caplog.text) == site.startswith("flask")
     else:
         assert (visit.status, stored) == (200, [EVENT])
 

@@ -13,7 +13,7 @@ _BODY_START_SECONDS = 8.0
 """An ASGI server never repeats a body that middleware took. GitHub waits for ten seconds."""
 _ASGI_FIX = "pass the body on; in Starlette, await request.body() before form() or stream()"
 _DJANGO_FIX = "use request.body before it reads the stream or a multipart form"
-_FLASK_FIX = "call request.get_data() before it uses request.form, values or stream"
+_FLASK_FIX = "call request.get_data() before it uses request.data, form, values or stream"
 
 
 class Reply(NamedTuple):
@@ -37,6 +37,19 @@ def _early_refusal(method: str, headers: Mapping[str, str], limit: int) -> Reply
         return Reply(405, "a webhook is a POST")
     length = str(headers.get("content-length", ""))
     return too_large(limit) if length.isdecimal() and float(length) > limit else None
+
+
+def _is_used_up(headers: Mapping[str, str], body: bytes) -> bool:
+    """Return whether nothing is left of an announced body, so that no signature can match."""
+    length = str(headers.get("content-length", ""))
+    is_announced = float(length) > 0 if length.isdecimal() else "transfer-encoding" in headers
+    return is_announced and not body
+
+
+def _answer(accept: Receive, headers: Mapping[str, str], body: bytes, fix: str) -> Reply:
+    if _is_used_up(headers, body):
+        return _body_missing(fix)
+    return _explained(accept(headers, body), headers, body, fix)
 
 
 def _explained(reply: Reply, headers: Mapping[str, str], body: bytes, fix: str) -> Reply:
@@ -107,7 +120,8 @@ async def serve_asgi(
         return
     headers = {name.decode("latin-1"): value.decode("latin-1") for name, value in scope["headers"]}
     if (reply := _early_refusal(scope["method"], headers, limit)) is None:
-        if (body := await _read_asgi(receive, limit)) is None:
+        body = await _read_asgi(receive, limit)
+        if body is None or _is_used_up(headers, body):
             reply = _body_missing(_ASGI_FIX)
         else:
             reply = _explained(await accept(headers, body), headers, body, _ASGI_FIX)
@@ -125,7 +139,7 @@ def django_view(accept: Receive, limit: int) -> Callable[..., Any]:
         headers = request.headers
         if (reply := _early_refusal(request.method, headers, limit)) is None:
             body = _read_django(request, limit)
-            reply = _explained(accept(headers, body), headers, body, _DJANGO_FIX)
+            reply = _answer(accept, headers, body, _DJANGO_FIX)
         return HttpResponse(reply.text, status=reply.status, headers=_HEADERS)
 
     vars(view).update(csrf_exempt=True, login_required=False)
@@ -142,7 +156,7 @@ def flask_view(accept: Receive, limit: int, name: str) -> Callable[..., Any]:
         headers = request.headers
         if (reply := _early_refusal(request.method, headers, limit)) is None:
             body = _read_flask(request, limit)
-            reply = _explained(accept(headers, body), headers, body, _FLASK_FIX)
+            reply = _answer(accept, headers, body, _FLASK_FIX)
         return reply.text, reply.status, _HEADERS
 
     view.__name__ = f"{name.replace('.', '_')}_webhook"
