@@ -52,7 +52,7 @@ def load_application(path: str) -> Postroom | Outboxes:
     )
 
 
-def load_consumer(path: str) -> AnyConsumer:
+def load_consumer(path: str, *, suggest_app: bool = False) -> AnyConsumer:
     """Import the module, also searching the working directory, and return its consumer."""
     module_name, colon, names = path.partition(":")
     named = all(part.isidentifier() for part in module_name.split("."))
@@ -67,9 +67,11 @@ def load_consumer(path: str) -> AnyConsumer:
             raise _usage_error(f"module {module_name!r} has no {names!r}", module, names)
         found = getattr(found, name)
     if isinstance(found, Postroom | Outboxes):
-        raise CommandFailed(
-            Exit.USAGE, f"{path} is an application, not a Consumer", fix=f"use --app {path}"
-        )
+        reason = f"{path} is an application, not a Consumer"
+        if suggest_app:
+            raise CommandFailed(Exit.USAGE, reason, fix=f"use --app {path}")
+        has_consumer = any(isinstance(value, AnyConsumer) for value in vars(module).values())
+        raise _usage_error(reason, module if has_consumer else None)
     if not isinstance(found, AnyConsumer):
         raise _usage_error(f"{path} is a {type(found).__name__}, not a Consumer", module)
     return found

@@ -123,7 +123,10 @@ def global_options(context: typer.Context) -> GlobalOptions:
         app = named_application(options.app_path, options.config)
         context.meta[APP_IS_NAMED] = app is not None
         if app is None and options.config is None:
-            app = application_of([load_consumer(path) for path in _consumer_arguments(context)])
+            # These commands need the producer's application, not that of the consumers.
+            suggest_app = context.command.name not in {"reconcile", "rehearse"}
+            paths = _consumer_arguments(context)
+            app = application_of([load_consumer(path, suggest_app=suggest_app) for path in paths])
         context.meta[_APP] = app
     return replace(options, app=context.meta[_APP])
 

@@ -254,5 +254,6 @@ def require_consumers(consumers: Sequence[object], operation: str) -> None:
     if not consumers:
         raise InvalidOperation(
             f"{operation} needs the consumers, for their handlers and databases",
-            fix="name the application with --app, or each consumer as MODULE:CONSUMER",
+            fix="add each as MODULE:CONSUMER, such as billing:consumer, unless the producer's "
+            "application defines it",
         )

@@ -7,6 +7,7 @@ from functools import partial
 from typing import Annotated, Any
 
 import typer
+from typer.core import TyperGroup
 
 from postroom._internal.redact import redacted
 from postroom.cli.dialog import Dialog
@@ -70,7 +71,17 @@ from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, first_line
 from postroom.operations.selection import ALL
 
+
+class _DeadCommands(TyperGroup):
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        if args[0] == "retry" and not ctx.resilient_parsing:
+            fix = "`postroom dead replay` queues dead messages again"
+            raise CommandFailed(Exit.USAGE, "there is no command `dead retry`", fix=fix)
+        return super().resolve_command(ctx, args)
+
+
 app = typer.Typer(
+    cls=_DeadCommands,
     no_args_is_help=True,
     help="List, group, show, replay or discard dead messages.",
 )

@@ -344,7 +344,7 @@ def _subscribed_brokers(
 ) -> set[str | None]:
     """Return the brokers of the consumers that local routes do not fully serve."""
     samples = (sample_of(consumer).within(host.routes) for consumer in consumers)
-    return {sample.broker for sample in samples if not sample.is_local}
+    return {sample.broker for sample in samples if sample.broker and not sample.is_local}
 
 
 def _check_run(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:

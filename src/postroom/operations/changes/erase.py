@@ -24,6 +24,7 @@ from postroom.operations.archive.files import folder_of, read_file
 from postroom.operations.archive.listing import list_folders, require_folder
 from postroom.operations.changes.execute import announce, audit_broker_change
 from postroom.operations.changes.pipeline import Pipeline
+from postroom.operations.endpoint_keys import note_numbered_keys
 from postroom.operations.notices import Notice, broker_title, counted
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database, Sources
@@ -139,6 +140,7 @@ class Erasure(Pipeline["_Run", EraseResult]):
             await asyncio.to_thread(self._search_archive, run, self._archive)
         await run.read_messages()
         await run.each(run.read_ids)
+        await note_numbered_keys(sources, self._subject.key)
         if self._unsent == "discard":
             run.discardable = (previewed or run).subject.ids
         return run

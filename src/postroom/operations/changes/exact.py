@@ -7,7 +7,7 @@ from functools import cache
 from postroom.errors import InvalidOperation
 from postroom.message import State
 from postroom.operations.changes.execute import Executor
-from postroom.operations.changes.guard import enforce, order_warnings, replay_risk
+from postroom.operations.changes.guard import enforce, replay_risk, replay_warnings
 from postroom.operations.changes.model import Action, Applied, Preview, PreviewedMessage
 from postroom.operations.changes.order import in_action_order
 from postroom.operations.changes.pacing import ControlledReplay, ReplayControl
@@ -51,7 +51,7 @@ async def preview(sources: Sources, action: Action, scope: Scope, limit: int) ->
         text = f"the ids are long, so one preview takes only {counted(count, 'message')}"
         sources.warnings.append(Notice(code="truncated", message=text, level="note"))
     if action == "replay":
-        sources.warnings += order_warnings(refs, selected.other_causes)
+        sources.warnings += replay_warnings(refs, selected.other_causes)
     shown = cache(lambda error: first_line(error)[:_MAX_ERROR])  # redacting is slow
     return Preview(
         action=action,

@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 from postroom._internal.clock import span
+from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer import Consumer
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations.changes.order import overtaken
@@ -165,10 +166,16 @@ def prune_risk(*, sent: timedelta, inbox: timedelta | None) -> str | None:
     )
 
 
-def order_warnings(
+def replay_warnings(
     refs: Sequence[MessageRef], other_causes: Mapping[MessageRef, str]
 ) -> Iterator[Notice]:
-    """Warn if a replay may break the order of a key."""
+    """Warn if a replay may repeat a handler's own commit, or break the order of a key."""
+    if committed := [ref.id for ref in refs if ENDED_BY_HANDLER in ref.error]:
+        message = (
+            f"{ENDED_BY_HANDLER} for {counted(len(committed), 'message')} (first: "
+            f"{committed[0][:100]}): a replay repeats what it has committed, so check its writes"
+        )
+        yield Notice(code="handler_committed", message=message)
     # Successors that were handled leave no row to check.
     if keys := [ref.key for ref in refs if ref.key is not None and not ref.blocks]:
         others = " (and others)" if len(set(keys)) > 1 else ""

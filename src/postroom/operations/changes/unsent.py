@@ -8,7 +8,7 @@ from itertools import takewhile
 from postroom.message import Message, State
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.forecast import Replayed
-from postroom.operations.changes.guard import order_warnings, replay_risk
+from postroom.operations.changes.guard import replay_risk, replay_warnings
 from postroom.operations.changes.model import Action, ReplayProgress
 from postroom.operations.changes.order import MAX_BATCH, in_action_order, in_key_order
 from postroom.operations.changes.pacing import ControlledReplay, ReplayControl
@@ -39,7 +39,7 @@ async def plan_unsent(
     selected = await select(scan, limit)
     refs, pacer = selected.refs[:limit], None
     if action == "replay":
-        sources.warnings += order_warnings(refs, selected.other_causes)
+        sources.warnings += replay_warnings(refs, selected.other_causes)
     elif action == "retry":
         query = query_of(with_spellings(scope.selection), State.DEAD)
         if dead := sum((await sources.each(lambda home: count_rows(home.store, query))).values()):

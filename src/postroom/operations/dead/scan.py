@@ -19,6 +19,7 @@ from postroom.errors import (
 from postroom.message import State
 from postroom.operations.dead.causes import ID_LENGTH, CauseCache
 from postroom.operations.dead.sources import BrokerSource, DeadMessage, MessageSource, StoreSource
+from postroom.operations.endpoint_keys import note_numbered_keys
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.selection import (
@@ -107,6 +108,7 @@ class MessageScan:
             self.searched += await self._letter_sources()
         elif scope.strict:
             await self.sources.require_consumer(scope.selection.consumer)
+        await note_numbered_keys(self.sources, scope.selection.key)
         if self._ids is not None:
             await self._resolve_ids()
         return self

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Self
 
+from postroom._internal.in_memory import CANNOT_OPEN
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Broker, Keeper, TopicsIntroduced
@@ -60,7 +61,7 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
 
     `broker` is the environment variable that holds the URL of the broker in question.
     """
-    about_handlers = " handlers" in error.reason  # those errors state their own fix
+    states_own_fix = " handlers" in error.reason or CANNOT_OPEN in error.reason
     match error:
         case StoreUnavailable():
             return "nothing was changed; set POSTROOM_STORE if another database is meant"
@@ -72,9 +73,9 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
             )
         case BrokerUnavailable():
             return f"messages wait in the outbox meanwhile; set {broker} if another is meant"
-        case SettingsError() if "`begin`" in error.reason and not about_handlers:
+        case SettingsError() if "`begin`" in error.reason and not states_own_fix:
             return "correct the consumer's `begin`; `postroom doctor MODULE:CONSUMER` checks it"
-        case SettingsError() if not about_handlers:
+        case SettingsError() if not states_own_fix:
             return "`postroom init` in an empty folder writes a file with every setting"
         case _:
             return ""
