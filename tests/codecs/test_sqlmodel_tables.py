@@ -1,6 +1,7 @@
 """SQLModel classes with `table=True` are validated like other models."""
 
 import dataclasses
+import sys
 from datetime import date
 from decimal import Decimal
 
@@ -14,6 +15,14 @@ from postroom.codecs import decode
 from postroom.codecs.roundtrip import payload_of
 from postroom.errors import Undecodable
 from postroom.message import Message
+
+# Once it is imported, `from_engine` creates SQLModel's sessions, which other tests do not expect.
+SQLMODEL = sys.modules.pop("sqlmodel")
+
+
+@pytest.fixture(autouse=True)
+def _imported(monkeypatch):
+    monkeypatch.setitem(sys.modules, "sqlmodel", SQLMODEL)
 
 
 class Base(SQLModel, registry=registry()):

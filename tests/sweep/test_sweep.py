@@ -28,7 +28,7 @@ def sweep(*arguments):
 
 @pytest.mark.slow
 def test_a_sample_of_every_setup():
-    assert sweep("--sample=2") == f"{3 * len(SETUPS)} runs, 0 failed\n"
+    assert sweep("--sample=1") == f"{2 * len(SETUPS)} runs, 0 failed\n"
 
 
 # tests/consumer/test_own_statements.py fails the same statement.

@@ -121,7 +121,7 @@ def test_copies_in_two_processes_at_the_same_time(site: Site) -> None:
 
     assert not both
     assert codes == (0, 0)
-    assert loser.said["Duplicate"] == 1
+    assert loser.said["Duplicate"] >= 1  # the broker may redeliver while it waits
     assert site.effects() == ["a"]
 
 
