@@ -378,8 +378,8 @@ class Postroom:
         if "begin" not in options:
             self._require_database()
             arguments["begin"] = self.begin
-        # A subclass or a test may have replaced `begin`.
-        if arguments["begin"] == MethodType(_BEGIN, self):
+        # Add the handler's scope, unless a subclass or a test has replaced `begin`.
+        if arguments["begin"] == MethodType(_DEFAULT_BEGIN, self):
             arguments["begin"] = self._begin_for_handler
         return self.add_consumer(Consumer(name, **arguments))
 
@@ -719,7 +719,7 @@ class Postroom:
             yield
 
 
-_BEGIN = Postroom.begin
+_DEFAULT_BEGIN = Postroom.begin
 
 
 @contextmanager

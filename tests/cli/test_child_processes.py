@@ -9,6 +9,8 @@ from contextlib import contextmanager, suppress
 import psutil
 import pytest
 
+from tests.support.servers import missing
+
 pytestmark = pytest.mark.soak
 APPLICATION = """
 import gc, multiprocessing, os, subprocess, time
@@ -21,7 +23,7 @@ forking = multiprocessing.get_context("fork")
 def work():
     gc.collect()  # must not close the parent's connections
     started.set()
-    time.sleep(60)
+    time.sleep(60)  # the parent terminates it; the limit only ends a child that survives
 
 @jobs.on("fork", transaction=False)
 def fork(message):
@@ -107,7 +109,7 @@ def test_a_forked_child_leaves_the_connections_to_servers_usable(put, postgresql
 @pytest.mark.parametrize("options", [(), ("--workers", "1")], ids=["alone", "workers"])
 def test_as_pid_1_it_reaps_orphans_and_keeps_signals_and_exit_codes(put, options):
     if not shutil.which("unshare") or subprocess.call([*AS_INIT, "true"]):
-        pytest.skip("needs a PID namespace")
+        missing("unshare with PID namespaces")
     put("orphan")
 
     with started(*AS_INIT, *POSTROOM, "run", *options) as process:

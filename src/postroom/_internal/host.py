@@ -33,6 +33,12 @@ class Host(Protocol):
         ...
 
 
+def bound_consumer(app: Host, declared: Consumer) -> Consumer:
+    """Return the consumer with its database, which Flask and the test harness add to a copy."""
+    copies = (consumer for consumer in app.consumers if consumer.handlers is declared.handlers)
+    return next(copies, declared)
+
+
 def require_sync_put(connection: object, messages: str) -> None:
     """Refuse a connection on which `put` must be awaited; `messages` is code for the hint."""
     if not hasattr(connection, "expunge_all") and is_awaited(type(unwrapped(connection))):

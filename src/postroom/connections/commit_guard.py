@@ -84,7 +84,7 @@ class CommitGuard:
     False once the transaction is known to be intact, because a commit that raises may still have
     succeeded.
     """
-    bypassed: bool = False
+    may_have_committed: bool = False
     """A handler without an inbox row has ended the transaction, perhaps with a commit."""
 
     def __enter__(self) -> None:
@@ -143,21 +143,25 @@ class CommitGuard:
 class _RowlessGuard(CommitGuard):
     """A transaction without an inbox row, in which a handler's commit looks like a rollback."""
 
-    _allow_commits: Callable[[], None] | None = None
+    _remove_check: Callable[[], None] | None = None
+
+    @property
+    def _refuses_commits(self) -> bool:
+        return self._remove_check is not None
 
     def __enter__(self) -> None:
         if is_sqlalchemy(self.joined.connection):
             from postroom.connections.sqlalchemy_sessions import check_commit
 
-            self._allow_commits = check_commit(self.joined.connection, _refuse_commit)
+            self._remove_check = check_commit(self.joined.connection, _refuse_commit)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        if self._allow_commits is not None:
-            self._allow_commits()
+        if self._remove_check is not None:
+            self._remove_check()
 
     async def note_failure(self, error: Exception) -> None:
         may_be_rolled_back = outage(error) or conflict(error) or code_of(error)
-        if not (may_be_rolled_back or self._allow_commits):
+        if not (may_be_rolled_back or self._refuses_commits):
             with suppress(Exception):
                 await self.require()
 
@@ -166,10 +170,10 @@ class _RowlessGuard(CommitGuard):
             intact = self._has_setting() or await self._has_marker()
         except NoTransaction as error:
             by_server = isinstance(error, FailedTransaction) or error.reason == CLOSED
-            self.bypassed = not (by_server or self._allow_commits)
+            self.may_have_committed = not (by_server or self._refuses_commits)
             raise NoTransaction(ENDED) from error
         if intact is False:
-            self.bypassed = not self._allow_commits
+            self.may_have_committed = not self._refuses_commits
             raise NoTransaction(ENDED)
 
 

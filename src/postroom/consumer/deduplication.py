@@ -467,7 +467,7 @@ class Deduplicator:
                     rows = _Exposed(guard.mark, messages, reason_of(error))
                     self._exposed.update((message.id, rows) for message in messages)
                     exposed += messages
-                elif guard is not None and guard.bypassed and not is_interrupted:
+                elif guard is not None and guard.may_have_committed and not is_interrupted:
                     self._stop(messages, reason_of(error))
                 self._emit(RolledBack, messages)
             if exposed and (self._database.stopping or is_cancelled()):

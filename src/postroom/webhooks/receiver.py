@@ -8,7 +8,7 @@ from functools import cached_property, partial
 from typing import Any, Unpack
 from uuid import uuid4
 
-from postroom._internal.host import Host
+from postroom._internal.host import Host, bound_consumer
 from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.outages import caused_by_setup
@@ -109,7 +109,7 @@ class WebhookReceiver:
         return at_once(self._store(message, awaited=False))
 
     async def _store(self, message: Message, *, awaited: bool) -> Reply:
-        consumer = self._bound()
+        consumer = bound_consumer(self._app, self.consumer)
         inspector = inspector_for(consumer.begin)
         deduplication = Deduplication(by_body=not getattr(self._verifier, "unique_ids", True))
 
@@ -175,16 +175,11 @@ class WebhookReceiver:
             self._capture = capture
         return self._capture_id
 
-    def _bound(self) -> Consumer:
-        """Flask and the test harness give the consumer its database later."""
-        handlers = self.consumer.handlers
-        return next(consumer for consumer in self._app.consumers if consumer.handlers is handlers)
-
     @cached_property
     def _begin_is_async(self) -> bool:
         for handler in self.consumer.handlers.transactional():
             return is_async(handler)
-        return not hasattr(self._bound().begin(), "__enter__")
+        return not hasattr(bound_consumer(self._app, self.consumer).begin(), "__enter__")
 
 
 def _storable(message: Message) -> Message:

@@ -13,7 +13,7 @@ from kombu.utils import json
 
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
-from postroom._internal.host import Host, require_sync_put
+from postroom._internal.host import Host, bound_consumer, require_sync_put
 from postroom.connections import SqlalchemySession, SyncConnection
 from postroom.consumer import AsyncCallContext
 from postroom.consumer.options import ConsumerArguments
@@ -175,10 +175,7 @@ class CeleryOutbox:
             await context.put(task)
 
     def _store(self) -> Store:
-        """Flask gives the consumer its database later."""
-        handlers = self.consumer.handlers
-        bound = (consumer for consumer in self._app.consumers if consumer.handlers is handlers)
-        return cast("Store", next(bound, self.consumer).store)
+        return cast("Store", bound_consumer(self._app, self.consumer).store)
 
     def _publish(self, stored: dict[str, Any]) -> None:
         if "eager" in stored:

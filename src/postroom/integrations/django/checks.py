@@ -6,11 +6,12 @@ from pkgutil import resolve_name
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.db import connections
 
+from postroom._internal.in_memory import IN_MEMORY
 from postroom.app import Postroom
 from postroom.checks.broker import uses_default_broker
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths, databases, settings_of
-from postroom.integrations.django.store_url import IN_MEMORY, UnsupportedEngine
+from postroom.integrations.django.store_url import UnsupportedEngine
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.settings import Settings
 

@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from postroom._internal.in_memory import IN_MEMORY as IN_MEMORY  # noqa: PLC0414
+from postroom._internal.in_memory import IN_MEMORY
 from postroom.errors import SettingsError
 from postroom.integrations.django.mysql_url import mysql_url
 from postroom.stores.passwords import LoginSource, UrlWithLogin

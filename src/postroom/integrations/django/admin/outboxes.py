@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
+from postroom._internal.in_memory import IN_MEMORY
 from postroom.app import Postroom
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import databases, load_settings
 from postroom.integrations.django.isolation import isolated
-from postroom.integrations.django.store_url import IN_MEMORY
 from postroom.outboxes import Outboxes
 from postroom.settings import DEFAULT_OUTBOX, Settings, unknown_outbox
 

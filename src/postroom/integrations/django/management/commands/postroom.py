@@ -10,6 +10,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
+from postroom._internal.in_memory import IN_MEMORY
 from postroom.cli.exit_codes import Exit
 from postroom.cli.loader import IMPORT_CONSUMERS
 from postroom.cli.main import app
@@ -18,7 +19,6 @@ from postroom.cli.runtime import GlobalOptions
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import command_settings, consumer_paths
-from postroom.integrations.django.store_url import IN_MEMORY
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.settings import Settings
 
