@@ -21,7 +21,7 @@ from postroom.connections import (
 from postroom.connections.at_once import AtOnce, Awaited, at_once
 from postroom.connections.await_check import must_await
 from postroom.connections.commit_guard import CommitGuard, guard_transaction, mark_and_guard
-from postroom.connections.interrupts import discard_if_read_only
+from postroom.connections.interrupts import discard_if_wrong_server
 from postroom.connections.suppression import SUPPRESSED, CommitInspector, inspector_for
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import StoreUnavailable
@@ -148,7 +148,7 @@ class Inbox:
                 except BaseException as error:
                     failure = error
                     if guard is None:
-                        await discard_if_read_only(connection, error)
+                        await discard_if_wrong_server(connection, error)
                     raise
             if failure is not None:
                 raise failure  # noqa: TRY301 - `begin` suppressed it

@@ -23,7 +23,13 @@ ADDRESSES = (
     f"sqlite:///no/such/directory/x.db?password={HUSH}",
 )
 
-MIGRATIONS = ["0001_first_tables", "0002_failures", "0003_sent_key_index", "0004_positions"]
+MIGRATIONS = [
+    "0001_first_tables",
+    "0002_failures",
+    "0003_sent_key_index",
+    "0004_positions",
+    "0005_servers",
+]
 
 
 def commands() -> Iterator[tuple[str, ...]]:

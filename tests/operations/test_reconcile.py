@@ -109,6 +109,24 @@ async def shop(tmp_path, monkeypatch):
         yield shop
 
 
+async def test_a_message_that_was_settled_without_its_commit_is_repaired(shop):
+    shop.consumers[0] = shop.consumer("billing", mode="store-first", keep_handled=True)
+    await shop.send("a1", "a2")
+    await shop.consume()
+    with sqlite3_transactions(shop.path / "inbox.db")() as connection:
+        connection.execute(
+            "delete from postroom_inbox where consumer = 'billing' and message_id = 'a2'"
+        )
+    shop.effects["billing"].remove("a2")
+
+    report = await shop.report()
+    assert missing(report) == ["a2"]
+    await shop.operations.repair(report).apply(actor="ops")
+    await shop.consume()
+
+    assert shop.effects["billing"] == ["a1", "a2"]
+
+
 @pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
 async def test_a_repair_delivers_only_the_missing_messages_in_key_order(shop, mode):
     shop.consumers[0] = shop.consumer("billing", mode=mode)

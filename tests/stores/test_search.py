@@ -32,6 +32,7 @@ DOWNGRADE = (
     "drop index postroom_outbox_sent_key",
     "drop table postroom_failure",
     "drop table postroom_position",
+    "drop table postroom_server",
     "delete from postroom_schema where version < 0",
 )
 
@@ -140,7 +141,7 @@ async def check_without_migrations(store, clock):
     failure = Failure(message_id="m", route="r", at=clock.now(), outcome="dead", error="e")
     pending = await store.pending_migrations()
 
-    assert len(pending) == 3
+    assert len(pending) == 4
     assert await store.diagnose() == []
     assert ids(await store.search(Query(key="k7"), limit=9)) == OF_KEY
     assert await store.failures("m") == []

@@ -112,6 +112,8 @@ def _consumer(world, plan, routes, declare):
     options = dict(plan.options)
     options["versions"] = _VERSIONS.get(options["versions"])
     options["rate_limit"] = options["rate_limit"] and f"{options['rate_limit']}/s"
+    if options["on_failover"] == "continue":
+        del options["on_failover"]  # the simulation also runs on older releases
     handler_options = dict(plan.handler)
     if plan.handler["transaction"] and not (world.plan.is_async and world.in_memory):
         # Interrupting such a transaction needs a real thread, or closes the shared connection.

@@ -6,6 +6,7 @@ import threading
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, nullcontext
 from copy import copy
 from functools import partial
+from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
@@ -24,7 +25,18 @@ from postroom.stores.sqlite import SqliteStore
 from tests.support import mysql, postgresql, servers
 from tests.sweep.faults import KINDS
 
-_TABLES = ("outbox", "inbox", "lane", "relay", "start", "version", "audit", "failure", "position")
+_TABLES = (
+    "outbox",
+    "inbox",
+    "lane",
+    "relay",
+    "start",
+    "version",
+    "audit",
+    "failure",
+    "position",
+    "server",
+)
 _EMPTY = [
     f"delete from postroom_{table}"  # noqa: S608
     for table in _TABLES
@@ -60,6 +72,8 @@ class Memory(_Backend):
         """Return an empty, open store."""
         self.store = MemoryStore(clock=clock)
         self.begin = self.begin_async = self.store.begin
+        self._server_numbers = count(1)
+        self.replace_server()
         return self.store
 
     @contextmanager
@@ -70,6 +84,12 @@ class Memory(_Backend):
             for module in modules:
                 stack.enter_context(patch(f"postroom.{module}.LANES", count))
             yield
+
+    def replace_server(self):
+        self.store._tables.server = f"server {next(self._server_numbers)}"
+
+    def consumers_with_server(self):
+        return set(getattr(self.store._tables, "server_records", ()))
 
     def back_up(self):
         """Return a function that restores the current contents."""

@@ -78,7 +78,7 @@ class _ConsumerRules:
         has_inbox = self._consumer.handler["inbox"] or arrives_twice
         for label, count in self._effects.items():
             allowed = 1 + self._journal.reprocessed[self._name, label]
-            if label not in self._puts:
+            if label not in self._puts or (self._name, label) in self._journal.undone:
                 yield f"never committed: {label} in {self._name}"
             elif count > allowed and has_inbox:
                 yield f"repeated: {label} in {self._name}"

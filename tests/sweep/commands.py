@@ -177,6 +177,19 @@ class Operator:
             missing = {(m.consumer, journal.puts[m.id].label) for m in report.messages()}
             await self._apply(operations.repair(report), missing)
 
+    async def repair_after_failover(self):
+        """Repair and resume the consumers that have paused themselves; no call fails."""
+        operations = self._operations
+        for pause in await self._tenant.store.pauses():
+            consumer = pause.route.partition("inbox:")[2]
+            if consumer:
+                selection = Selection(consumer=consumer)
+                report = await operations.reconcile(selection, include_in_flight=True)
+                missing = self._tenant.pairs((row.id for row in report.messages()), consumer)
+                await self._apply(operations.repair(report), missing)
+            if pause.actor == "on_failover":
+                await operations.resume(consumer, actor=_ACTOR)
+
     async def inspect(self, position):
         """Run every query; none may raise, or disturb the work."""
         async with self._command() as operations:

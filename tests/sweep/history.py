@@ -11,6 +11,7 @@ CONSUMER_OPTIONS = {
     "mode": ("direct", "store-first", "broker"),
     "timeout": (None, 9),
     "on_dead": ("continue", "park"),
+    "on_failover": ("continue", "pause"),
     "versions": (None, "ignore-stale", "park-gaps"),
     "concurrency": (8, 1, 2),
     "batch": (1, 4),
@@ -25,7 +26,7 @@ RELAY_OPTIONS = {"batch": (500, 1, 4), "overlap": (2, 1)}
 HANDLER_OPTIONS = {"transaction": (True, False), "inbox": (True, False), "timeout": (None, 8)}
 """The first value of each option is its default, and is chosen more often."""
 BEHAVIOURS = ("fails-once", "fails", "retry-after", "ignored", "hangs-once", "kills-once", "kills")
-FAULTS = ("kill", "freeze", "restart", "fail", "duplicate", "purge", "restore")
+FAULTS = ("kill", "freeze", "restart", "fail", "duplicate", "purge", "restore", "fail_over")
 COMMANDS = (
     *("pause", "retry_waiting", "replay_dead", "discard_dead", "discard_waiting", "release"),
     *("replay_sent", "reprocess", "prune", "erase", "reconcile", "inspect"),
@@ -33,6 +34,7 @@ COMMANDS = (
 _THEMES = (
     ("kill", "freeze", "restart", "fail", "pause"),
     ("kills", "kills-once", "pause"),
+    ("fail_over", "fail", "kill", "fails-once"),
     ("pause", "purge", "replay_sent", "reconcile"),
     ("prune", "replay_sent", "duplicate", "purge"),
     ("fails", "fails-once", "retry-after", "fail", "replay_dead", "retry_waiting", "duplicate"),
@@ -43,6 +45,7 @@ _CALLS = (
     *("begin", "commit", "commit", "sql.mark", "sql.keep", "sql.start", "sql.insert"),
     *("store.lease", "store.read", "store.settle", "store.settle", "store.hold", "store.sweep"),
     *("store.take_tokens", "store.replay", "store.prune", "store.redeliver"),
+    *("sql.on-server", "store.server", "store.record_server"),
     *("broker.publish", "broker.publish", "broker.receive", "broker.ack", "broker.reject"),
 )
 
@@ -193,6 +196,7 @@ def _arguments(rng, plan, action, consumer_name):
         },
         "duplicate": message,
         "restore": seconds,
+        "fail_over": {"seconds": rng.choice((0.05, 0.3, 1, 4))},
         "pause": {**consumer, **seconds, "whole_route": rng.random() < 0.2},
         "replay_dead": {**consumer, "by_token": rng.random() < 0.5},
         "replay_sent": {**message, "count": rng.choice((1, 1, 3))},

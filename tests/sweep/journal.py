@@ -66,6 +66,8 @@ class Journal:
     """The pair and the time of each kill by a handler."""
     purged: set = field(default_factory=set)
     """Lost by the broker or by a restore."""
+    undone: set = field(default_factory=set)
+    """Stored messages whose put a failover has lost; they must have no effect."""
     given_up: set = field(default_factory=set)
     """Deleted by an operator, or lost and reported as beyond repair."""
     unordered: set = field(default_factory=set)

@@ -21,6 +21,9 @@ from tests.sweep.journal import Journal, Put, Sample
 _ALL = 10_000
 _NO_PROGRESS = 150
 """Seconds after which work counts as stuck."""
+_PROMOTION = 0.11
+"""Seconds in which no transaction runs; just above the time for which a connection is trusted."""
+_NOTICED_WITHIN = 20
 _UNSENT = Query(states=[state for state in State if state is not State.SENT])
 
 
@@ -62,6 +65,8 @@ class Tenant:
 
     async def recover(self):
         """Do what the manual asks after an incident, until only expired messages are dead."""
+        if any(kind == "failover" for kind, _, _ in self.journal.faults):
+            await self._repair_in_pause()  # a process that was down may pause only now
         await self._operator.resume_all()
         if self.journal.purged and await self._drain():
             await self._operator.reconcile(is_drained=True)
@@ -154,6 +159,46 @@ class Tenant:
         journal.given_up |= self.pairs(journal.puts.keys() - saved)
         journal.purged |= self.pairs(saved)
         journal.unordered |= self.pairs(journal.puts)  # the broker is ahead of the database
+
+    async def _fail_over(self, seconds):
+        """Promote a standby that lacks the last seconds; a proxy hides that from all processes."""
+        if not self.world.in_memory:
+            return
+        journal = self.journal
+        async with self._operator.lock:
+            lose_tail = self._backend.back_up()
+            saved = set(journal.puts)
+            has_server = self._backend.consumers_with_server()
+            await asyncio.sleep(seconds)
+            async with self.database.lock:
+                lose_tail()
+                self._backend.replace_server()
+                self.world.note_fault("failover", _PROMOTION)
+                self.world.trace("FAILOVER")
+                self._note_lost_tail(saved, has_server)
+                await asyncio.sleep(_PROMOTION)
+            if any(plan.options["on_failover"] == "pause" for plan in self.plan.consumers):
+                await self._repair_in_pause()
+
+    def _note_lost_tail(self, saved, has_server):
+        journal = self.journal
+        lost = journal.puts.keys() - saved
+        journal.given_up |= self.pairs(lost)
+        journal.unordered |= self.pairs(lost)
+        for plan in self.plan.consumers:
+            if self.plan.routes[plan.route] == "local":
+                journal.undone |= self.pairs(lost, plan.name)
+                continue
+            journal.purged |= self.pairs(saved, plan.name)
+            pauses = plan.options["on_failover"] == "pause" and plan.name in has_server
+            # Only its inbox rows show what a consumer lacks.
+            if not (pauses and plan.handler["inbox"]):
+                journal.unordered |= self.pairs(saved, plan.name)
+
+    async def _repair_in_pause(self):
+        """Follow the guide: let the relays catch up, repair, and resume."""
+        await asyncio.sleep(_NOTICED_WITHIN)
+        await self._operator.repair_after_failover()
 
     # Observation
 

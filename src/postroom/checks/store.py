@@ -81,8 +81,8 @@ async def unmigrated(about: str, store: Store) -> Finding | None:
     revision = f"add an Alembic revision that calls upgrade_tables(version={LATEST})"
     return Finding(
         about=about,
-        problem=f"it lacks migrations ({', '.join(pending)}), so failed attempts or the order "
-        "of replayed messages may not be recorded, and a search by key may read all sent rows",
+        problem=f"it lacks migrations ({', '.join(pending)}), so failed attempts, failovers or "
+        "the order of replays may not be recorded, and a search by key may read all sent rows",
         fix=revision if await _uses_alembic(store) else "run `postroom init` on it",
         severity="warning",
     )

@@ -15,7 +15,7 @@ from postroom.connections.at_once import at_once
 from postroom.connections.call_scope import with_call_scope
 from postroom.connections.detect import unwrapped
 from postroom.connections.django_scope import call_sessions, like_a_request, nothing_uncommitted
-from postroom.connections.outages import ROLLED_BACK, FailedTransaction, read_only
+from postroom.connections.outages import ROLLED_BACK, FailedTransaction, wrong_server
 from postroom.connections.paramstyle import bind, positional
 from postroom.connections.redaction import redact_error
 from postroom.connections.sqlite import CLOSED, WriterQueue, releasing
@@ -269,8 +269,8 @@ def _transaction(connection: Any) -> Iterator[None]:
             return
         if isinstance(error, NoTransaction) and _is_lost(driver):
             raise StoreUnavailable("the connection to the database was lost") from error
-        if read_only(error) and connection.connection is not None:
-            # It may stay read-only after a failover; a pool discards a closed connection.
+        if wrong_server(error) and connection.connection is not None:
+            # It would stay on the old primary; a pool discards a closed connection.
             connection.connection.close()
             connection.close()
         raise

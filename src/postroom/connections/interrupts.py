@@ -15,7 +15,7 @@ from typing import Any
 from postroom.connections import mysql
 from postroom.connections.clients import sync_client
 from postroom.connections.detect import client_name, unwrapped
-from postroom.connections.outages import read_only
+from postroom.connections.outages import wrong_server
 from postroom.connections.sqlite import release_writer_lock
 from postroom.connections.transaction import JoinedTransaction
 from postroom.statement import Statement
@@ -24,12 +24,12 @@ _BLOCKED = 0.1
 """Seconds after which a SQLite connection counts as busy with a long statement."""
 
 
-async def discard_if_read_only(connection: Any, error: BaseException) -> None:
-    """Remove a read-only connection from its pool: it may stay read-only after a failover.
+async def discard_if_wrong_server(connection: Any, error: BaseException) -> None:
+    """Remove a connection from its pool if it has stayed on the old primary after a failover.
 
     A connection without a pool stays open, because nothing would replace it.
     """
-    if not read_only(error):
+    if not wrong_server(error):
         return
     connection = _resolved(connection)
     client, closing = _client_of(connection), None
@@ -163,6 +163,13 @@ def _resolved(connection: Any) -> Any:
 def _client_of(connection: object) -> str:
     cls: type = type(connection)
     return client_name(cls)
+
+
+def connection_ids(joined: JoinedTransaction) -> tuple[int, ...]:
+    """Return what identifies the open connections behind a transaction."""
+    drivers = map(unwrapped, joined.client.driver_connections(joined.connection))
+    # asyncpg's pool wraps the connection anew for each use.
+    return tuple(id(getattr(driver, "_con", driver)) for driver in drivers)
 
 
 def mysql_connections(joined: JoinedTransaction) -> list[Any]:

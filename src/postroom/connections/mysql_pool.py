@@ -18,7 +18,7 @@ from postroom.connections.at_once import AtOnce
 from postroom.connections.detect import unwrapped
 from postroom.connections.mysql import AsyncMysqlConnection, MysqlConnection
 from postroom.connections.mysql_errors import connection_lost
-from postroom.connections.outages import mysql_number, read_only
+from postroom.connections.outages import mysql_number, wrong_server
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 
 C = TypeVar("C", bound=MysqlConnection)
@@ -70,7 +70,7 @@ class MysqlTransactions(Generic[B_co]):
         except Exception as error:
             if isinstance(error, NoTransaction) and not mysql.is_open(driver):
                 raise StoreUnavailable("the connection to the database was lost") from error
-            if not read_only(error):  # it may stay read-only after a failover
+            if not wrong_server(error):  # it would stay on the old primary
                 with suppress(Exception):
                     await _result(connection.rollback())
                     reusable = True

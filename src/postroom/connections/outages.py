@@ -4,6 +4,7 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Any
 
+from postroom._internal.failover import OtherServerError
 from postroom.connections import mssql_errors, mysql_errors
 from postroom.connections.paramstyle import STYLES, translate
 from postroom.connections.sqlstates import (
@@ -112,10 +113,11 @@ def lost_savepoint(error: BaseException) -> bool:
     )
 
 
-def read_only(error: BaseException) -> bool:
-    """Return whether the server refused a write because the connection is read-only."""
+def wrong_server(error: BaseException) -> bool:
+    """Return whether the connection leads to a read-only server, or to a replaced primary."""
     return any(
-        code_of(cause) == "25006"
+        isinstance(cause, OtherServerError)
+        or code_of(cause) == "25006"
         or mysql_errors.read_only(mysql_number(cause))
         or mssql_errors.read_only(_mssql_number(cause))
         for cause in _causes(error)

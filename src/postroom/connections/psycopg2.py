@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
-from postroom.connections.outages import FAILED, FailedTransaction, read_only
+from postroom.connections.outages import FAILED, FailedTransaction, wrong_server
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION, UNKNOWN
 from postroom.connections.sqlite import CLOSED
@@ -103,8 +103,8 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
                 yield connection
                 require(connection)
         except Exception as error:
-            if read_only(error):
-                connection.close()  # it may stay read-only after a failover
+            if wrong_server(error):
+                connection.close()  # it would stay on the old primary
             raise
         finally:
             pool.putconn(connection)

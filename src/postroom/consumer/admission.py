@@ -9,15 +9,28 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from postroom.consumer.rate_limit import RateLimiter
 from postroom.consumer.result import Unavailable
+from postroom.lane import Lane
 
 NOT_ADMITTED = Unavailable("its handler may not start now")
 
 
 class NotAdmittedError(Exception):
     """The handler has not run; the message goes back to where it waited."""
+
+
+class Claim(NamedTuple):
+    """This process's right to call the handler of a stored message."""
+
+    seq: int
+    lane: Lane
+    remaining: Callable[[], float]
+    """Returns the seconds until another process may take the lane over."""
+    is_forgotten: Callable[[], bool]
+    """Returns whether the server from which the message was read has been replaced."""
 
 
 @dataclass(slots=True)

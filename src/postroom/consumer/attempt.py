@@ -13,8 +13,8 @@ from postroom.connections.outages import (
     caused_by_server,
     conflict,
 )
-from postroom.consumer.admission import NOT_ADMITTED, Admission, NotAdmittedError
-from postroom.consumer.calls import CallFailedError, CallRunner, Claim
+from postroom.consumer.admission import NOT_ADMITTED, Admission, Claim, NotAdmittedError
+from postroom.consumer.calls import CallFailedError, CallRunner
 from postroom.consumer.crash_loops import CrashLoopGuard
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.deduplication import (

@@ -103,6 +103,9 @@ class Backlog(Relay):
             await self._worker.finish_calls()
             calls_ended.set()
 
+    async def _watch_server(self) -> None:
+        """Do nothing: the consumer watches in every mode."""
+
     def _reachable(self) -> Mapping[str, bool]:
         """Also report the load, so that waiting lanes move to a process with a free slot."""
         worker = self._worker

@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
-from typing import NamedTuple
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
@@ -19,7 +18,7 @@ from postroom._internal.observers import Observers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import CallScope, call_sessions_of
-from postroom.consumer.admission import Admission
+from postroom.consumer.admission import Admission, Claim
 from postroom.consumer.deduplication import Deduplicator
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
@@ -38,7 +37,6 @@ from postroom.consumer.scope import ContextScope
 from postroom.consumer.shared_steps import SharedStep
 from postroom.consumer.threads import ThreadPool, Timeout
 from postroom.errors import StoreError, StoreUnavailable, printable
-from postroom.lane import Lane
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
 from postroom.store import InboxLookup
@@ -49,15 +47,6 @@ _LEASE_CHECK = 1.0
 _THREAD_FIX = "give its client a timeout, or call context.raise_if_cancelled() between its steps"
 CallTask = asyncio.Task[BaseException | None]
 Puts = Sequence[Sequence[Message]]
-
-
-class Claim(NamedTuple):
-    """This process's right to call the handler of a stored message."""
-
-    seq: int
-    lane: Lane
-    remaining: Callable[[], float]
-    """Returns the seconds until another process may take the lane over."""
 
 
 class CallFailedError(Exception):
@@ -81,7 +70,7 @@ class CallRunner:
         self._lookups = asyncio.Semaphore(2)  # the store must stay free for the lease
         self._groups = options.store if isinstance(options.store, CallGroups) else None
         self._shared_lookup = SharedStep(self._are_new)
-        self._shared_record: SharedStep[tuple[Message, Lane]] | None = None
+        self._shared_record: SharedStep[tuple[Message, Claim]] | None = None
         if self._groups is not None:
             self._shared_record = SharedStep(partial(deduplicator.record_calls, self._groups))
         self.unrecorded = BoundedCache[tuple[int, str], Puts]()
@@ -109,7 +98,7 @@ class CallRunner:
         record = partial(
             self._deduplicator.record_call,
             message,
-            lane=claim.lane if claim else None,
+            claim=claim,
             suspect=suspect,
             span=span,
         )
@@ -134,7 +123,7 @@ class CallRunner:
             if shared_record is None or claim is None or puts:
                 result = await alone()
             else:
-                call = (message, claim.lane)
+                call = (message, claim)
                 result = await shared_record.run(call, success=Result.DONE, alone=alone)
         finally:
             if result is not Result.DONE:

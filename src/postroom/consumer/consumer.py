@@ -19,7 +19,6 @@ from postroom.consumer.failures import reason_of
 from postroom.consumer.identity import IdResolver
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
-from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.result import Result
 from postroom.consumer.subscription import Subscription
 from postroom.consumer.versions import VersionTracker
@@ -97,7 +96,7 @@ class _Runtime:
         self._versions = VersionTracker(options.store, options.name, options.versions)
         self._database = ConsumerDatabase(options, self._observers, stepping=stepping)
         self._catch_up = CatchUp(options)
-        self._pause = ConsumerPause(options, self._observers)
+        self._pause = self._database.pause
         self._attempts = AttemptRunner(
             options,
             self._database,
@@ -153,11 +152,13 @@ class _Runtime:
                 else:
                     group.create_task(self._run_subscription(broker))
                 watching = group.create_task(self._watch_database(subscribes=broker is not None))
+                following = group.create_task(self._database.fence.run())
                 try:
                     with self._catch_up.receiving() if broker is None else nullcontext():
                         await self._stop.wait()
                 finally:
                     cancel_until_done(watching)
+                    cancel_until_done(following)
                     # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
                     self._database.stopping = True
         except Exception as error:

@@ -7,13 +7,14 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import UTC, datetime
 from typing import TypeVar, cast
 
+from postroom._internal.failover import OtherServerError
 from postroom._internal.observers import Observers
 from postroom.connections import outage
 from postroom.connections.outages import (
     caused_by_data,
     caused_by_server,
     failed_statement,
-    read_only,
+    wrong_server,
 )
 from postroom.consumer.checks import stale_reads
 from postroom.consumer.commit_check import NOT_VISIBLE, OTHER_DATABASE, CommitCheck, probe_id
@@ -21,8 +22,10 @@ from postroom.consumer.executor import HandlerTransaction, Work, executor_for, r
 from postroom.consumer.failures import inbox_error, pause_reason, reason_without_sql, warning
 from postroom.consumer.locks import LockWaits
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.retention import record_retention
-from postroom.errors import SettingsError, StoreUnavailable, printable
+from postroom.consumer.server_fence import ServerFence
+from postroom.errors import SettingsError, StoreError, StoreUnavailable, printable
 from postroom.inbox import Inbox
 from postroom.lane import Lane
 from postroom.message import Message
@@ -33,10 +36,11 @@ from postroom.tracing import NO_SPAN, ProcessSpan
 T = TypeVar("T")
 
 _MAX_DISCARDS, _DISCARD_SECONDS = 32, 0.5
-"""How many read-only connections one probe removes from the pool, and for how long."""
+"""How many connections to an old primary one probe discards, and for how long."""
 _CALL_CONNECTIONS = 4
 _FIRST_PROBE_TIMEOUT = 3.0
 """The first probe also opens the pool and checks `begin`, however short the lease is."""
+_IDENTITY_FIX = "stop the consumer during a failover; see docs/guides/failover.md"
 _TIMED_OUT = (
     "timed out waiting for the database of `begin`; check its URL, that it is running, and that "
     "the pool has a free connection"
@@ -92,6 +96,8 @@ class ConsumerDatabase:
         self.executor = executor_for(options)
         self.inbox = Inbox(options.store, options.name)
         self.locks = LockWaits(options, self._observers)
+        self.pause = ConsumerPause(options, self._observers)
+        self.fence = ServerFence(options, self._observers, self.pause)
         self.own_connection: AbstractAsyncContextManager[None] = (
             asyncio.Semaphore(_CALL_CONNECTIONS) if options.handlers.has_calls else nullcontext()
         )
@@ -143,9 +149,14 @@ class ConsumerDatabase:
         return await self._write(work)
 
     async def _write(self, work: Work[int]) -> int:
+        async def fenced(transaction: HandlerTransaction) -> int:
+            count = await self.locks.track(work(transaction))
+            await self.fence.require(transaction.joined)
+            return count
+
         try:
             async with self.own_connection:
-                return await self.run(lambda transaction: self.locks.track(work(transaction)))
+                return await self.run(fenced)
         except Exception as error:
             self.note_failure(error)
             raise
@@ -202,6 +213,7 @@ class ConsumerDatabase:
                 if not self._begin_verified:
                     await self._require_commits()
                     await record_retention(self._options, self.write)
+                    await self._enable_fence()
                     self._begin_verified = True
         except SettingsError:
             raise
@@ -244,19 +256,49 @@ class ConsumerDatabase:
             raise SettingsError(f"consumer {name} cannot start: {problem.problem}; {problem.fix}")
         self._observers.emit(warning(name, problem.problem, problem.fix))
 
+    async def _enable_fence(self) -> None:
+        """Enforce the fence, unless this setup cannot compare the servers."""
+        if self._stepping:
+            return
+        options = self._options
+        is_required = options.on_failover == "pause"
+        # In this mode the store may be closed, unreadable or another database.
+        is_store_optional = options.mode == "broker" and not is_required
+        try:
+            await self.fence.check()
+            if self.fence.server is not None:
+                await run_and_roll_back(
+                    self.executor, lambda tx: self.fence.require_server(tx.joined)
+                )
+        except Exception as error:
+            is_transient = outage(error) is not None or isinstance(error, TimeoutError)
+            if is_store_optional and (isinstance(error, OtherServerError) or not is_transient):
+                return
+            if is_required or is_transient or isinstance(error, StoreError):
+                raise
+            problem = f"its `begin` cannot identify the server: {reason_without_sql(error)}"
+            self._observers.emit(warning(options.name, problem, _IDENTITY_FIX))
+            return
+        if is_required and self.fence.server is None:
+            problem = "on_failover='pause' has no effect: its database does not identify its server"
+            self._observers.emit(warning(options.name, problem, _IDENTITY_FIX))
+        self.fence.is_enforced = True
+
     async def _probe_pool(self) -> None:
         began = time.monotonic()
         failed = {name for name, at in self._failed.items() if began - at < _REPEAT_SECONDS}
-        # After a failover the whole pool may be read-only, and each try discards one connection.
+        # After a failover the whole pool may be on the old primary; each try discards a connection.
         deadline = began + _DISCARD_SECONDS
         for remaining in reversed(range(_MAX_DISCARDS)):
             try:
+                if self.fence.is_enforced:
+                    await self.fence.check()
                 await run_and_roll_back(
                     self.executor, lambda tx: self._probe_statements(tx, failed)
                 )
                 break
             except Exception as error:
-                if not (read_only(error) and remaining and time.monotonic() < deadline):
+                if not (wrong_server(error) and remaining and time.monotonic() < deadline):
                     raise
         if "commit" in failed:
             store, name = self._options.store, self._options.name
@@ -267,6 +309,8 @@ class ConsumerDatabase:
         """Do the writes that every message needs, and those that have failed."""
         options = self._options
         guard = await self.inbox.mark(transaction.joined, probe_id())
+        if self.fence.is_enforced:
+            await self.fence.require_server(transaction.joined)
         needed = {"keep": options.mode == "store-first", "has-epoch": options.handlers.has_calls}
         for name, statement in _PROBES.items():
             if name in failed or needed.get(name):

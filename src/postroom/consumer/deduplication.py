@@ -23,7 +23,7 @@ from postroom.connections.commit_guard import (
     commits_blocked,
 )
 from postroom.connections.transaction import JoinedTransaction
-from postroom.consumer.admission import Admission
+from postroom.consumer.admission import Admission, Claim
 from postroom.consumer.database import ConsumerDatabase, checks_of
 from postroom.consumer.executor import HandlerTransaction, Work
 from postroom.consumer.failures import LeaseLostError, reason_of, warning
@@ -36,7 +36,6 @@ from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
 from postroom.events import Handled, Handling, RolledBack
 from postroom.inbox import SeenBefore
-from postroom.lane import Lane
 from postroom.message import Message
 from postroom.statement import Statement
 from postroom.store import driver_of
@@ -243,7 +242,7 @@ class Deduplicator:
         message: Message,
         puts: Sequence[Sequence[Message]] | None,
         *,
-        lane: Lane | None,
+        claim: Claim | None,
         is_head: bool,
         suspect: bool,
         span: ProcessSpan,
@@ -251,7 +250,7 @@ class Deduplicator:
         """Like `apply`, with the puts of a handler that has run without a transaction.
 
         Before the handler, `puts` is None: DONE is then rolled back, and means that it may run.
-        Raises LeaseLostError unless `lane` still has its epoch. That check needs no lock: it
+        Raises LeaseLostError unless the claim is still valid. That check needs no lock: it
         follows the inbox row, for which a new owner waits.
         """
         progress, mark = _Progress(), partial(self._admit, message, is_head)
@@ -264,7 +263,9 @@ class Deduplicator:
             if puts is None:
                 self._require_running()
                 raise _MayRun
-            if lane is not None and not await joined.run(self._checks.owned(lane)):
+            if claim is not None and claim.is_forgotten():
+                raise LeaseLostError
+            if claim is not None and not await joined.run(self._checks.owned(claim.lane)):
                 raise LeaseLostError
             await self._versions.wake_successor(joined, message)
             progress.marked = bool(puts)
@@ -281,18 +282,20 @@ class Deduplicator:
         except Exception as error:
             progress.fail(error)
 
-    async def record_calls(self, store: CallGroups, calls: Sequence[tuple[Message, Lane]]) -> bool:
+    async def record_calls(self, store: CallGroups, calls: Sequence[tuple[Message, Claim]]) -> bool:
         """Commit the inbox rows of calls without puts, all or none, fenced as in `record_call`.
 
         After False, each needs `record_call`, which finds and reports the one at fault.
         """
         messages = [message for message, _ in calls]
-        lanes = {lane for _, lane in calls}
+        lanes = {claim.lane for _, claim in calls}
         is_head = True
         mark = partial(self._admit_all, messages, is_head)
 
         async def work(transaction: HandlerTransaction) -> None:
             await self._mark(transaction, mark, likely_locked=True)
+            if any(claim.is_forgotten() for _, claim in calls):
+                raise LeaseLostError
             if await transaction.joined.run(store.owned_many(lanes)) != len(lanes):
                 raise LeaseLostError
 
@@ -444,14 +447,17 @@ class Deduplicator:
         """Run the writes before a handler, which wait for any transaction that has a duplicate."""
         locks = self._database.locks
         if not locks.has_row_locks:
-            return await write(transaction.joined)
-        if not likely_locked and locks.unlimited_waits.acquire(blocking=False):
+            result = await write(transaction.joined)
+        elif not likely_locked and locks.unlimited_waits.acquire(blocking=False):
             try:
-                return await locks.track(write(transaction.joined))
+                result = await locks.track(write(transaction.joined))
             finally:
                 locks.unlimited_waits.release()
-        async with transaction.interruptible(locks.limit()):
-            return await locks.track(write(transaction.joined))
+        else:
+            async with transaction.interruptible(locks.limit()):
+                result = await locks.track(write(transaction.joined))
+        await self._database.fence.require(transaction.joined)
+        return result
 
     async def _run(
         self, work: Work[T], progress: _Progress, span: ProcessSpan, cause: Message | None = None

@@ -23,7 +23,7 @@ from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
 from postroom.connections.interrupts import (
     closed_sessions,
-    discard_if_read_only,
+    discard_if_wrong_server,
     interrupt_async,
     kill_query,
     mysql_connections,
@@ -205,7 +205,7 @@ class _Executor:
                     except BaseException as error:
                         failure = error
                         if isinstance(error, Exception):
-                            await discard_if_read_only(connection, error)
+                            await discard_if_wrong_server(connection, error)
                         raise
                     scope.owner = running_task_or_thread()
                     return result

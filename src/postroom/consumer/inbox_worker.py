@@ -15,10 +15,10 @@ from datetime import timedelta
 from functools import partial
 
 from postroom import events
+from postroom._internal.failover import CommitsLostError, OtherServerError
 from postroom._internal.load import Load
 from postroom._internal.observers import Observers
-from postroom.consumer.admission import NOT_ADMITTED, Admission, StoredAdmission
-from postroom.consumer.calls import Claim
+from postroom.consumer.admission import NOT_ADMITTED, Admission, Claim, StoredAdmission
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import LeaseLostError, reason_of, warning
 from postroom.consumer.options import ConsumerOptions
@@ -31,7 +31,7 @@ from postroom.consumer.takeovers import Takeovers
 from postroom.errors import printable
 from postroom.lane import LANES, Lane
 from postroom.message import Entry
-from postroom.outcome import Outcome, Retry, Sent, Settled, sent
+from postroom.outcome import Outcome, Retry, Sent, Settled
 from postroom.relay import RelayOptions, Step
 from postroom.relay.in_flight import assumed_busy
 from postroom.relay.leases import LaneLeases
@@ -97,6 +97,10 @@ class InboxWorker(RouteWorker):
         if isinstance(consumer.rate_limit, RateLimit) and isinstance(store, TokenBuckets):
             self._limiter = RateLimiter(store, consumer.name, consumer.rate_limit)
         self._ahead = ReadAhead()
+        self._fence = database.fence
+        self._fence.on_change = self._forget_rows
+        self._is_read_outdated = False
+        self._longest_probe_delay = options.renewal
         self._store_lock = asyncio.Lock()
         self._runners: set[asyncio.Task[None]] = set()
         # The semaphore is first come, first served, and many deliveries may be waiting for it.
@@ -148,6 +152,7 @@ class InboxWorker(RouteWorker):
                 lanes = self._keep_lanes()
             if not lanes:
                 return Step()
+            await self._fence.start()
             self._start_runners()
             ready = await self.sweeper.sweep(lanes)
             await self._read(lanes)
@@ -201,6 +206,14 @@ class InboxWorker(RouteWorker):
         except Exception as error:
             return reason_of(error)
 
+    def _forget_rows(self) -> None:
+        """Read everything again: the server may lack these rows, their commits and the lease."""
+        self._ahead.forget()
+        self._is_read_outdated = True
+        self._leases.invalidate()
+        self.sweeper.restart()
+        self.wakeup.set()
+
     # Reading
 
     def _keep_lanes(self) -> Sequence[Lane]:
@@ -222,6 +235,7 @@ class InboxWorker(RouteWorker):
         if not self._occupied.issubset(lanes):
             self._ahead.keep_lanes(lanes)
         used = {row.lane.number for row in self._ahead.rows.values()}
+        used |= {rows[0].lane.number for _, rows in self._ahead.running.values()}
         unused = {lane for lane in self._occupied if lane.number not in used}
         self._leases.vacate(unused)
         self._occupied -= unused
@@ -256,6 +270,7 @@ class InboxWorker(RouteWorker):
         numbers = {lane.number for lane in lanes}
         per_lane = max(limit // (len(numbers & self._backlog) or assumed_busy(lanes)), 1)
         skip = self._ahead.begin_read(lanes)
+        self._is_read_outdated = False
         entries = await self._store.read(
             lanes, limit=limit, per_lane=per_lane, max_bytes=max_bytes, skip=skip
         )
@@ -266,7 +281,8 @@ class InboxWorker(RouteWorker):
         self._backlog |= {n for n, count in counts.items() if at_limit or count >= per_lane}
         if new := [lane for lane in lanes if lane.number in counts and lane not in self._occupied]:
             self._occupied |= await self._leases.occupy(new)
-        await self._queue(lanes, entries)
+        if not self._is_read_outdated:
+            await self._queue(lanes, entries)
 
     async def _queue(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
         """Queue the rows that can run, and hold those that an earlier row blocks."""
@@ -399,18 +415,25 @@ class InboxWorker(RouteWorker):
             expiry = row.entry.message.expires_at
             if expiry and expiry <= self.sweeper.now() - _EXPIRY_GRACE:
                 return False
-            if not self._leases.is_current(row.lane):
+            if row.is_forgotten or not self._leases.is_current(row.lane):
                 return False
         return not self._paused
 
     async def _call(self, row: Row, admission: Admission) -> Outcome | Unavailable:
         """Keep the lane for a while if the result cannot be recorded: a peer would call again."""
         consumer = self._consumer
-        claim = Claim(row.entry.seq, row.lane, partial(self._leases.granted_for, row.lane))
+        claim = Claim(
+            seq=row.entry.seq,
+            lane=row.lane,
+            remaining=partial(self._leases.granted_for, row.lane),
+            is_forgotten=lambda: row.is_forgotten,
+        )
         result = await self._attempts.attempt(row, admission, claim)
         failed_at, failures = time.monotonic(), 0
         while self._attempts.is_unrecorded(row.entry) and self._leases.is_current(row.lane):
             if isinstance(result, Retry) and result.error == LeaseLostError().reason:
+                break
+            if row.is_forgotten:
                 break
             leases = 1 / 3 if self._database.stopping else _RECORD_LEASES
             if time.monotonic() - failed_at > leases * consumer.lease.total_seconds():
@@ -453,7 +476,7 @@ class InboxWorker(RouteWorker):
         """Return the rows that may start now; the next read decides about the others."""
         for row in rows:
             expiry = row.entry.message.expires_at
-            if self._paused or not self._leases.owns(row.lane):
+            if self._paused or row.is_forgotten or not self._leases.owns(row.lane):
                 self._abort(row)
             elif expiry and expiry <= self.sweeper.now():
                 self._finish([row], EXPIRED)
@@ -474,7 +497,9 @@ class InboxWorker(RouteWorker):
     def _finish(self, rows: Sequence[Row], outcome: Outcome) -> None:
         ahead = self._ahead
         for row in rows:
-            if ahead.is_running(row):
+            if row.is_forgotten:
+                self._abort(row)
+            elif ahead.is_running(row):
                 ahead.finish(row, outcome)
         if outcome is HANDLED and not self._outage.active:
             self._outage.confirmed()
@@ -506,11 +531,18 @@ class InboxWorker(RouteWorker):
         if finished := ahead.finished.copy():
             lanes = {row.lane.number: row.lane for row in finished}.values()
             settled = [
-                sent(row.entry) if outcome is HANDLED else Settled(row.entry, outcome)
+                self._fence.handled(row.entry)
+                if outcome is HANDLED
+                else Settled(row.entry, outcome)
                 for row, outcome in finished.items()
             ]
             try:
                 done = await self._write(sorted(lanes), settled, keep=self._options.keep_sent)
+            except (OtherServerError, CommitsLostError) as error:
+                self._fence.note_refusal(error)
+                self._forget_rows()
+                self._pause(error.reason)
+                done = frozenset()
             except BaseException:
                 ahead.remove(row for row in finished if not may_settle_again(finished[row]))
                 self._settle_now()

@@ -49,6 +49,7 @@ class ConsumerArguments(TypedDict, total=False):
     retry: RetryPolicy
     errors: Mapping[type[BaseException], Action]
     on_dead: Literal["continue", "park"]
+    on_failover: Literal["continue", "pause"]
     versions: IgnoreStale | ParkGaps | None
     concurrency: int
     batch: int
@@ -104,6 +105,9 @@ class ConsumerOptions:
     """The action to take for each class of exception that a handler raises."""
     on_dead: Literal["continue", "park"] = "continue"
     """Whether the later messages of a key continue past a dead one."""
+    on_failover: Literal["continue", "pause"] = "continue"
+    """With `pause`, the consumer pauses when its database's server changes, so that messages whose
+    effects were lost can be repaired before later ones of their keys are handled."""
     versions: IgnoreStale | ParkGaps | None = None
     """How message versions are checked; by default they are not. With `IgnoreStale`, a version must
     be higher than its key's last one, and with `ParkGaps` it must be the next one."""

@@ -22,6 +22,7 @@ class ConsumerPause(PauseState):
         super().__init__(inbox_route(options.name), observers)
         self._options = options
         self._unreadable = False
+        self._reading = asyncio.Lock()
         self.paused = asyncio.Event()
         self.resumed = asyncio.Event()
         self.resumed.set()
@@ -38,7 +39,8 @@ class ConsumerPause(PauseState):
         if not isinstance(store := self._options.store, Pausable):
             return None
         try:
-            self.update(await store.pauses())
+            async with self._reading:  # a slow, older result must not replace a newer one
+                self.update(await store.pauses())
             self._unreadable = False
         except StoreUnavailable as error:
             return error.reason

@@ -28,6 +28,8 @@ class Row:
     key: Key
     suspect: bool = False
     """Whether a dead process may have started it."""
+    is_forgotten: bool = False
+    """Whether its server was replaced while it ran; its outcome is then dropped."""
 
 
 def stops_key(outcome: Outcome) -> bool:
@@ -100,6 +102,8 @@ class ReadAhead:
 
     def is_running(self, row: Row) -> bool:
         """Return whether a row that was taken has neither finished nor been dropped."""
+        if row.is_forgotten:
+            return row.key in self.running and row in self.running[row.key][1]
         return self.rows.get(row.entry.seq) is row and row not in self.finished
 
     def finish(self, row: Row, outcome: Outcome) -> None:
@@ -139,8 +143,19 @@ class ReadAhead:
     def remove(self, rows: Iterable[Row]) -> None:
         """Forget rows that are neither queued nor running."""
         for row in rows:
-            del self.rows[row.entry.seq]
-            self.finished.pop(row, None)
+            if not row.is_forgotten:  # its seq may belong to a new row by now
+                del self.rows[row.entry.seq]
+                self.finished.pop(row, None)
+
+    def forget(self) -> None:
+        """Drop all rows; a key whose handler is running stays blocked until it is aborted."""
+        for row in self.rows.values():
+            row.is_forgotten = True
+        self.rows.clear()
+        self.finished.clear()
+        self.ready.clear()
+        self._queues.clear()
+        self.queued = 0
 
     def stalled(self, seconds: float) -> Iterator[Row]:
         """Yield the first row of each key that has been running for longer than this."""

@@ -4,9 +4,8 @@ from collections.abc import Sequence
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
-from postroom.consumer.admission import Admission
+from postroom.consumer.admission import Admission, Claim
 from postroom.consumer.attempt import AttemptRunner
-from postroom.consumer.calls import Claim
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
 from postroom.consumer.gaps import GapScheduler

@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 
 from postroom import events
@@ -211,8 +212,9 @@ class Subscription:
         The broker is not probed: the next subscription shows whether it is back.
         """
         self._paused = True
+        longest = timedelta.max
         while not stop.is_set():
-            delay = self._options.probe.delay(failures)
+            delay = min(self._options.probe.delay(failures), longest)
             self._observers.emit(
                 events.ConsumerPaused(consumer=self._consumer, error=error, delay=delay)
             )
@@ -223,6 +225,7 @@ class Subscription:
             if reason is None:
                 break
             error, failures = reason, failures + 1
+            longest = self._options.lease / 3  # a working consumer renews that often anyway
         return failures
 
 

@@ -8,7 +8,7 @@ from datetime import timedelta
 from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
 from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
-from postroom.lane import Lane, LeasedLanes
+from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.relay.pauses import PauseState
@@ -124,6 +124,7 @@ class LaneLeases:
             reachable = dict(self._reachable())
             sent_at = self._clock.elapsed()
             lapsed = self._valid_until <= sent_at
+            pauses_before = {route: state.current for route, state in self.pauses.items()}
             lanes = await self._store.lease(
                 self._relay,
                 routes=reachable,
@@ -141,7 +142,7 @@ class LaneLeases:
             remaining = timedelta(seconds=max(self.remaining, 0))
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
             acquired = self._replace(lanes, lapsed=lapsed)
-            toggled = self._update_pauses(reachable)
+            toggled = self._update_pauses(reachable, pauses_before)
             return acquired or toggled or lapsed or self.surplus != had_surplus
 
     def rename(self, relay: str) -> None:
@@ -183,12 +184,14 @@ class LaneLeases:
         self._valid_until = 0.0
         self._renew_at = None
 
-    def _update_pauses(self, routes: Iterable[str]) -> bool:
+    def _update_pauses(self, routes: Iterable[str], before: Mapping[str, Pause | None]) -> bool:
         changed = False
         if self._report is not None:
             for route in routes:
                 state = self.pauses.setdefault(route, PauseState(route, self._observers))
-                changed |= state.update(self._report.pauses)
+                # What a consumer has read during the renewal may be newer than the report.
+                if state.current == before.get(route):
+                    changed |= state.update(self._report.pauses)
         return changed
 
     def _replace(self, lanes: Sequence[Lane], *, lapsed: bool) -> bool:

@@ -36,13 +36,13 @@ class Outage:
         """Seconds until the next probe; 0 or less when it is due."""
         return self._next - self._clock.elapsed()
 
-    def fail(self, *, immediately: bool) -> timedelta:
+    def fail(self, *, immediately: bool, at_most: timedelta = timedelta.max) -> timedelta:
         """Record a failure and return the backoff; with `immediately`, the first has none."""
         now = self._clock.elapsed()
         if self._since is None:
             self._since = now
         self._failures += 1
-        pause = self._backoff.delay(self._failures)
+        pause = min(self._backoff.delay(self._failures), at_most)
         if immediately and self._failures == 1:
             pause = timedelta(0)
         self._next = now + pause.total_seconds()
@@ -71,15 +71,18 @@ class StoreOutageGuard:
         probe_store: Callable[[], Awaitable[None]],
         outage: Outage,
         observers: Observers,
+        renewal: timedelta,
     ) -> None:
         """Use `probe_store` as the probe; it raises StoreError on failure.
 
-        The probe must write, because a locked database can still be read.
+        The probe must write, because a locked database can still be read. A working relay
+        writes once per `renewal`, so a longer backoff would only delay the recovery.
         """
         self.relay = relay
         self._probe_store = probe_store
         self._observers = observers
         self._outage = outage
+        self._renewal = renewal
         self._probing = asyncio.Lock()
         self._probes = 0
         self._failed_route: str | None = None
@@ -156,5 +159,5 @@ class StoreOutageGuard:
                     self._observers.emit(StoreBack(relay=self.relay))
 
     def _record_failure(self, error: StoreError) -> None:
-        delay = self._outage.fail(immediately=False)
+        delay = self._outage.fail(immediately=False, at_most=self._renewal)
         self._observers.emit(StoreLost(relay=self.relay, error=error.reason, delay=delay))

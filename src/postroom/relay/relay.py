@@ -25,6 +25,7 @@ from postroom.relay.outages import Outage, StoreOutageGuard
 from postroom.relay.publisher import Carrier, RelayBroker, carrier_of
 from postroom.relay.results import Step
 from postroom.relay.route_worker import RouteWorker
+from postroom.relay.server_watch import ServerWatch
 from postroom.route import DEFAULT_BROKER, Route, Routes
 from postroom.store import Query, Store
 from postroom.tracing import tracer
@@ -120,7 +121,9 @@ class Relay:
             reachable=self._reachable,
         )
         outage = Outage(self._options.probe, self._clock)
-        self._store_outage = StoreOutageGuard(self.name, self._renew, outage, self._observers)
+        self._store_outage = StoreOutageGuard(
+            self.name, self._renew, outage, self._observers, self._options.renewal
+        )
         self._stopping = asyncio.Event()
         self._route_idle = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -160,6 +163,7 @@ class Relay:
                 background = [
                     group.create_task(self._renew_loop()),
                     group.create_task(self._listen()),
+                    group.create_task(self._watch_server()),
                 ]
                 loops = [
                     group.create_task(self._serve(dispatcher, number))
@@ -296,6 +300,9 @@ class Relay:
         if await self._leases.renew():
             self._wake_all()
         self._store_outage.started = True
+
+    async def _watch_server(self) -> None:
+        await ServerWatch(self._store, self._observers, lease=self._options.lease).run()
 
     async def _listen(self) -> None:
         """Wait for commits, but only while a route is idle; a busy route polls anyway."""

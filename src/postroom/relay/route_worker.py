@@ -48,6 +48,7 @@ class RouteWorker(ABC):
         self._clock = clock
         self._observers = observers
         self._outage = Outage(options.probe, clock)
+        self._longest_probe_delay = timedelta.max
         self._waiting = asyncio.Lock()
         self._timer: asyncio.Timeout | None = None
 
@@ -134,7 +135,7 @@ class RouteWorker(ABC):
             return False
         error = await self._ping()
         if error is not None:
-            self._pause(error)
+            self._pause(error, at_most=self._longest_probe_delay)
             return False
         after = self._outage.end()
         self._observers.emit(events.Resumed(route=self.route.name, after=after))
@@ -166,8 +167,8 @@ class RouteWorker(ABC):
             case _:
                 assert_never(outcome)
 
-    def _pause(self, error: str) -> None:
-        delay = self._outage.fail(immediately=False)
+    def _pause(self, error: str, at_most: timedelta = timedelta.max) -> None:
+        delay = self._outage.fail(immediately=False, at_most=at_most)
         self._observers.emit(events.Paused(route=self.route.name, error=error, delay=delay))
 
 

@@ -19,7 +19,18 @@ from tests.support.servers import mysql_servers, needed
 SERVERS = needed(mysql_servers(), "MySQL")
 BOTH = needed(mysql_servers(), "MySQL", all_versions=True)
 """For tests of locks and query plans, in which the two servers differ."""
-_TABLES = ("outbox", "lane", "relay", "inbox", "start", "version", "audit", "failure", "position")
+_TABLES = (
+    "outbox",
+    "lane",
+    "relay",
+    "inbox",
+    "start",
+    "version",
+    "audit",
+    "failure",
+    "position",
+    "server",
+)
 
 
 def script(url, sql):

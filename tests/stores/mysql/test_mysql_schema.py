@@ -42,7 +42,11 @@ async def test_a_migration_resumes_after_a_crash_between_statements(url, done):
         with pytest.raises(SchemaMismatch, match=r"postroom init"):
             await stage.store.stats()
 
-        assert await stage.store.migrate() == ["0001_first_tables", "0002_positions"]
+        assert await stage.store.migrate() == [
+            "0001_first_tables",
+            "0002_positions",
+            "0003_servers",
+        ]
 
         assert await stage.store.diagnose() == []
         await stage.put(message("a"))
@@ -54,7 +58,7 @@ async def test_one_of_several_processes_migrates(url):
         async with stage_on(url, prefix="p" * 48) as stage:
             return len(await stage.store.migrate())
 
-    assert sorted(await asyncio.gather(*(migrate() for _ in range(3)))) == [0, 0, 2]
+    assert sorted(await asyncio.gather(*(migrate() for _ in range(3)))) == [0, 0, 3]
 
 
 async def test_drift_and_tables_without_transactions_are_reported_with_working_fixes(url):

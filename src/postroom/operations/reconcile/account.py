@@ -12,7 +12,7 @@ from postroom._internal.reconciling import Reconcilable, SentRow
 from postroom.broker import Broker, Keeper
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
-from postroom.message import Message, State
+from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import has_handler, published_topic
 from postroom.operations.history import AuditHistory
@@ -275,13 +275,25 @@ class Account:
         for page in candidates.pages():
             wanted = [message.id for message in page]
             rows = scan_rows(self._home.store, Query(route=inbox_route(self.name), ids=wanted))
-            states = {row.message.id: row.state async for row in rows}
+            stored = [row async for row in rows]
             absent = await cast("Reconcilable", self._inbox).unmarked(self.name, wanted)
+            states = await self._states_of([row for row in stored if row.message.id in absent])
             for message_id in wanted:
                 state = states.get(message_id) if message_id in absent else State.SENT
                 if state is not None:
                     outcome = {State.SENT: "handled", State.DEAD: "dead"}.get(state, "stored")
                     counts[outcome] += candidates.remove([message_id], arrived=outcome != "dead")
+
+    async def _states_of(self, unmarked: Sequence[Entry]) -> dict[str, State]:
+        """Leave out the settled rows whose inbox row was lost, rather than pruned."""
+        states = {row.message.id: row.state for row in unmarked}
+        if State.SENT in states.values():
+            pruned_before = await self._histories[0].pruned_before(self._sources, self._consumer)
+            for row in unmarked:
+                is_recent = row.created_at and to_micros(row.created_at) >= pruned_before
+                if row.state is State.SENT and is_recent:
+                    del states[row.message.id]
+        return states
 
     def _give_up(self, reason: str) -> None:
         self._unknown[reason] += self.candidates.remove_newest(len(self.candidates))

@@ -46,6 +46,7 @@ from postroom.operations.selection import (
 )
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import health
+from postroom.operations.status.failover import failover_notices
 from postroom.operations.status.model import (
     BrokerStatus,
     ConsumerStatus,
@@ -281,6 +282,7 @@ class StatusReader:
         ]
         routes = [route for route in sorted({*stats.counts, *pauses}) if consumer_of(route) is None]
         connector = await replication_status(store, postroom.routes) if is_main else None
+        failovers = await failover_notices(store, database.owner)
         return Status(
             at=datetime.now(UTC),
             store=redacted(postroom.settings.store) if is_main else database.url or "URL",
@@ -297,7 +299,7 @@ class StatusReader:
                 [await _consumer_status(store, stats, pauses, name, stalls[name]) for name in names]
             ),
             brokers=(),
-            warnings=tuple(health.replication_notices(postroom, connector)),
+            warnings=(*health.replication_notices(postroom, connector), *failovers),
             replication=connector,
             findings=tuple(filter(None, probes)),
         )
@@ -414,6 +416,7 @@ def _with_databases(
         at=datetime.now(UTC),
         consumers=tuple(inboxes[name] for name in sorted(inboxes)),
         findings=[finding for part in parts for finding in part.findings],
+        warnings=tuple(notice for part in parts for notice in part.warnings),
         consumer_outboxes={
             database.owner: reading
             for database, reading in readings.items()

@@ -87,6 +87,10 @@ class MemoryWriter:
         """Return the statement that counts the lanes that still have their epochs."""
         return _statement("has-epoch", lambda changes: sum(map(changes.owned, lanes)))
 
+    def on_server(self, server: str) -> Statement:
+        """Return the statement that counts 1 on this server, and 0 on others."""
+        return _statement("on-server", lambda changes: int(changes.tables.server == server))
+
     def unblocked(self, consumer: str, key: str | None) -> Statement:
         """Return the statement that counts 1 unless a stored message of the key must go first."""
         return _statement("unblocked", lambda changes: changes.unblocked(consumer, key))

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
 from postroom._internal.erasing import KeyRow, Subject, Trace
+from postroom._internal.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
 from postroom._internal.reconciling import SentRow
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
@@ -183,6 +184,9 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             lane_ids = self._tables.owned(lanes)
             for item in settled:
+                if self._tables.ours(item.entry, lane_ids):
+                    self._tables.require_commit(item.entry, item.outcome)
+            for item in settled:
                 entry = self._tables.ours(item.entry, lane_ids)
                 if entry is None:
                     continue
@@ -297,7 +301,12 @@ class MemoryStore(MemoryWriter):
 
     async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
         """Store the messages that the consumer has neither marked nor stored; return how many."""
+        settled = Query(route=inbox_route(consumer), ids=[message.id for message in messages])
         async with self.begin() as tx:
+            with self._mutex:
+                for row in self._tables.matching(settled, [State.SENT], len(messages)):
+                    if (consumer, row.message.id) not in self._tables.inbox:
+                        self._tables.remove(row)
             ids = [
                 message.id for message in messages if tx.run(self.keep([Kept(consumer, message)]))
             ]
@@ -506,6 +515,31 @@ class MemoryStore(MemoryWriter):
         """Return the current pauses."""
         with self._mutex:
             return list(self._tables.pauses.values())
+
+    async def server(self, *, max_age: float) -> str | None:
+        """Return None, unless a test simulates failovers."""
+        del max_age
+        return self._tables.server
+
+    async def record_server(
+        self, consumer: str, server: str, *, previous: str | None, pause: bool
+    ) -> str | None:
+        """Record that the consumer now works with this server; return the one before, if any."""
+        with self._mutex:
+            self._tables.require_server(server)
+            records = self._tables.server_records
+            recorded = records[consumer].server if consumer in records else None
+            replaced = unrecorded_change(recorded, previous, server)
+            if recorded is None or replaced is not None:
+                records[consumer] = ServerRecord(server, replaced, self._clock.now())
+        if pause and replaced is not None:
+            await self.pause(inbox_route(consumer), actor=PAUSE_ACTOR, reason=PAUSE_REASON)
+        return replaced or previous
+
+    async def server_records(self) -> Sequence[ServerRecord]:
+        """Return the records of the relays and of all consumers."""
+        with self._mutex:
+            return list(self._tables.server_records.values())
 
     def _ready(self, lane_ids: set[LaneId], per_lane: int, skip: Collection[int]) -> list[Entry]:
         """Return ready rows: the first of each lane, then the second of each, and so on."""

@@ -6,6 +6,7 @@ from datetime import datetime
 from itertools import islice
 from typing import assert_never
 
+from postroom._internal.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Outcome, Retry, Sent
@@ -68,6 +69,9 @@ class Tables:
         """Route and message id of every row."""
         self.first_seqs: dict[int, int] = {}
         """The first seq of each row that a replay has moved, by its current one."""
+        self.server: str | None = None
+        """The identity of a simulated server."""
+        self.server_records: dict[str, ServerRecord] = {}
         self._last_seq = 0
 
     def append(self, entry: Entry) -> None:
@@ -121,6 +125,19 @@ class Tables:
         if row is None or row.message.id != entry.message.id or row.state is not State.READY:
             return None
         return row if lane_id_of(row) in lane_ids else None
+
+    def require_server(self, server: str | None) -> None:
+        """Raise if the caller has worked with another server."""
+        if server not in {None, self.server}:
+            raise OtherServerError(f"the store is no longer connected to {server}")
+
+    def require_commit(self, entry: Entry, outcome: Outcome) -> None:
+        """Raise if the entry is a handled message whose commit is gone."""
+        if isinstance(outcome, HandledOn):
+            self.require_server(outcome.server)
+            mark = consumer_of(entry.route), entry.message.id
+            if outcome.has_inbox_row and mark not in self.inbox:
+                raise CommitsLostError("the database lacks the commit of a message")
 
     def blocking(self) -> dict[Key, list[Entry]]:
         """Return the blocking rows of each key, in order."""

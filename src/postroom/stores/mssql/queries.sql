@@ -208,6 +208,20 @@ where {one-key} and version >= :version;
 -- name: database-name
 convert(varchar(512), cast(db_name() as varbinary(256)), 2);
 
+-- name: server
+select cast(serverproperty('ServerName') as varchar(512));
+
+-- name: on-server
+select 1 where ({server}) = cast(:server as varchar(512));
+
+-- name: may-read-servers
+select iif(object_id(N'postroom_server', N'U') is null, 0, 1)
+    * has_perms_by_name(N'postroom_server', N'OBJECT', N'SELECT');
+
+-- name: may-change-servers
+{may-read-servers} * has_perms_by_name(N'postroom_server', N'OBJECT', N'INSERT')
+    * has_perms_by_name(N'postroom_server', N'OBJECT', N'UPDATE');
+
 -- name: here
 select 1 from postroom_schema with (readcommitted)
 where version = 1 and applied_at = :created and {database-name} = cast(:database as varchar(512));

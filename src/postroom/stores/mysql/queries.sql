@@ -166,6 +166,22 @@ where route = unhex(:route) and number = :number and epoch = :epoch and owner is
 select 1 from postroom_version force index (primary)
 where {one-key} and version >= :version lock in share mode;
 
+-- name: server
+-- What identifies a server in a GTID: its id on MariaDB, which skips the comment, and its UUID on
+-- MySQL. It reads no table, so it starts no snapshot.
+select cast(concat('server ', @@server_id /*!80000 , ' ', @@server_uuid */) as binary);
+
+-- name: on-server
+select 1 from dual where ({server}) = unhex(:server);
+
+-- name: may-read-servers
+select count(*) from information_schema.columns
+where table_schema = database() and table_name = 'postroom_server'
+    and find_in_set('select', privileges);
+
+-- name: may-change-servers
+{may-read-servers} and find_in_set('insert', privileges) and find_in_set('update', privileges);
+
 -- name: here
 select 1 from postroom_schema
 where version = 1 and applied_at = :created and cast(database() as binary) = unhex(:database);

@@ -8,7 +8,9 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from postroom._internal.tasks import to_its_end
+from postroom.connections.outages import wrong_server
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.stores.current_server import CurrentServer
 from postroom.stores.polling.server import Cause, Connection, Mode, Server, Timeouts
 from postroom.stores.polling.transaction import Transaction
 
@@ -49,6 +51,7 @@ class Pool:
         self._now = now
         self._check = check
         self._checked = False
+        self._current = CurrentServer()
         self._slots: asyncio.Semaphore | None = None
         self._idle: list[Connection] = []
         """Replaced when its connections must not be reused, including those now in use."""
@@ -58,8 +61,9 @@ class Pool:
         if self._slots is not None:
             return
         self._checked = False
+        self._current = CurrentServer()
         try:
-            connection = await self._server.connect()
+            connection = await self._connect()
         except self._errors as error:
             raise self._translate(error) from error
         self._idle.append(connection)
@@ -87,6 +91,51 @@ class Pool:
                 "the store is not open: `async with postroom:` opens it, or await store.open()"
             )
         return self._slots
+
+    async def server(self, max_age: float) -> str | None:
+        """Return the identity of the server that new connections reach."""
+        self.require_open()
+        return await self._current.get(max_age, self._try_connection)
+
+    async def _try_connection(self) -> None:
+        try:
+            connection = await self._connect()
+            try:
+                async with asyncio.timeout(_GRACE):
+                    await connection.close()
+            except BaseException:
+                connection.abort()
+                raise
+        except self._errors as error:
+            raise self._translate(error) from error
+
+    async def _connect(self) -> Connection:
+        """Open a connection; if it reaches a new primary, close those to the old one."""
+        connection = await self._server.connect()
+        try:
+            identity = await self._identify(connection)
+        except BaseException:
+            connection.abort()
+            raise
+        if self._current.update(identity):
+            self._discard_connections()
+        return connection
+
+    async def _identify(self, connection: Connection) -> str | None:
+        """Return the identity of the connection's server, or None if that is read-only."""
+        timeout = self._timeouts.statement
+        transaction = Transaction(connection, self._sql, None, timeout.total_seconds())
+        identity: str | None = None
+        async with asyncio.timeout(timeout.total_seconds()):
+            try:
+                # A proxy may send other transactions to a replica.
+                await connection.begin(Mode.WRITE, timeout)
+                identity = await transaction.value("server")
+            except self._server.errors as error:
+                if not wrong_server(error):
+                    raise
+            await connection.commit()
+        return identity
 
     async def run(
         self,
@@ -137,7 +186,7 @@ class Pool:
         try:
             idle = self._idle
             this.reused = bool(idle)
-            connection = idle.pop() if idle else await self._server.connect()
+            connection = idle.pop() if idle else await self._connect()
             try:
                 if mode is not None:
                     async with asyncio.timeout(seconds):

@@ -11,6 +11,7 @@ from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.balancing import LaneId
 from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import by_route, marked_error, storable, text_of
+from postroom.stores.sql.servers import require_commits
 
 CHUNK = 500
 """The most held rows of one key that become ready at once."""
@@ -40,7 +41,9 @@ async def settle(
 ) -> frozenset[int]:
     """Settle the rows that the relay still owns; with `optimistic`, it may raise RowsChanged."""
     lane_ids = await fence(tx, lanes)
-    entries = [one.entry for one in settled if (one.entry.route, one.entry.lane) in lane_ids]
+    owned = [row for row in settled if (row.entry.route, row.entry.lane) in lane_ids]
+    await require_commits(tx, owned)
+    entries = [row.entry for row in owned]
     all_sent = all(isinstance(one.outcome, Sent) for one in settled)
     if optimistic and all_sent and await _settle_without_reading(tx, entries, keep=keep):
         return frozenset(entry.seq for entry in entries)

@@ -175,4 +175,5 @@ _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "has-epoch": partial(_count, "has-epoch"),
     "hurry": _hurry,
     "here": partial(_count, "here"),
+    "on-server": partial(_count, "on-server"),
 }

@@ -30,8 +30,8 @@ from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import new_row, used_lanes
 from postroom.stores.sql import admin, dialect, migrations
 from postroom.stores.sql.queries import Migration
+from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
-from postroom.stores.sql.store import SqlStore
 
 POLL_INTERVAL = timedelta(milliseconds=50)
 _BATCH = 1_000
@@ -40,7 +40,7 @@ _COLUMN_BYTES = {"id": 255, "route": 255, "key": 1024}
 _CONSUMER_BYTES = _COLUMN_BYTES["route"] - len(inbox_route(""))
 
 
-class PollingStore(SqlStore):
+class PollingStore(ServerStore):
     """The base of the MySQL and SQL Server stores.
 
     A subclass sets `name` and `_caller`, and adds `schema` and `diagnose`.
@@ -119,6 +119,10 @@ class PollingStore(SqlStore):
         """Return the statement that affects 1 row in a transaction in this database, else 0."""
         ((database, created),) = await self._pool.run(None, lambda tx: tx.rows("identity"))
         return self._statement("here", [{"database": database, "created": created}])
+
+    async def server(self, *, max_age: float) -> str | None:
+        """Return the identity of the server that new connections reach."""
+        return await self._pool.server(max_age)
 
     # The connections and the tables
 

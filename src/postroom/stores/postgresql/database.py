@@ -13,6 +13,7 @@ import asyncpg
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import to_its_end
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
+from postroom.stores.current_server import CurrentServer
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.connector import Connector
 from postroom.stores.postgresql.errors import (
@@ -24,6 +25,7 @@ from postroom.stores.postgresql.errors import (
     is_schema_mismatch,
     translate,
 )
+from postroom.stores.postgresql.identity import FormerPrimaryError, identify
 from postroom.stores.postgresql.stalled_sessions import (
     StalledSessions,
     marker_sql,
@@ -89,6 +91,9 @@ class Database:
         self._pool: asyncpg.Pool | None = None
         self.on_lost: Callable[[], None] = lambda: None
         """Called when a connection ends, because cached state may describe a different server."""
+        self.on_new_server: Callable[[], None] = lambda: None
+        """Closes the connections outside the pool, which still lead to the previous server."""
+        self._current = CurrentServer()
         self.check: Procedure[None] = _unchecked
         """Raises SchemaMismatch unless the tables have the required version."""
         self._checked = False
@@ -99,6 +104,7 @@ class Database:
         if self._pool is not None:
             return
         self._checked = False
+        self._current = CurrentServer()
         pool = asyncpg.create_pool(
             min_size=0,
             max_size=self._size,
@@ -131,7 +137,34 @@ class Database:
 
     async def connect(self) -> Any:
         """Return a connection outside the pool."""
-        return await _connect(self._connector.connect(**self._arguments()))
+        # For a while after a failover, one name may lead to either server.
+        for _ in range(_TRIES - 1):
+            with suppress(FormerPrimaryError):
+                return await self._connect_once()
+        return await self._connect_once()
+
+    async def _connect_once(self) -> Any:
+        connection = await _connect(self._connector.connect(**self._arguments()))
+        try:
+            if await identify(connection, self._current):
+                if self._pool is not None:
+                    await self._pool.expire_connections()
+                self.on_new_server()
+        except BaseException:
+            _terminate(connection)
+            raise
+        return connection
+
+    async def server(self, max_age: float) -> str | None:
+        """Return the identity of the server that new connections reach."""
+        self.require_open()
+        return await self._current.get(max_age, self._try_connection)
+
+    async def _try_connection(self) -> None:
+        try:
+            _terminate(await self.connect())
+        except CLIENT_ERRORS as error:
+            raise translate(error, self.location) from error
 
     async def connect_initialized(self) -> Any:
         """Return a connection outside the pool, initialized like a pooled one."""

@@ -130,6 +130,11 @@ class Listener:
         self._drop()
         self._wakeup.set()
 
+    def reconnect(self) -> None:
+        """Close the connection and end the current wait; the next one opens another."""
+        self._drop()
+        self._wakeup.set()
+
     async def _missed(self) -> bool:
         """Set the idle flag; return whether a commit may have sent no notification."""
         if self._pooled:

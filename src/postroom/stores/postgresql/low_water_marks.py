@@ -74,6 +74,8 @@ class Marks:
         self.sequence_file: int | None = None
         self.highest = 0
         """The highest sequence position seen so far."""
+        self.resets = 0
+        """Counts `forget`, after which a read that was running must not update the marks."""
         self.verified: set[Lane] = set()
         self._tick = tick
         self._lanes: dict[Lane, Mark] = {}
@@ -157,6 +159,7 @@ class Marks:
 
     def forget(self) -> None:
         """Discard all cached state; the next read starts at the marks stored in the lanes' rows."""
+        self.resets += 1
         self._lanes.clear()
         self.verified.clear()
         self.sequence_file, self.highest = None, 0

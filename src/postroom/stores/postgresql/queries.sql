@@ -280,6 +280,25 @@ select
     cast(extract(epoch from pg_postmaster_start_time()) * 1000000 as bigint)
 from pg_database where datname = current_database();
 
+-- name: server
+-- The name of a log file starts with the timeline; the control file has it only after a checkpoint.
+select case when not pg_is_in_recovery() then concat(
+    'system ', (select system_identifier from pg_control_system()),
+    ' database ', (select oid from pg_database where datname = current_database()),
+    ' timeline ', cast(cast('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8) as bit(32)) as bigint)
+) end;
+
+-- name: on-server
+select 1 where ({server}) = cast(:server as text);
+
+-- name: may-read-servers
+select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_server');
+
+-- name: may-change-servers
+select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'insert')
+    and has_table_privilege(oid, 'update')
+from pg_class where oid = to_regclass('postroom_server');
+
 -- name: here
 select 1 from pg_database
 where datname = current_database() and cast(oid as bigint) = cast(:number as bigint)

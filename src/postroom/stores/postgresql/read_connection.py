@@ -13,6 +13,7 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from postroom.connections.sqlstates import sqlstate
+from postroom.errors import StoreError
 from postroom.stores.postgresql.database import Database, Procedure
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
 from postroom.stores.postgresql.stalled_sessions import marker_sql
@@ -84,7 +85,7 @@ class ReadConnection:
         self._opening = asyncio.ensure_future(self._open())
 
     async def _open(self) -> None:
-        with suppress(*CLIENT_ERRORS):
+        with suppress(StoreError, *CLIENT_ERRORS):
             async with asyncio.timeout(_OPEN_TIMEOUT):
                 await self._prepare(await self._database.connect_initialized())
 
@@ -95,6 +96,9 @@ class ReadConnection:
                 # Behind a pooler, which will not change, so never try again.
                 self._closed = True
                 return
+            pool_server = await self._database.read(lambda pooled: pooled.rows("identity"))
+            if await tx.rows("identity") != pool_server:
+                return  # a standby or an old primary would show no new rows, and cause no error
             await tx.rows(
                 "own-session", timeout=str(self._database.timeouts.statement // _MILLISECOND)
             )

@@ -27,6 +27,7 @@ async def read(
 ) -> list[Entry] | None:
     """Return entries, oldest first, or None if the marks are invalid. Runs one statement."""
     known, highest = marks.of(lanes), marks.highest
+    resets = marks.resets
     rows = await tx.rows(
         "read",
         served=list({lane.route for lane in lanes}),
@@ -49,8 +50,9 @@ async def read(
         restarted = position < highest or marks.sequence_file not in {None, file}
         if restarted or any(one.contradicts_mark(position) for one in seen.values()):
             return None
-        marks.sequence_file = file
-        marks.learn(seen, oldest, skip)
+        if marks.resets == resets:
+            marks.sequence_file = file
+            marks.learn(seen, oldest, skip)
     entries = [entry_of(row, typed=True) for row in rows if row[_LANE] is None]
     return sorted(entries, key=attrgetter("seq"))
 

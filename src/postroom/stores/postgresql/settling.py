@@ -10,6 +10,7 @@ from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.postgresql.low_water_marks import Marks, known
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import by_route, marked_error, storable
+from postroom.stores.sql.servers import require_commits
 
 CHUNK = 500
 """The most held rows of one key that become ready at once."""
@@ -34,6 +35,7 @@ async def settle(
         if keys:
             passed = [one.entry for one in mine if one.entry.seq in ours]
             await release(tx, marks, owned, _behind(passed, keys), room=ROOM)
+    await require_commits(tx, [row for row in settled if row.entry.seq in done])
     return frozenset(done)
 
 

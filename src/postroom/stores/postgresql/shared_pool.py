@@ -28,6 +28,7 @@ class SharedPool(Database):
         super().__init__(dsn, {}, size=size, timeouts=timeouts, now=lambda: None, password=password)
         self.watcher = Watcher(dsn, password)
         self.on_lost = self._tell_users
+        self.on_new_server = self._leave_previous_server
         self._free = asyncio.Semaphore(size)
         self._users: set[Database] = set()
         self._opening: asyncio.Task[None] | None = None
@@ -73,6 +74,10 @@ class SharedPool(Database):
         finally:
             free.release()
 
+    def _leave_previous_server(self) -> None:
+        self.watcher.restart()
+        self._tell_users()
+
     def _tell_users(self) -> None:
         for user in self._users:
             user.on_lost()
@@ -108,6 +113,15 @@ class PoolShare(Database):
         if self._pool is not None:
             self._pool = None
             await self._shared.leave(self)
+
+    async def connect(self) -> Any:
+        """Return a connection outside the pool."""
+        return await self._shared.connect()
+
+    async def server(self, max_age: float) -> str | None:
+        """Return the identity of the shared pool's server."""
+        self.require_open()
+        return await self._shared.server(max_age)
 
     async def _run(self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
         # Slow statements take turns, so that one connection remains for the relay.

@@ -48,14 +48,14 @@ from postroom.stores.rows import digest, micros, used_lanes
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
 from postroom.stores.sql.queries import check_prefix
+from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
-from postroom.stores.sql.store import SqlStore
 
 _NOT_PERMITTED = "42501"
 _log = logging.getLogger(__name__)
 
 
-class PostgresqlStore(SqlStore):
+class PostgresqlStore(ServerStore):
     """An outbox and inbox in the application's PostgreSQL database.
 
     Any number of processes and machines may use it. Leases and due times use the database's clock.
@@ -113,6 +113,7 @@ class PostgresqlStore(SqlStore):
         self._dialect = PostgresqlDialect(self._database, self._names)
         self._database.check = self._check
         self._database.on_lost = self._forget
+        self._database.on_new_server = self._leave_previous_server
         self._listener: Listener | None = None
         self._reader: ReadConnection | None = None
         self._watch: Watch | None = None
@@ -161,6 +162,10 @@ class PostgresqlStore(SqlStore):
         """Return the statement that affects 1 row in a transaction in this database, else 0."""
         ((number, started),) = await self._database.read(lambda tx: tx.rows("identity"))
         return Statement(self._sql["here"], [{"number": number, "started": started}], "here")
+
+    async def server(self, *, max_age: float) -> str | None:
+        """Return the identity of the server that new connections reach."""
+        return await self._database.server(max_age)
 
     # The connections and the tables
 
@@ -465,6 +470,11 @@ class PostgresqlStore(SqlStore):
         if worth:
             await self._database.write(lambda tx: reading.keep(tx, worth))
             self._marks.kept(worth)
+
+    def _leave_previous_server(self) -> None:
+        self._forget()
+        if self._listener is not None:
+            self._listener.reconnect()
 
     def _forget(self) -> None:
         self._marks.forget()

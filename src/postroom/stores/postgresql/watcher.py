@@ -59,6 +59,11 @@ class Watcher:
             self._task.cancel()
             await asyncio.wait((self._task,))
 
+    def restart(self) -> None:
+        """Close the connection; each outbox then registers again."""
+        if self._task is not None:
+            self._task.cancel()
+
     async def _run(self) -> None:
         try:
             await self._database.open()

@@ -145,6 +145,19 @@ delete from postroom_relay where name = :name;
 -- name: lanes
 select route, number, epoch, owner from postroom_lane order by route, number;
 
+-- name: recorded-server
+select server from postroom_server where consumer = :consumer;
+
+-- name: add-server
+insert into postroom_server (consumer, server, since) values (:consumer, :server, {now});
+
+-- name: change-server
+update postroom_server set server = :server, previous = :previous, since = {now}
+where consumer = :consumer;
+
+-- name: server-records
+select server, previous, since from postroom_server;
+
 -- name: first-lanes
 select route, epoch, owner from postroom_lane where number = 0;
 

@@ -12,7 +12,7 @@ from postroom._internal.erasing import KeyRow, Subject, Trace
 from postroom._internal.reconciling import SentRow
 from postroom.errors import StoreError
 from postroom.lane import Lane, Pause
-from postroom.message import Entry, Message
+from postroom.message import Entry, Message, State
 from postroom.statement import Row
 from postroom.store import (
     Activity,
@@ -436,7 +436,10 @@ class SqlStore(SqlWriter):
         async def write(tx: Transaction) -> int:
             stored = await admin.find(tx, Query(route=route, ids=ids), len(ids))
             absent = await reconciling.unmarked(tx, consumer, ids)
-            absent -= {row.message.id for row in stored}
+            absent -= {row.message.id for row in stored if row.state is not State.SENT}
+            # These were settled although their commit was lost.
+            if seqs := [row.seq for row in stored if row.message.id in absent]:
+                await tx.change("prune-rows", seqs=seqs, before=2**62, horizon=None)
             kept = [Kept(consumer, message) for message in messages if message.id in absent]
             rows = map(self._own_values, self.keep(kept).rows)
             if count := sum([await tx.change("keep", **row) for row in rows]):

@@ -1,0 +1,97 @@
+"""What relays and consumers ask of a store whose server can be replaced.
+
+A server's identity names its history of commits: it changes with a failover, and not with a
+restart. What a process has read or committed is valid only for the identity under which it did so.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import NamedTuple, Protocol, runtime_checkable
+
+from postroom.errors import StoreUnavailable
+from postroom.outcome import Sent
+from postroom.statement import Statement
+
+RELAYS = ""
+"""Takes the place of a consumer's name in the record that all relays share."""
+REPAIR = (
+    "run `postroom --app PRODUCER reconcile MODULE:CONSUMER --repair --include-in-flight` for each "
+    "consumer that has its inbox in this database; see docs/guides/failover.md"
+)
+PAUSE_ACTOR = "on_failover"
+PAUSE_REASON = "its database may have lost commits; repair with `reconcile` before you resume"
+
+
+class OtherServerError(StoreUnavailable):
+    """A connection leads to another server than the one that this process has worked with."""
+
+
+class CommitsLostError(StoreUnavailable):
+    """The server lacks inbox rows whose commit was confirmed."""
+
+
+@dataclass(frozen=True, slots=True)
+class HandledOn(Sent):
+    """The outcome of a stored message; `settle` raises one of the errors unless it still holds."""
+
+    server: str | None
+    has_inbox_row: bool
+
+
+class ServerRecord(NamedTuple):
+    """The server that one consumer, or the relays, last worked with."""
+
+    server: str
+    previous: str | None
+    """None until the first change; the same as `server` if that has lost commits."""
+    since: datetime
+
+
+@runtime_checkable
+class FollowsFailovers(Protocol):
+    """Optional: a store that can tell its server from that server's replicas and copies."""
+
+    async def server(self, *, max_age: float) -> str | None:
+        """Return the identity of the writable server; None if it has none.
+
+        If no connection was opened in the last `max_age` seconds, one is opened to find out. When
+        the identity changes, the store closes its other connections.
+        """
+        ...
+
+    def on_server(self, server: str) -> Statement:
+        """Return the statement that counts 1 on this server, and 0 on others."""
+        ...
+
+    async def record_server(
+        self, consumer: str, server: str, *, previous: str | None, pause: bool
+    ) -> str | None:
+        """Record that the consumer now works with this server; return the one before, if any.
+
+        `previous` is what the caller remembers. With `pause`, the first process to record a change
+        also pauses the consumer. Raises OtherServerError unless the store is on that server.
+        """
+        ...
+
+    async def server_records(self) -> Sequence[ServerRecord]:
+        """Return the records of the relays and of all consumers."""
+        ...
+
+
+def describe_change(previous: str, server: str) -> str:
+    """Return what happened to the database, for a log or the status."""
+    if previous == server:
+        return "the database has lost commits that it had confirmed"
+    return (
+        f"the database's server has changed from {previous} to {server}, as in a failover or a "
+        "restore, and may lack the last commits"
+    )
+
+
+def unrecorded_change(recorded: str | None, previous: str | None, server: str) -> str | None:
+    """Return the server before this one, unless another process has recorded the change."""
+    if recorded != server:
+        return recorded or previous
+    has_lost_commits = previous == server
+    return previous if has_lost_commits else None

@@ -1,0 +1,136 @@
+"""Keep a consumer's transactions on the server from which it has read its messages.
+
+A pool or a proxy can hide a failover. Without this check, the next message of a key could commit on
+a server that has lost the previous one.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+
+from postroom._internal.call_groups import CallGroups
+from postroom._internal.failover import (
+    PAUSE_ACTOR,
+    PAUSE_REASON,
+    CommitsLostError,
+    HandledOn,
+    OtherServerError,
+)
+from postroom._internal.observers import Observers
+from postroom.connections.interrupts import connection_ids
+from postroom.connections.transaction import JoinedTransaction
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.pause import ConsumerPause
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.message import Entry
+from postroom.outcome import Settled, sent
+from postroom.relay.server_watch import ServerWatch
+
+_TRUST_SECONDS = 0.1
+"""How long a check of a connection is valid; no failover behind a proxy is that fast."""
+_OTHER_SERVER = (
+    "`begin` and the store are connected to different servers, as in a failover; if this lasts, "
+    "point both at the primary and restart the process"
+)
+
+
+class ServerFence(ServerWatch):
+    """Refuses transactions on any other server, until `check` has accepted the new one."""
+
+    def __init__(
+        self, options: ConsumerOptions, observers: Observers, pause: ConsumerPause
+    ) -> None:
+        super().__init__(
+            options.store,
+            observers,
+            lease=options.lease,
+            consumer=options.name,
+            pause=options.on_failover == "pause",
+        )
+        self.is_enforced = False
+        self.on_change: Callable[[], None] = lambda: None
+        """Drops what the process has read from the previous server."""
+        self._options = options
+        self._pause = pause
+        self._checking = asyncio.Lock()
+        self._has_started = False
+        self._can_read_inbox = False
+        self._trusted: set[object] = set()
+        self._trusted_until = 0.0
+
+    async def start(self) -> None:
+        """Learn the server before the first read of stored messages; later calls do nothing."""
+        if self._has_started or self._store is None:
+            return
+        await self.check()
+        if isinstance(self._store, CallGroups):
+            try:
+                await self._store.any_marked(self._consumer, ["postroom-probe"])
+            except StoreUnavailable:
+                raise
+            except StoreError:
+                pass  # the grant on the inbox is optional for the store's role
+            else:
+                self._can_read_inbox = True
+        self._has_started = True
+
+    async def check(self, *, max_age: float = math.inf) -> None:
+        """Accept the store's current server."""
+        async with self._checking:
+            await super().check(max_age=max_age)
+
+    async def _switch_to(self, server: str | None) -> None:
+        if self._pauses:
+            # No transaction may pass on the new server before this process knows of the pause.
+            reason = await self._pause.read()
+            if reason is not None:
+                raise StoreUnavailable(reason)
+        if self.server is not None:
+            self.on_change()
+        self.server = server
+
+    def note_refusal(self, error: OtherServerError | CommitsLostError) -> None:
+        """Make the next `check` open a new connection."""
+        self._is_in_doubt = True
+        self._trusted_until = 0.0
+        if isinstance(error, CommitsLostError):
+            self._has_lost_commits = True
+
+    async def require(self, joined: JoinedTransaction) -> None:
+        """Raise unless the transaction may commit; handler threads call it too.
+
+        Call it after a first statement, for which a proxy may have waited out a whole failover.
+        """
+        if not self.is_enforced or self.server is None:
+            return
+        now = time.monotonic()
+        if now > self._trusted_until:
+            self._trusted = set()
+            self._trusted_until = now + _TRUST_SECONDS
+        trusted = self._trusted
+        connection = self.server, connection_ids(joined)
+        if connection not in trusted:
+            await self.require_server(joined)
+            trusted.add(connection)
+        pause = self._pause.current
+        if pause is not None and pause.actor == PAUSE_ACTOR:
+            # Storing a delivery would also put it ahead of the lost messages.
+            raise StoreUnavailable(PAUSE_REASON)
+
+    async def require_server(self, joined: JoinedTransaction) -> None:
+        """Raise OtherServerError, which also discards the connection, on any other server."""
+        server = self.server
+        if self._store is None or server is None:
+            return
+        if not await joined.run(self._store.on_server(server)):
+            error = OtherServerError(_OTHER_SERVER)
+            self.note_refusal(error)
+            raise error
+
+    def handled(self, entry: Entry) -> Settled:
+        """Return the outcome of a stored message whose transaction has committed."""
+        if self._store is None:
+            return sent(entry)
+        has_inbox_row = self._can_read_inbox and self._options.handlers.uses_inbox(entry.message)
+        return Settled(entry, HandledOn(self.server, has_inbox_row))

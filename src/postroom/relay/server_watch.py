@@ -1,0 +1,74 @@
+"""Notice that the store's server was replaced, and report it."""
+
+import asyncio
+from contextlib import suppress
+from datetime import timedelta
+
+from postroom._internal.failover import (
+    RELAYS,
+    REPAIR,
+    FollowsFailovers,
+    OtherServerError,
+    describe_change,
+)
+from postroom._internal.observers import Observers
+from postroom.errors import StoreError
+from postroom.events import Warned
+
+
+class ServerWatch:
+    """Follows the identity of the server; does nothing for a store that has none."""
+
+    def __init__(
+        self,
+        store: object,
+        observers: Observers,
+        *,
+        lease: timedelta,
+        consumer: str = RELAYS,
+        pause: bool = False,
+    ) -> None:
+        """With `pause`, a change also pauses the consumer."""
+        self.server: str | None = None
+        self._store = store if isinstance(store, FollowsFailovers) else None
+        self._observers = observers
+        self._lease = lease.total_seconds()
+        self._consumer = consumer
+        self._pauses = pause
+        self._is_in_doubt = False
+        self._has_lost_commits = False
+
+    async def run(self) -> None:
+        """Check until cancelled: an old primary that stays up causes no error."""
+        task = asyncio.current_task()
+        while self._store is not None and task is not None and not task.cancelling():
+            with suppress(StoreError):  # the other loops report outages
+                await self.check(max_age=self._lease)
+            await asyncio.sleep(self._lease / 3)
+
+    async def check(self, *, max_age: float) -> None:
+        """Ask the store for its server; record and report a change."""
+        if self._store is None:
+            return
+        server = await self._store.server(max_age=0 if self._is_in_doubt else max_age)
+        self._is_in_doubt = False
+        if server == self.server and not self._has_lost_commits:
+            return
+        previous = None
+        if server is not None:
+            try:
+                previous = await self._store.record_server(
+                    self._consumer, server, previous=self.server, pause=self._pauses
+                )
+            except OtherServerError:
+                self._is_in_doubt = True
+                raise
+        if previous is not None or self._has_lost_commits:
+            about = "relay" if self._consumer == RELAYS else f"consumer {self._consumer}"
+            problem = describe_change(previous or "", server or "")
+            self._observers.emit(Warned(about=about, problem=problem, cure=REPAIR))
+        await self._switch_to(server)
+        self._has_lost_commits = False
+
+    async def _switch_to(self, server: str | None) -> None:
+        self.server = server

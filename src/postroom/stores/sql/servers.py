@@ -1,0 +1,92 @@
+"""Record which server each consumer works with, and refuse outcomes from another server."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+from postroom._internal.clock import nearest_moment
+from postroom._internal.failover import (
+    PAUSE_ACTOR,
+    PAUSE_REASON,
+    CommitsLostError,
+    HandledOn,
+    OtherServerError,
+    ServerRecord,
+    unrecorded_change,
+)
+from postroom.outcome import Settled
+from postroom.statement import Statement
+from postroom.store import consumer_of, inbox_route
+from postroom.stores.sql import pauses, reconciling
+from postroom.stores.sql.dialect import Transaction
+from postroom.stores.sql.store import SqlStore
+
+
+class ServerStore(SqlStore):
+    """A store on a database server; with a subclass's `server`, it is `FollowsFailovers`."""
+
+    def on_server(self, server: str) -> Statement:
+        """Return the statement that counts 1 on this server, and 0 on others."""
+        return self._statement("on-server", [{"server": server}])
+
+    async def record_server(
+        self, consumer: str, server: str, *, previous: str | None, pause: bool
+    ) -> str | None:
+        """Record that the consumer now works with this server; return the one before, if any."""
+
+        async def record(tx: Transaction) -> str | None:
+            await _require_server(tx, server)
+            replaced = previous
+            if await tx.value("may-change-servers"):
+                replaced = await _update_record(tx, consumer, server, previous)
+            if pause and replaced is not None:
+                await pauses.add(tx, inbox_route(consumer), PAUSE_ACTOR, PAUSE_REASON)
+            return replaced or previous
+
+        return await self._dialect.write(record)
+
+    async def server_records(self) -> Sequence[ServerRecord]:
+        """Return the records; none without their table or its grant."""
+        return await self._dialect.read(_records)
+
+
+async def require_commits(tx: Transaction, settled: Sequence[Settled]) -> None:
+    """Raise unless this server has the commits of the handled messages among these."""
+    servers: set[str] = set()
+    ids_by_route: dict[str, list[str]] = defaultdict(list)
+    for row in settled:
+        if isinstance(row.outcome, HandledOn):
+            if row.outcome.server is not None:
+                servers.add(row.outcome.server)
+            if row.outcome.has_inbox_row:
+                ids_by_route[row.entry.route].append(row.entry.message.id)
+    for server in servers:
+        await _require_server(tx, server)
+    for route, ids in ids_by_route.items():
+        lost = await reconciling.unmarked(tx, consumer_of(route) or route, ids)
+        if lost:
+            raise CommitsLostError(f"the database lacks the commits of {len(lost)} messages")
+
+
+async def _require_server(tx: Transaction, server: str) -> None:
+    if await tx.value("server") != server:
+        raise OtherServerError(f"the store is no longer connected to {server}")
+
+
+async def _update_record(
+    tx: Transaction, consumer: str, server: str, previous: str | None
+) -> str | None:
+    await tx.change("lock-leases")  # only one process may report the change as new
+    recorded = await tx.value("recorded-server", consumer=consumer)
+    replaced = unrecorded_change(recorded, previous, server)
+    if recorded is None:
+        await tx.change("add-server", consumer=consumer, server=server)
+    if replaced is not None:
+        await tx.change("change-server", consumer=consumer, server=server, previous=replaced)
+    return replaced
+
+
+async def _records(tx: Transaction) -> list[ServerRecord]:
+    if not await tx.value("may-read-servers"):
+        return []
+    rows = await tx.rows("server-records")
+    return [ServerRecord(server, previous, nearest_moment(at)) for server, previous, at in rows]
