@@ -81,6 +81,7 @@ nav:
       - guides/failures.md
       - guides/incident.md
       - guides/reconcile.md
+      - guides/failover.md
       - guides/restore.md
       - guides/archive.md
       - guides/erase.md

@@ -178,7 +178,7 @@ async def test_stored_messages_keep_their_order_although_no_connection_fails(
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("mode", ["direct", "store-first"])
+@pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
 async def test_a_consumer_that_pauses_itself_is_repaired_in_order(cluster, mode):
     async with Service(cluster.url, is_local=False, mode=mode, on_failover="pause") as service:
         await service.put(1, 2)

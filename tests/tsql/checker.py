@@ -20,7 +20,7 @@ _FUNCTIONS = {
     **dict.fromkeys(("count", "datalength", "charindex", "datediff_big", "object_id"), "int"),
     "has_perms_by_name": "int",
     **dict.fromkeys(("xact_state", "current_transaction_id"), "int"),
-    **dict.fromkeys(("db_name", "quotename", "type_name"), "text"),
+    **dict.fromkeys(("db_name", "quotename", "type_name", "serverproperty"), "text"),
     **dict.fromkeys(("min", "max", "sum", "substring"), "as its first argument"),
     "sysutcdatetime": "time",
 }

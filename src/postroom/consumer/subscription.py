@@ -21,8 +21,9 @@ from postroom.consumer.identity import IdResolver
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks, Job, KeyScheduler, slot_of
 from postroom.consumer.pause import ConsumerPause
-from postroom.errors import BrokerUnavailable
-from postroom.store import driver_of
+from postroom.errors import BrokerUnavailable, StoreError, StoreUnavailable
+from postroom.message import State
+from postroom.store import Query, Store, driver_of, inbox_route
 
 _GROWTH = 4
 _MAX_PREFETCH = 4096
@@ -66,6 +67,7 @@ class Subscription:
         self._catch_up = catch_up
         self._operator_pause = pause
         self._has_subscribed = False
+        self._may_follow_repair = options.on_failover == "pause"
         self._paused = False
         self._ending = False
         """Whether the subscription has stopped receiving, and waits for its handlers."""
@@ -135,6 +137,9 @@ class Subscription:
         warnings = await checks.before_subscribing()
         while self._operator_pause.current:
             await self._wait_for_resume(broker)
+        if self._options.mode == "broker" and self._may_follow_repair:
+            await self._wait_for_repaired_messages()
+        self._may_follow_repair = False
         prefetch = self._stalls.prefetch
         subscription = broker.subscribe(
             self._options.topics, group=self._options.group, prefetch=prefetch
@@ -178,6 +183,24 @@ class Subscription:
             self._report_subscribed(())
         self._report_recovery()
         await self._operator_pause.resumed.wait()
+        self._may_follow_repair = True
+
+    async def _wait_for_repaired_messages(self) -> None:
+        """Let stored messages go first; in the mode `broker`, deliveries do not look for them."""
+        store = self._options.store
+        began = None
+        while isinstance(store, Store):
+            try:
+                began = began or await store.now()
+                route = inbox_route(self._consumer)
+                ready = Query(route=route, states=(State.READY,), created_before=began)
+                if not await store.find(ready, limit=1):
+                    return
+            except StoreUnavailable:
+                pass  # the inbox worker or the poll for pauses reports it
+            except StoreError:
+                return  # this mode works without a readable store
+            await asyncio.sleep(self._options.poll.total_seconds())
 
     def _report_subscribed(self, warnings: tuple[str, ...]) -> None:
         self._has_subscribed = True

@@ -35,7 +35,7 @@ VALUES = {
         re.split(
             r"\s+",
             """id route key type topic content_type headers error consumer message_id state name
-            routes owner actor action detail outcome database pattern old_error""",
+            routes owner actor action detail outcome database pattern old_error server previous""",
         ),
         HOSTILE,
     ),

@@ -122,8 +122,8 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
     for consumer in sources.consumers:
         if consumer.name in missing and consumer.mode == "broker":
             text = (
-                f"consumer {consumer.name} has mode='broker', so queued messages can overtake "
-                "repaired ones; to keep the order, use the default mode until they are handled"
+                f"consumer {consumer.name} has mode='broker', so queued messages can overtake a "
+                "repaired one, unless the consumer is paused now and its handler then succeeds"
             )
             sources.warnings.append(Notice(code="unordered_mode", message=text))
         if consumer.name in missing and (late := missing[consumer.name].count_overtaken()):

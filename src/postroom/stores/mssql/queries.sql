@@ -208,19 +208,8 @@ where {one-key} and version >= :version;
 -- name: database-name
 convert(varchar(512), cast(db_name() as varbinary(256)), 2);
 
--- name: server
-select cast(serverproperty('ServerName') as varchar(512));
-
 -- name: on-server
 select 1 where ({server}) = cast(:server as varchar(512));
-
--- name: may-read-servers
-select iif(object_id(N'postroom_server', N'U') is null, 0, 1)
-    * has_perms_by_name(N'postroom_server', N'OBJECT', N'SELECT');
-
--- name: may-change-servers
-{may-read-servers} * has_perms_by_name(N'postroom_server', N'OBJECT', N'INSERT')
-    * has_perms_by_name(N'postroom_server', N'OBJECT', N'UPDATE');
 
 -- name: here
 select 1 from postroom_schema with (readcommitted)
@@ -677,6 +666,17 @@ select consumer, handled_at from postroom_inbox where message_key = :message_key
 
 -- name: ordered-rows
 select top (:limit) {ordered-columns} from postroom_outbox as entry;
+
+-- name: server
+select cast(serverproperty('ServerName') as varchar(512));
+
+-- name: may-read-servers
+select iif(object_id(N'postroom_server', N'U') is null, 0, 1)
+    * has_perms_by_name(N'postroom_server', N'OBJECT', N'SELECT');
+
+-- name: may-change-servers
+{may-read-servers} * has_perms_by_name(N'postroom_server', N'OBJECT', N'INSERT')
+    * has_perms_by_name(N'postroom_server', N'OBJECT', N'UPDATE');
 
 -- name: may-read-positions
 select iif(object_id(N'postroom_position', N'U') is null, 0, 1)
