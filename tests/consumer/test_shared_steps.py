@@ -11,7 +11,6 @@ from postroom import Query
 from postroom.consumer.deduplication import Deduplicator
 from postroom.consumer.handlers import Handlers
 from postroom.consumer.shared_steps import SharedStep
-from postroom.lane import Lane
 from tests.consumer.conftest import OrderPlaced, billing_on
 from tests.consumer.test_inbox_worker import orders
 from tests.consumer.test_without_inbox import billing  # noqa: F401 - a fixture
@@ -25,13 +24,14 @@ async def test_each_call_is_made_and_recorded_once(billing, monkeypatch, obstacl
     record_calls = Deduplicator.record_calls
 
     async def observed(deduplicator, store, calls):
-        message, lane = calls[-1]
+        message, claim = calls[-1]
         if obstacle == "duplicate":
             await record_calls(deduplicator, store, calls[:1])
         elif obstacle == "equal ids":
-            calls = [*calls, (message, lane)]
+            calls = [*calls, (message, claim)]
         elif obstacle == "lost lane":
-            calls = [*calls[:-1], (message, Lane(lane.route, lane.number, lane.epoch - 1))]
+            lost = replace(claim.lane, epoch=claim.lane.epoch - 1)
+            calls = [*calls[:-1], (message, claim._replace(lane=lost))]
         outcomes.append(await record_calls(deduplicator, store, calls))
         recorded.append(await store.any_marked(consumer.name, ["unknown", message.id]))
         return outcomes[-1]

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from datetime import timedelta
+from inspect import getattr_static
 
 from postroom._internal.failover import (
     RELAYS,
@@ -30,7 +31,9 @@ class ServerWatch:
     ) -> None:
         """With `pause`, a change also pauses the consumer."""
         self.server: str | None = None
-        self._store = store if isinstance(store, FollowsFailovers) else None
+        # A proxy's `__getattr__` may do I/O or raise.
+        has_method = getattr_static(store, "record_server", None) is not None
+        self._store = store if has_method and isinstance(store, FollowsFailovers) else None
         self._observers = observers
         self._lease = lease.total_seconds()
         self._consumer = consumer
