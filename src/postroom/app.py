@@ -40,7 +40,7 @@ from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
 from postroom.checks.finding import Finding
 from postroom.checks.published import Verifier, VerifyingDesk
-from postroom.checks.store import file_of
+from postroom.checks.store import file_of, server_findings
 from postroom.codecs import PutOptions
 from postroom.connections import AwaitedConnection, SqlalchemySession, SyncConnection
 from postroom.connections.call_scope import CallSessions, no_call_sessions
@@ -497,8 +497,10 @@ class Postroom:
         async with task_group() as group:
             draining = group.create_task(drain_at_stop(), name="drain")
             pruning = group.create_task(self._prune(), name="prune")
+            checking = group.create_task(self._warn(server_findings(self.store)), name="check")
             await relay.run(stopping)
             draining.cancel()
+            cancel_until_done(checking)
             cancel_until_done(pruning)
 
     async def _drain(self, drain: Callable[[], Awaitable[bool]]) -> None:
@@ -545,6 +547,7 @@ class Postroom:
             self._report(self.implicit_broker())
         checks = (
             at_start(consumer, broker, self.settings.retention),
+            server_findings(consumer.store),
             mismatch_after_commit(consumer, effect),
         )
         async with task_group() as group:
@@ -593,9 +596,9 @@ class Postroom:
             Observers(self.observers).emit(warning)
 
     async def _warn(self, found: AsyncIterator[Finding]) -> None:
-        """Emit warnings for the findings about a consumer that has just started.
+        """Emit warnings for the findings about a relay or consumer that has just started.
 
-        Errors such as a database outage are ignored, because the consumer reports them too.
+        Errors such as a database outage are ignored, because it reports them too.
         """
         with suppress(Exception):
             async for one in found:

@@ -18,6 +18,7 @@ _KINDS = {
 _AGGREGATES = {"count", "min", "max", "sum"}
 _FUNCTIONS = {
     **dict.fromkeys(("count", "datalength", "charindex", "datediff_big", "object_id"), "int"),
+    "ident_current": "int",
     "has_perms_by_name": "int",
     **dict.fromkeys(("xact_state", "current_transaction_id"), "int"),
     **dict.fromkeys(("db_name", "quotename", "type_name", "serverproperty"), "text"),
@@ -26,6 +27,7 @@ _FUNCTIONS = {
 }
 _CATALOG = {
     "sys.objects": "",
+    "sys.sequences": "object_id current_value",
     "sys.columns": "object_id user_type_id max_length",
     "sys.indexes": "object_id is_unique is_disabled",
     "sys.databases": "is_read_committed_snapshot_on snapshot_isolation_state compatibility_level",

@@ -1,6 +1,7 @@
 """Checks of a database, and of the file of a store or broker."""
 
 import shutil
+from collections.abc import AsyncIterator
 from datetime import datetime
 from pathlib import Path
 
@@ -9,7 +10,7 @@ from postroom._internal.external import Replicating, ReplicationStatus, is_exter
 from postroom.broker import (
     Broker,
 )
-from postroom.checks.finding import Finding
+from postroom.checks.finding import Finding, from_driver
 from postroom.message import State
 from postroom.route import Routes
 from postroom.settings import Retention
@@ -72,6 +73,13 @@ async def unpruned(store: Store, retention: Retention) -> Finding | None:
                 fix="run `postroom prune` once a day, or set automatic = true under [retention]",
             )
     return None
+
+
+async def server_findings(store: object, about: str = "store") -> AsyncIterator[Finding]:
+    """Yield what endangers the order of messages, such as a sequence below its rows."""
+    if isinstance(store, SqlStore):
+        for problem in await store.server_problems():
+            yield from_driver(about, problem)
 
 
 async def unmigrated(about: str, store: Store) -> Finding | None:

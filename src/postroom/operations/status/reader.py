@@ -16,7 +16,7 @@ from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueS
 from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.checks.consumer import database_mismatch
 from postroom.checks.finding import Finding
-from postroom.checks.store import replication_status
+from postroom.checks.store import replication_status, server_findings
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError, ListingUnavailable, TopologyMissing
 from postroom.message import State
@@ -280,6 +280,8 @@ class StatusReader:
             for consumer in (self._given(postroom) if self.probe else ())
             if sources.inbox(consumer.name) is database
         ]
+        findings = server_findings(store, "store" if is_main else database.title)
+        probes += [finding async for finding in findings if finding.severity == "problem"]
         routes = [route for route in sorted({*stats.counts, *pauses}) if consumer_of(route) is None]
         connector = await replication_status(store, postroom.routes) if is_main else None
         failovers = await failover_notices(store, database.owner)

@@ -772,6 +772,37 @@ join postroom_version as known with ({seek-version}, rowlock)
     on known.key_hash = old.digest and known.consumer = old.consumer
 where known.gapless = 0 and known.changed_at < :before;
 
+-- name: exclude-writers-outbox
+select max(seq) from postroom_outbox with (tablockx, holdlock);
+
+-- name: exclude-writers-audit
+select max(number) from postroom_audit with (tablockx, holdlock);
+
+-- name: exclude-writers-failure
+select max(number) from postroom_failure with (tablockx, holdlock);
+
+-- name: sequence-position
+select cast(current_value as bigint) from sys.sequences where object_id = object_id('postroom_seq');
+
+-- name: identity-position
+select cast(ident_current(cast(:name as varchar(128))) as bigint);
+
+-- name: move-row
+update postroom_outbox set seq = :new_seq where seq = :seq;
+
+-- name: rows-to-renumber
+select entry.seq from postroom_outbox as entry
+where (entry.state in ('ready', 'waiting') or entry.blocks = 1) and (
+    entry.seq <= :position or exists (
+        select 1 from postroom_outbox as low
+        where low.seq <= :position and low.route = entry.route and low.[key] = entry.[key]
+            and (low.state in ('ready', 'waiting') or low.blocks = 1)
+    )
+)
+order by
+    case when entry.deliver_at > entry.created_at then entry.deliver_at else entry.created_at end,
+    entry.seq;
+
 -- name: catalog-columns
 select name, type_name(user_type_id), max_length from sys.columns
 where object_id = object_id(cast(:name as varchar(128)), N'U');

@@ -1,19 +1,23 @@
 """Implement the store contract on SQL Server."""
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import timedelta
+from functools import partial
 
 from postroom._internal.clock import Clock
 from postroom.connections import mssql_errors
 from postroom.diagnostics import Problem
+from postroom.lane import Lane
+from postroom.message import Entry
 from postroom.stores.mssql.caller import MssqlCaller
 from postroom.stores.mssql.drift import find_drift
+from postroom.stores.mssql.sequences import MssqlSequences
 from postroom.stores.mssql.server import MssqlServer
 from postroom.stores.passwords import Password
 from postroom.stores.polling.server import Timeouts
 from postroom.stores.polling.store import POLL_INTERVAL, PollingStore
-from postroom.stores.sql import migrations
+from postroom.stores.sql import migrations, sequences
 from postroom.stores.sql.queries import load_migrations, load_queries
 
 _PACKAGE = "postroom.stores.mssql"
@@ -66,6 +70,7 @@ class MssqlStore(PollingStore):
             timeouts=timeouts,
             poll_interval=poll_interval,
         )
+        self._sequences: MssqlSequences = MssqlSequences(prefix)
 
     async def open(self) -> None:
         """Connect; idempotent. The first call logs a warning."""
@@ -90,4 +95,26 @@ class MssqlStore(PollingStore):
         """Return how the tables differ from the migrations."""
         applied = await self._applied()
         # Not on a snapshot, because the catalog has no row versions.
-        return await self._pool.run(None, lambda tx: find_drift(tx, applied))
+        drift = await self._pool.run(None, lambda tx: find_drift(tx, applied))
+        return drift or await self.server_problems()
+
+    async def _sequence_lags(self) -> Sequence[sequences.Lag]:
+        return await self._pool.run(None, partial(sequences.find, sequences=self._sequences))
+
+    async def read(
+        self,
+        lanes: Sequence[Lane],
+        *,
+        limit: int,
+        per_lane: int,
+        max_bytes: int,
+        skip: Collection[int] = (),
+    ) -> Sequence[Entry]:
+        """Return ready rows; raises SchemaMismatch while the sequence is below the rows."""
+        entries = await super().read(
+            lanes, limit=limit, per_lane=per_lane, max_bytes=max_bytes, skip=skip
+        )
+        find_lag = partial(self._sequences.lag, table=sequences.OUTBOX)
+        if entries and (lag := await self._pool.run(None, find_lag)):
+            raise lag.error(self.url)
+        return entries

@@ -14,7 +14,7 @@ and starts at the stored mark if it has changed.
 All this assumes that the sequence never goes back. If it does, every mark is reset. A read detects
 that from the sequence's file (RESTART replaces it), from its position, or from a ready row just
 below a mark (after setval() and enough new rows). Stored marks are checked against the table before
-first use.
+first use. While unsent rows could be reordered, reads fail instead; see `sequences`.
 """
 
 import time

@@ -502,7 +502,8 @@ select {columns}, false, array[
     lane.lane_place, lane.mark, lane.nudges, lane.first,
     (select cast(cast(pg_snapshot_xmin(pg_current_snapshot()) as text) as bigint)),
     ({position}),
-    (select cast(pg_relation_filenode('postroom_place') as bigint))
+    (select cast(pg_relation_filenode('postroom_place') as bigint)),
+    (select seq from postroom_outbox where seq > ({position}) order by seq limit 1)
 ]
 from (
     select lane_place, min(mark) as mark, min(nudges) as nudges, min(seq) as first
@@ -814,6 +815,93 @@ with locked as materialized (
 )
 update postroom_lane as lane set nudges = lane.nudges + 1, mark = 0
 from locked where lane.route = locked.route and lane.number = locked.number;
+
+-- name: visible-sequence
+-- The named sequence, or else that of the table's identity column.
+select cast(sequence as text)
+from (
+    select attrelid, to_regclass(coalesce(
+        cast(:sequence as text), pg_get_serial_sequence(cast(:table as text), attname)
+    )) as sequence
+    from pg_attribute
+    where attrelid = to_regclass(cast(:table as text)) and attname in ('seq', 'number')
+    limit 1
+) as numbered
+where has_table_privilege(attrelid, 'select') and has_sequence_privilege(sequence, 'select, usage');
+
+-- name: sequence-position
+select pg_sequence_last_value(to_regclass(:sequence)),
+    has_sequence_privilege(to_regclass(:sequence), 'select');
+
+-- name: use-sequence
+select nextval(to_regclass(:sequence));
+
+-- name: reveal-position
+-- After a restart, a role with only USAGE sees no position until the sequence is used.
+select coalesce(pg_sequence_last_value('postroom_place'), nextval('postroom_place'));
+
+-- name: raise-marks
+with locked as materialized (
+    select route, number from postroom_lane where mark < :mark
+    order by route, number for no key update
+)
+update postroom_lane as lane set mark = :mark
+from locked where lane.route = locked.route and lane.number = locked.number;
+
+-- name: queued-rows
+-- The unsent rows that have a place in the order. Each condition has its own index.
+select seq, route, key, greatest(created_at, deliver_at) as queued_at
+from (
+    select * from postroom_outbox where state = 'ready'
+    union all
+    select * from postroom_outbox where blocks and key is not null
+    union all
+    select * from postroom_outbox
+    where due_at is not null and state = 'waiting' and not (blocks and key is not null)
+) as entry;
+
+-- name: has-misplaced-rows
+-- A ready row below its mark shows that the sequence went back, even if it has caught up since.
+select case when exists (
+    select from postroom_lane as lane cross join lateral (
+        select from postroom_outbox as entry
+        where {by-ready-index} and entry.route = lane.route and entry.lane = lane.number
+            and entry.seq + 0 <= lane.mark
+        order by entry.seq + 0 limit 1
+    ) as hidden
+) then exists (
+    select from (
+        select queued_at, lag(queued_at) over (partition by route, key order by seq) as previous_at
+        from ({queued-rows}) as queued where key is not null
+    ) as pair
+    where queued_at < previous_at
+) end;
+
+-- name: rows-to-renumber
+select seq from (
+    select *, min(seq) over (partition by route, key) as first_of_key from ({queued-rows}) as queued
+) as entry
+where seq <= :position or key is not null and first_of_key <= :position
+order by queued_at, seq;
+
+-- name: new-seqs
+select case when pg_current_xact_id() is not null then nextval('postroom_place') end
+from unnest(cast(:numbers as integer[]));
+
+-- name: move-row
+update postroom_outbox
+set seq = (cast(:new_seq as bigint[]))[array_position(cast(:seq as bigint[]), seq)]
+where seq = any (cast(:seq as bigint[]));
+
+-- name: exclude-writers-outbox
+-- The lanes first, as in a settle.
+lock table postroom_lane, postroom_outbox in exclusive mode;
+
+-- name: exclude-writers-audit
+lock table postroom_audit in exclusive mode;
+
+-- name: exclude-writers-failure
+lock table postroom_failure in exclusive mode;
 
 -- name: dead-page
 -- Dead rows, and whether the consumer has handled a duplicate of each.

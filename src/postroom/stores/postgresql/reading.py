@@ -25,7 +25,7 @@ async def read(
     max_bytes: int,
     skip: Collection[int],
 ) -> list[Entry] | None:
-    """Return entries, oldest first, or None if the marks are invalid. Runs one statement."""
+    """Return entries, oldest first, or None if the sequence went back. Runs one statement."""
     known, highest = marks.of(lanes), marks.highest
     resets = marks.resets
     rows = await tx.rows(
@@ -46,7 +46,9 @@ async def read(
             lanes[place - 1]: Seen(mark, nudges, first)
             for place, mark, nudges, first, *_ in described
         }
-        *_, oldest, position, file = described[0]
+        *_, oldest, position, file, seq_above_position = described[0]
+        if seq_above_position is not None:
+            return None
         restarted = position < highest or marks.sequence_file not in {None, file}
         if restarted or any(one.contradicts_mark(position) for one in seen.values()):
             return None

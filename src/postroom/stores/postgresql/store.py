@@ -40,6 +40,7 @@ from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.read_connection import ReadConnection
 from postroom.stores.postgresql.schema import create_schema, require_utf8
 from postroom.stores.postgresql.search_budget import Progress
+from postroom.stores.postgresql.sequences import PostgresqlSequences
 from postroom.stores.postgresql.shared_pool import POOL_SIZE, SHARE_SIZE, PoolShare, SharedPool
 from postroom.stores.postgresql.stalled_sessions import blocked_renewals
 from postroom.stores.postgresql.transaction import Transaction
@@ -49,6 +50,7 @@ from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
 from postroom.stores.sql.queries import check_prefix
 from postroom.stores.sql.servers import ServerStore
+from postroom.stores.sql.sequences import OUTBOX, Lag
 from postroom.stores.sql.statements import Values
 
 _NOT_PERMITTED = "42501"
@@ -100,6 +102,7 @@ class PostgresqlStore(ServerStore):
         self._sql = queries(self._names)
         self._migrations = migrations(self._names)
         self._marks = Marks(lookback=LOOKBACK)
+        self._sequences: PostgresqlSequences = PostgresqlSequences(self._names)
         self._progress = Progress()
         self._password = password
         self._database = Database(
@@ -206,7 +209,8 @@ class PostgresqlStore(ServerStore):
         database = self._database
         drift = await database.read(lambda tx: find_drift(tx, self._names, version), slow=True)
         blocked = await blocked_renewals(database.query_once, database.timeouts.statement / 2)
-        return [*drift, *blocked]
+        # The further checks read the tables, and would fail on a missing column.
+        return [*(drift or await self.server_problems()), *blocked]
 
     # External routes
 
@@ -461,8 +465,23 @@ class PostgresqlStore(ServerStore):
             self._marks.verified.update(new)
 
     async def _reset_marks(self) -> None:
-        await self._database.write(lambda tx: tx.change("reset-marks"))
+        """Read from the start again; raise SchemaMismatch if that could reorder messages."""
+
+        async def reset(tx: Transaction) -> Lag | None:
+            await tx.value("reveal-position")
+            lag = await self._sequences.lag(tx, OUTBOX)
+            if lag is None:
+                await tx.change("reset-marks")
+            else:
+                # Keep new rows below the marks, so that every process still detects them
+                # once puts have taken the sequence past the old rows.
+                await tx.change("raise-marks", mark=lag.highest)
+            return lag
+
+        lag = await self._database.write(reset, slow=True)
         self._marks.forget()
+        if lag is not None:
+            raise lag.error(self.url)
 
     async def _keep_marks(self, lanes: Collection[Lane] | None = None) -> None:
         """Save marks for the next owner: those of lanes being given up, or all periodically."""

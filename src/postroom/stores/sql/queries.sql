@@ -496,3 +496,12 @@ select at, actor, action, detail, count from postroom_audit order by number desc
 
 -- name: replay-mark
 '[postroom-replay]';
+
+-- name: highest-outbox
+select max(seq) from postroom_outbox;
+
+-- name: highest-audit
+select max(number) from postroom_audit;
+
+-- name: highest-failure
+select max(number) from postroom_failure;

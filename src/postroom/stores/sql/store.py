@@ -10,6 +10,7 @@ from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.erasing import KeyRow, Subject, Trace
 from postroom._internal.reconciling import SentRow
+from postroom.diagnostics import Problem
 from postroom.errors import StoreError
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message, State
@@ -49,6 +50,7 @@ from postroom.stores.sql import (
     reconciling,
     retention,
     search,
+    sequences,
 )
 from postroom.stores.sql.dialect import Dialect, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
@@ -74,13 +76,47 @@ class SqlStore(SqlWriter):
 
     _dialect: Dialect
     _migrations: Sequence[Migration]
+    _sequences: sequences.Sequences | None = None
+    """None if the database never generates a number below a table's highest."""
 
     async def migrate(self) -> Sequence[str]:
         """Create the tables or bring them up to date; return the migrations applied now.
 
         Safe when several processes start at once, and while an older release is running. A role
         that may not apply optional migrations gets a warning, so that its program still starts.
+        It also repairs sequences that are below their rows.
         """
+        applied = await self._apply_migrations()
+        await self._repair_sequences()
+        return applied
+
+    async def server_problems(self) -> Sequence[Problem]:
+        """Return the part of `diagnose` that is quick enough for each start and status."""
+        return [lag.problem for lag in await self._sequence_lags()]
+
+    async def _sequence_lags(self) -> Sequence[sequences.Lag]:
+        if self._sequences is None:
+            return []
+        find = partial(sequences.find, sequences=self._sequences)
+        return await self._dialect.read(find, admin=True)
+
+    async def _repair_sequences(self) -> None:
+        if self._sequences is None:
+            return
+        for lag in await self._sequence_lags():
+            repair = partial(sequences.repair, sequences=self._sequences, table=lag.table)
+            try:
+                moved = await self._dialect.alter(repair)
+            except StoreError as error:
+                if error.__cause__ is not None and self._is_denial(error.__cause__):
+                    raise lag.error(self._dialect.location) from error
+                raise
+            detail = f", and renumbered {moved} unsent rows in the order of their puts"
+            _log.warning(
+                "repaired the sequence of the %s table%s", lag.table, detail if moved else ""
+            )
+
+    async def _apply_migrations(self) -> Sequence[str]:
         before = await self.pending_migrations()
         try:
             return await migrations.migrate(self._dialect, self._migrations)
