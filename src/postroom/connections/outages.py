@@ -8,6 +8,7 @@ from postroom._internal.failover import OtherServerError
 from postroom.connections import mssql_errors, mysql_errors
 from postroom.connections.paramstyle import STYLES, translate
 from postroom.connections.sqlstates import (
+    POOLER_ERRORS,
     conflicting,
     django_cause,
     failed,
@@ -212,6 +213,8 @@ def explain(error: Exception, statement: Statement) -> None:
         raise FailedTransaction(FAILED) from error
     if statement.name and _is_ours(error, statement):
         vars(error)[_STATEMENT] = statement.name
+    if code in POOLER_ERRORS:
+        error.add_note(POOLER_ERRORS[code])
     at_fault = (
         getattr(original, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
         or missing(code)

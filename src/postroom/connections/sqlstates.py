@@ -11,8 +11,15 @@ _CONFLICTS = {
     "40P01": "deadlock: the transaction was rolled back",
     "55P03": "lock timeout: look for a transaction that stays open",
 }
+POOLER_ERRORS = dict.fromkeys(
+    ("26000", "42P05"),
+    "a prepared statement is missing or exists already, as behind a transaction pooler: connect "
+    "with prepare_threshold=None (psycopg) or statement_cache_size=0 (asyncpg); for SQLAlchemy see "
+    "docs/drivers/postgresql.md#connection-poolers",
+)
 _OUTAGES = {
     **_CONFLICTS,
+    **POOLER_ERRORS,
     "25006": "the database is read-only: a standby, or a primary that was demoted",
     "28000": "the database refused the credentials",
     "28P01": "the database refused the credentials",

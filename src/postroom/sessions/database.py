@@ -31,6 +31,7 @@ from postroom.sessions.handler_scope import (
     call_sessions,
     handler_transaction,
 )
+from postroom.sessions.poolers import adapt_to_poolers
 from postroom.sessions.uncommitted import watch_sqlite_readers
 from postroom.store import Store
 
@@ -190,7 +191,10 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
             if url.database in {None, "", ":memory:"}:  # each connection would have its own
                 raise SettingsError(CANNOT_OPEN)
             return begin_immediately(create(url, poolclass=NullPool)), options
-        engine = create(url)
+        # SQLAlchemy caches statements itself; asyncpg's cache would name its type lookups.
+        engine = create(
+            url, connect_args={"statement_cache_size": 0} if client == "asyncpg" else {}
+        )
     except (ArgumentError, ValueError):  # their text may have the password
         raise SettingsError(
             "from_url() takes a SQLAlchemy URL, such as sqlite:///shop.db or "
@@ -200,7 +204,9 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
         raise SettingsError(
             f"from_url() needs the client library {error.name}: install it"
         ) from error
-    _created.add(engine.sync_engine if isinstance(engine, AsyncEngine) else engine)
+    sync_engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
+    adapt_to_poolers(sync_engine)
+    _created.add(sync_engine)
     return engine, options
 
 

@@ -15,7 +15,7 @@ from postroom.errors import SettingsError
 _CLIENT_ARGUMENTS = {
     *("autocommit", "context", "connection_factory", "cursor_factory", "row_factory", "conv"),
     *("cursorclass", "connection_class", "record_class", "prepared_statement_name_func", "loop"),
-    *("max_cached_statement_lifetime", "max_cacheable_statement_size"),
+    *("max_cached_statement_lifetime", "max_cacheable_statement_size", "statement_cache_size"),
 }
 """They configure the application's client, not the connection to the server."""
 _URL_PARTS = {

@@ -1,0 +1,40 @@
+"""Make an engine that Postroom creates work behind a pooler in transaction mode."""
+
+from contextlib import closing
+from typing import Any
+
+from sqlalchemy import Engine, event
+
+
+def adapt_to_poolers(engine: Engine) -> None:
+    """Stop naming prepared statements behind a pooler; direct connections keep their speed."""
+    listener = {"psycopg": _adapt_psycopg, "asyncpg": _adapt_asyncpg}.get(engine.dialect.driver)
+    if listener is not None:
+        # Before SQLAlchemy's own listeners, which already run queries.
+        event.listen(engine, "connect", listener, insert=True)
+
+
+def _adapt_psycopg(connection: Any, record: Any) -> None:
+    client = record.driver_connection
+    if _is_pooled(connection, client.info.backend_pid):
+        client.prepare_threshold = None
+
+
+def _adapt_asyncpg(connection: Any, record: Any) -> None:
+    # SQLAlchemy has these options only for a whole engine. The check itself needs them too.
+    unnamed = {"_prepared_statement_cache": None, "_prepared_statement_name_func": str}
+    defaults = {name: getattr(connection, name) for name in unnamed}
+    for name, value in unnamed.items():
+        setattr(connection, name, value)
+    if not _is_pooled(connection, record.driver_connection.get_server_pid()):
+        for name, value in defaults.items():
+            setattr(connection, name, value)
+
+
+def _is_pooled(connection: Any, announced_pid: int) -> bool:
+    """A pooler announces a process id of its own at login."""
+    with closing(connection.cursor()) as cursor:
+        cursor.execute("select pg_backend_pid()")
+        (backend_pid,) = cursor.fetchone()
+    connection.rollback()
+    return bool(backend_pid != announced_pid)

@@ -1,0 +1,92 @@
+"""Each PostgreSQL client puts and handles messages behind PgBouncer in transaction mode."""
+
+import psycopg
+import pytest
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from postroom import Postroom
+from postroom.connections import outage
+from postroom.events import ConsumerPaused, HandlerFailed
+from tests.stores.conftest import sandbox  # noqa: F401 - a fixture
+from tests.stores.pgbouncer import pooled
+from tests.support.waiting import until
+
+# ruff: noqa: F811
+ASYNC_CLIENTS = ("psycopg_async", "asyncpg")
+
+
+def app_for(sandbox, url, client, **options):
+    query = sandbox.stores[0].url.partition("?")[2]
+    url = url.replace("postgresql", f"postgresql+{client}", 1)
+    return Postroom.from_url(f"{url}?{query}", broker="memory://", **options)
+
+
+async def put_and_count_prepared(app, client):
+    """Commit enough puts for a client to prepare them; return the session's named statements."""
+    count = text("select count(*) from pg_prepared_statements")
+    for number in range(12):
+        if client in ASYNC_CLIENTS:
+            async with app.begin() as session:
+                app.put(session, {}, type="order", key=str(number))
+                prepared = await session.scalar(count)
+        else:
+            with app.begin() as session:
+                app.put(session, {}, type="order", key=str(number))
+                prepared = session.scalar(count)
+    return prepared
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("client", ["psycopg", "psycopg2", *ASYNC_CLIENTS])
+async def test_from_url_works_behind_a_pooler(sandbox, client):
+    events, keys = [], []
+
+    def handle(_order, context):
+        keys.append(context.message.key)
+
+    async def handle_async(order, context):
+        handle(order, context)
+
+    with pooled(sandbox.url) as url:
+        app = app_for(sandbox, url, client, observers=[events.append])
+        consumer = app.consumer("billing")
+        consumer.on("order")(handle_async if client in ASYNC_CLIENTS else handle)
+        async with app:
+            assert await put_and_count_prepared(app, client) == 0
+            async with app.running_consumer(consumer), app.running_relay():
+                await until(lambda: len(set(keys)) == 12)
+
+    assert [event for event in events if isinstance(event, ConsumerPaused | HandlerFailed)] == []
+
+
+@pytest.mark.soak
+async def test_the_documented_arguments_for_asyncpg_name_no_statement(sandbox):
+    arguments = {
+        "statement_cache_size": 0,
+        "prepared_statement_cache_size": 0,
+        "prepared_statement_name_func": lambda: "",
+    }
+    with pooled(sandbox.url) as url:
+        engine = create_async_engine(url.replace(":", "+asyncpg:", 1), connect_args=arguments)
+        async with Postroom.from_engine(engine, schema=sandbox.schema, broker="memory://") as app:
+            assert await put_and_count_prepared(app, "asyncpg") == 0
+
+
+@pytest.mark.parametrize("client", ["psycopg", "asyncpg"])
+async def test_a_direct_connection_keeps_its_prepared_statements(sandbox, client):
+    async with app_for(sandbox, sandbox.url, client) as app:
+        assert await put_and_count_prepared(app, client) > 0
+
+
+async def test_a_lost_prepared_statement_names_the_fix(sandbox):
+    app = app_for(sandbox, sandbox.url, "psycopg")
+    with psycopg.connect(sandbox.url, prepare_threshold=0) as connection:
+        connection.execute("select 1")
+        app.put(connection, {}, type="order")
+        connection.pgconn.exec_(b"deallocate all")  # as on another of a pooler's sessions
+
+        with pytest.raises(psycopg.Error, match="prepare_threshold=None") as caught:
+            app.put(connection, {}, type="order")
+
+    assert "transaction pooler" in outage(caught.value)
