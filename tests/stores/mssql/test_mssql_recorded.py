@@ -37,7 +37,7 @@ def checker():
 
 
 def _named(name, values, rows):
-    if name == "without-transactions":  # only MySQL checks its storage engine
+    if name in {"without-transactions", "cluster-settings"}:  # only MySQL checks these
         return
     yield SQL[name], values, rows if type(rows) is not int else ()
 

@@ -38,6 +38,22 @@ async def find_drift(tx: Transaction, migrations: Iterable[Migration]) -> list[P
     return problems
 
 
+async def cluster_problems(tx: Transaction) -> list[Problem]:
+    """Warn about Galera: a node cannot tell whether clients write to the others too."""
+    settings = dict(await tx.rows("cluster-settings"))
+    # Percona's cluster has no global `wsrep_on`.
+    if settings.get("wsrep_on") == "OFF" or settings.get("wsrep_provider", "none") == "none":
+        return []
+    return [
+        Problem(
+            problem="the server is a node of a Galera cluster, whose nodes share no row locks: "
+            "keys keep their order only while all processes use the same node",
+            fix="connect through a proxy with one writer, or set read_only on the other nodes",
+            advisory=True,
+        )
+    ]
+
+
 def _engines(tables: Sequence[Any], ours: Iterable[str]) -> Iterator[Problem]:
     others = []
     for name, engine, transactions in tables:

@@ -662,6 +662,9 @@ where table_schema = database() and engine <> 'InnoDB' and table_name in (
 select 1 from information_schema.schemata_extensions
 where schema_name = database() and locate('READ ONLY=1', options) > 0;
 
+-- name: cluster-settings
+show global variables where variable_name in ('wsrep_on', 'wsrep_provider');
+
 -- name: catalog-tables
 select t.table_name, t.engine, e.transactions
 from information_schema.tables as t left join information_schema.engines as e on e.engine = t.engine

@@ -9,7 +9,7 @@ from postroom._internal.clock import Clock
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
 from postroom.statement import Executor, Row, Scalar, Statement
-from postroom.stores.mysql.drift import PRIVILEGE_HINT, find_drift
+from postroom.stores.mysql.drift import PRIVILEGE_HINT, cluster_problems, find_drift
 from postroom.stores.mysql.server import MysqlServer
 from postroom.stores.passwords import Password
 from postroom.stores.polling.server import Mode, Timeouts
@@ -146,7 +146,12 @@ class MysqlStore(PollingStore):
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from the migrations, and which are not transactional."""
         applied = await self._applied()
-        return await self._pool.run(Mode.READ, lambda tx: find_drift(tx, applied), slow=True)
+        drift = await self._pool.run(Mode.READ, lambda tx: find_drift(tx, applied), slow=True)
+        return [*drift, *await self.server_problems()]
+
+    async def server_problems(self) -> Sequence[Problem]:
+        """Return a warning if the server is a node of a Galera cluster."""
+        return await self._pool.run(None, cluster_problems)
 
     async def _check(self, tx: Transaction) -> None:
         try:

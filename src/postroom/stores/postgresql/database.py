@@ -32,6 +32,7 @@ from postroom.stores.postgresql.stalled_sessions import (
     other_roles_hint,
 )
 from postroom.stores.postgresql.transaction import Transaction
+from postroom.stores.sql.unsupported_servers import require_supported
 
 T = TypeVar("T")
 Procedure = Callable[[Transaction], Awaitable[T]]
@@ -319,6 +320,14 @@ class Database:
             await pool.expire_connections()
 
     async def _connected(self, connection: Any) -> None:
+        settings = connection.get_settings()
+        try:
+            # CockroachDB announces a PostgreSQL version, and its own in a second setting.
+            version = getattr(settings, "crdb_version", settings.server_version)
+            require_supported(version, self.location)
+        except StoreError:
+            _terminate(connection)
+            raise
         if connection.get_server_version().major < OLDEST_SERVER:
             found = connection.get_settings().server_version
             _terminate(connection)

@@ -1306,6 +1306,14 @@ from pg_proc where oid = to_regprocedure(:name);
 select seqcache > 1 or seqincrement < 0 or seqcycle
 from pg_sequence where seqrelid = to_regclass(:name);
 
+-- name: distributed-table
+-- Citus also lists local tables here; `t` marks a reference table, which every node has.
+select cast(logicalrelid as text) from pg_dist_partition
+where (partmethod <> 'n' or repmodel = 't') and logicalrelid in (
+    to_regclass('postroom_outbox'), to_regclass('postroom_inbox'), to_regclass('postroom_lane'),
+    to_regclass('postroom_relay'), to_regclass('postroom_version'), to_regclass('postroom_start')
+);
+
 -- name: catalog-relation
 select to_regclass(:name) is not null;
 

@@ -11,6 +11,7 @@ from postroom.stores.postgresql.names import MIGRATION_LOCK, Names, identifier
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.queries import Migration
+from postroom.stores.sql.unsupported_servers import refusal
 
 T = TypeVar("T")
 
@@ -30,6 +31,14 @@ async def require_utf8(tx: Transaction, location: str) -> None:
             f"{location}: the database has the encoding {encoding}, which cannot store all text; "
             "use a database created with ENCODING 'UTF8'"
         )
+
+
+async def require_local_tables(tx: Transaction, location: str) -> None:
+    """Raise StoreError if Citus keeps one of the tables on several nodes."""
+    if not await tx.value("catalog-relation", name="pg_dist_partition"):
+        return
+    if table := await tx.value("distributed-table"):
+        raise refusal("Citus", location, f"run: select undistribute_table('{table}')")
 
 
 async def alter(database: Database, names: Names, procedure: Procedure[T]) -> T:

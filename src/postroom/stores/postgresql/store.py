@@ -38,7 +38,7 @@ from postroom.stores.postgresql.listener import Listener
 from postroom.stores.postgresql.low_water_marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.read_connection import ReadConnection
-from postroom.stores.postgresql.schema import create_schema, require_utf8
+from postroom.stores.postgresql.schema import create_schema, require_local_tables, require_utf8
 from postroom.stores.postgresql.search_budget import Progress
 from postroom.stores.postgresql.sequences import PostgresqlSequences
 from postroom.stores.postgresql.shared_pool import POOL_SIZE, SHARE_SIZE, PoolShare, SharedPool
@@ -514,4 +514,5 @@ class PostgresqlStore(ServerStore):
 
     async def _check(self, tx: Transaction) -> None:
         await require_utf8(tx, self._database.location)
+        await require_local_tables(tx, self._database.location)
         await check(tx, self._migrations, self.url)
