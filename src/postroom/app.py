@@ -526,8 +526,10 @@ class Postroom:
         while retention.automatic:
             try:
                 await desk.prune_old(sent=retention.sent, inbox=retention.inbox)
-            except StoreUnavailable:
-                pass  # the relay reports it; retry in an hour
+            except StoreUnavailable as error:
+                # The relay's own short statements may still succeed, and so report nothing.
+                fix = "it is retried in an hour; the tables grow until a prune succeeds"
+                self._report(Finding(about="pruning", problem=error.reason, fix=fix))
             except StoreError as error:
                 fix = "it is retried in an hour; check the relay's grants if it fails again"
                 self._report(Finding(about="pruning", problem=error.reason, fix=fix))

@@ -13,6 +13,7 @@ import asyncpg
 import pytest
 
 from postroom._internal.erasing import Subject
+from postroom.desk import Desk
 from postroom.errors import StoreError
 from postroom.lane import Lane
 from postroom.message import State
@@ -201,6 +202,19 @@ async def relay(staff: RestrictedRole) -> None:
     await store.record_failures([failure(sandbox)])
     await store.give(lanes[:1])
     await store.leave(name)
+    await prune_automatically(sandbox, store)
+
+
+async def prune_automatically(sandbox: StoreFixture, store: PostgresqlStore) -> None:
+    """Prune as a relay with `retention.automatic` does."""
+    await sandbox.sql("update postroom_outbox set settled_at = 1 where state = 'sent'")
+    await sandbox.sql("insert into postroom_position values (0, 0) on conflict do nothing")
+    async with sandbox.connected() as connection:
+        for _ in range(40):
+            await run(connection, store.mark("shipping", uuid4().hex))
+            sandbox.clock.advance(1)
+    assert all(await Desk(store, actor="relay").prune_old(sent=SECOND, inbox=SECOND, limit=9))
+    assert not await sandbox.sql("select from postroom_position")
 
 
 async def attend(staff: RestrictedRole) -> None:

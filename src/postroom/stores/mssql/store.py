@@ -34,6 +34,10 @@ class MssqlStore(PollingStore):
     """
 
     name = "mssql"
+    _how_to_free_space = (
+        "enlarge the disk or the file's MAXSIZE, or back up the transaction log; then prune "
+        "again, and new rows reuse the space"
+    )
     _caller = MssqlCaller
     _warned = False
 

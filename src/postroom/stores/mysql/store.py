@@ -82,6 +82,11 @@ class MysqlStore(PollingStore):
     """
 
     name = "mysql"
+    _how_to_free_space = (
+        "enlarge the disk or the tablespace, or run PURGE BINARY LOGS for logs that no replica "
+        "needs; then prune again, and new rows reuse the space"
+    )
+    _waits_on_full_disk = True
     _caller = _MysqlCaller
 
     def __init__(

@@ -65,6 +65,10 @@ class PostgresqlStore(ServerStore):
     """
 
     name = "postgresql"
+    _how_to_free_space = (
+        "enlarge the disk, or drop an unused index or replication slot; then prune again, and "
+        "run VACUUM on the outbox and inbox tables so that new rows reuse their space"
+    )
     features = StoreFeatures(wakes=True, durable=True, many_processes=True)
 
     def __init__(

@@ -5,13 +5,15 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
+from typing import TypeVar
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.erasing import KeyRow, Subject, Trace
 from postroom._internal.reconciling import SentRow
+from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
-from postroom.errors import StoreError
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message, State
 from postroom.statement import Row
@@ -57,6 +59,8 @@ from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
 from postroom.stores.token_bucket import bucket_key, reserve
 
+T = TypeVar("T")
+
 _log = logging.getLogger(__name__)
 _REPLAY_BATCH = 1_000
 """The most rows that a replay changes in one transaction."""
@@ -76,6 +80,8 @@ class SqlStore(SqlWriter):
 
     _dialect: Dialect
     _migrations: Sequence[Migration]
+    _how_to_free_space = "enlarge the disk"
+    _waits_on_full_disk = False
     _sequences: sequences.Sequences | None = None
     """None if the database never generates a number below a table's highest."""
 
@@ -334,11 +340,28 @@ class SqlStore(SqlWriter):
         progress = retention.Progress()
         step = partial(retention.step, dialect=dialect, cutoffs=cutoffs, limit=limit)
         while not progress.done:
-            progress = await dialect.write(partial(step, previous=progress), admin=True)
+            progress = await self._prune_batch(partial(step, previous=progress))
         if sent_before is not None:
             await self._prune_positions()
             await self._after_pruning_sent(sent_before)
         return progress.sent, progress.inbox
+
+    async def _prune_batch(self, delete: Procedure[T]) -> T:
+        """Commit one step of a prune; on a full disk, say what makes room for it."""
+        try:
+            return await self._dialect.write(delete, admin=True)
+        except StoreUnavailable as error:
+            cause = error.__cause__
+            if disk_full(error):
+                problem = f"{self._dialect.location}: the disk is full"
+            elif self._waits_on_full_disk and isinstance(cause, TimeoutError):
+                problem = f"{error.reason} It also waits while its disk is full"
+            else:
+                raise
+            raise StoreUnavailable(
+                f"{problem}, and a prune needs a few megabytes for the database's log and its "
+                f"audit record: {self._how_to_free_space}"
+            ) from cause
 
     async def _after_pruning_sent(self, before: datetime) -> None:
         """Report old rows that were kept; a store with external routes overrides this."""
@@ -352,9 +375,9 @@ class SqlStore(SqlWriter):
             delete = partial(
                 archiving.delete_sent, seqs=seqs[start : start + size], cutoffs=cutoffs
             )
-            deleted += await self._dialect.write(delete, admin=True)
+            deleted += await self._prune_batch(delete)
         failures = partial(retention.delete_failures, before=before, limit=size)
-        while await self._dialect.write(failures, admin=True) == size:
+        while await self._prune_batch(failures) == size:
             pass
         await self._prune_positions()
         return deleted
@@ -363,7 +386,7 @@ class SqlStore(SqlWriter):
         seqs = await self._dialect.read(positions.unused, admin=True)
         for start in range(0, len(seqs), archiving.BATCH):
             delete = partial(positions.delete, seqs=seqs[start : start + archiving.BATCH])
-            await self._dialect.write(delete, admin=True)
+            await self._prune_batch(delete)
 
     async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:
         """Add the rows as ready replays, except those that the outbox has; return how many."""

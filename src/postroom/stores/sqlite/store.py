@@ -47,6 +47,10 @@ class SqliteStore(SqlStore):
     """
 
     name = "sqlite"
+    _how_to_free_space = (
+        "enlarge the disk, or move other files off it, but never the -wal file; then prune "
+        "again, and new rows reuse the space"
+    )
     features = StoreFeatures(wakes=True, durable=True, many_processes=True)
 
     def __init__(
