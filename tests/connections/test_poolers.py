@@ -1,5 +1,9 @@
 """Each PostgreSQL client puts and handles messages behind PgBouncer in transaction mode."""
 
+import asyncio
+import subprocess
+import sys
+
 import psycopg
 import pytest
 from sqlalchemy import text
@@ -13,6 +17,23 @@ from tests.stores.pgbouncer import pooled
 from tests.support.waiting import until
 
 # ruff: noqa: F811
+DJANGO_PROGRAM = """
+import sys
+from urllib.parse import urlsplit
+from django.conf import settings
+from django.db import connection, transaction
+from postroom import Postroom, Settings
+
+url = urlsplit(sys.argv[1])
+login = {"HOST": url.hostname, "PORT": url.port, "USER": url.username, "NAME": url.path[1:]}
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.postgresql", **login}})
+app = Postroom(Settings(store=sys.argv[2], broker="memory://"))
+for _ in range(2):
+    with transaction.atomic():
+        for _ in range(12):
+            app.put(connection, {}, type="order")
+    connection.close()
+"""
 ASYNC_CLIENTS = ("psycopg_async", "asyncpg")
 
 
@@ -69,7 +90,9 @@ async def test_the_documented_arguments_for_asyncpg_name_no_statement(sandbox):
     }
     with pooled(sandbox.url) as url:
         engine = create_async_engine(url.replace(":", "+asyncpg:", 1), connect_args=arguments)
-        async with Postroom.from_engine(engine, schema=sandbox.schema, broker="memory://") as app:
+        async with Postroom.from_engine(
+            engine, store=sandbox.stores[0].url, broker="memory://"
+        ) as app:
             assert await put_and_count_prepared(app, "asyncpg") == 0
 
 
@@ -90,3 +113,12 @@ async def test_a_lost_prepared_statement_names_the_fix(sandbox):
             app.put(connection, {}, type="order")
 
     assert "transaction pooler" in outage(caught.value)
+
+
+@pytest.mark.soak
+async def test_django_needs_no_setting(sandbox):
+    with pooled(sandbox.url) as url:
+        command = [sys.executable, "-c", DJANGO_PROGRAM, url, sandbox.stores[0].url]
+        await asyncio.to_thread(subprocess.run, command, check=True)
+
+    assert len(await sandbox.sql("select from postroom_outbox")) == 24

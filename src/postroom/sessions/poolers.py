@@ -1,7 +1,9 @@
 """Make an engine that Postroom creates work behind a pooler in transaction mode."""
 
+from collections.abc import Callable
 from contextlib import closing
 from typing import Any
+from uuid import uuid4
 
 from sqlalchemy import Engine, event
 
@@ -22,13 +24,15 @@ def _adapt_psycopg(connection: Any, record: Any) -> None:
 
 def _adapt_asyncpg(connection: Any, record: Any) -> None:
     # SQLAlchemy has these options only for a whole engine. The check itself needs them too.
-    unnamed = {"_prepared_statement_cache": None, "_prepared_statement_name_func": str}
-    defaults = {name: getattr(connection, name) for name in unnamed}
-    for name, value in unnamed.items():
-        setattr(connection, name, value)
-    if not _is_pooled(connection, record.driver_connection.get_server_pid()):
-        for name, value in defaults.items():
-            setattr(connection, name, value)
+    cache = connection._prepared_statement_cache  # noqa: SLF001
+    _set_statement_options(connection, cache=None, new_name=lambda: "")
+    if cache is not None and not _is_pooled(connection, record.driver_connection.get_server_pid()):
+        _set_statement_options(connection, cache=cache, new_name=lambda: f"postroom_{uuid4().hex}")
+
+
+def _set_statement_options(connection: Any, *, cache: object, new_name: Callable[[], str]) -> None:
+    connection._prepared_statement_cache = cache  # noqa: SLF001
+    connection._prepared_statement_name_func = new_name  # noqa: SLF001
 
 
 def _is_pooled(connection: Any, announced_pid: int) -> bool:
