@@ -210,7 +210,7 @@ async def prune_automatically(sandbox: StoreFixture, store: PostgresqlStore) -> 
     await sandbox.sql("update postroom_outbox set settled_at = 1 where state = 'sent'")
     await sandbox.sql("insert into postroom_position values (0, 0) on conflict do nothing")
     async with sandbox.connected() as connection:
-        for _ in range(40):
+        for _ in range(150):
             await run(connection, store.mark("shipping", uuid4().hex))
             sandbox.clock.advance(1)
     assert all(await Desk(store, actor="relay").prune_old(sent=SECOND, inbox=SECOND, limit=9))

@@ -107,7 +107,7 @@ async def test_every_sequence_is_reported_at_start_by_status_and_by_doctor(sandb
     settings, events = Settings(store=sandbox.stores[0].url, broker="memory://"), []
 
     async with Postroom(settings, observers=[events.append]) as app:
-        status, report = await Operations(app).status(), await Operations(app).doctor()
+        status, report = await Operations(app).status(), await Operations(app).checks()
         assert sum("postroom init" in problem for problem in status.problems) == 3
         assert sum("sequence" in finding.problem for finding in report.findings) == 3
         async with app.running_relay():

@@ -787,6 +787,9 @@ select cast(current_value as bigint) from sys.sequences where object_id = object
 -- name: identity-position
 select cast(ident_current(cast(:name as varchar(128))) as bigint);
 
+-- name: next-seqs
+{new-seqs};
+
 -- name: move-row
 update postroom_outbox set seq = :new_seq where seq = :seq;
 

@@ -884,7 +884,7 @@ select seq from (
 where seq <= :position or key is not null and first_of_key <= :position
 order by queued_at, seq;
 
--- name: new-seqs
+-- name: next-seqs
 select case when pg_current_xact_id() is not null then nextval('postroom_place') end
 from unnest(cast(:numbers as integer[]));
 

@@ -84,7 +84,7 @@ async def repair(tx: Transaction, sequences: Sequences, table: str) -> int:
 async def _move_to_end(tx: Transaction, seqs: Sequence[int]) -> None:
     replayed = await positions.first_seqs(tx, seqs) or {}
     first_seqs = await positions.before_move(tx, list(replayed))
-    new_seqs = sorted(seq for (seq,) in await tx.rows("new-seqs", numbers=list(range(len(seqs)))))
+    new_seqs = sorted(seq for (seq,) in await tx.rows("next-seqs", numbers=list(range(len(seqs)))))
     moves = [{"seq": seq, "new_seq": new} for seq, new in zip(seqs, new_seqs, strict=True)]
     await tx.change_many("move-row", moves)
     await positions.keep(tx, first_seqs)
