@@ -17,6 +17,7 @@ from postroom.lab.databases.urls import POSTGRESQL, store_of
 from postroom.lab.environment import run_sql
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.postgresql import new_home
+from postroom.lab.servers.small_disk import SmallDisk
 
 _TIMEOUT = 10.0
 _POLL_INTERVAL = 0.02
@@ -105,6 +106,7 @@ def clean_up(path: Path) -> None:
     for home, pid_files in record["servers"].items():
         for pid_file in pid_files:
             _stop_server(Path(home), pid_file)
+        SmallDisk(Path(home)).remove()
         shutil.rmtree(home, ignore_errors=True)
     path.unlink(missing_ok=True)
     for folder in record["folders"]:

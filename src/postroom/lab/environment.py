@@ -135,6 +135,12 @@ class Environment:
 
 async def prepare(env: Environment, customers: int) -> None:
     """Create all tables and the broker topology, and start recording arrivals at the broker."""
+    await create_tables(env, customers)
+    await create_topology(env)
+
+
+async def create_tables(env: Environment, customers: int) -> None:
+    """Create Postroom's tables and the shop's."""
     databases = [env.shop, *(env.effects(consumer) for consumer in env.consumers)]
     for database in databases:
         if env.on_mysql:
@@ -143,7 +149,6 @@ async def prepare(env: Environment, customers: int) -> None:
     create_shop_tables(env.shop, customers)
     for consumer in env.consumers:
         create_effect_tables(env.effects(consumer))
-    await create_topology(env)
 
 
 async def create_topology(env: Environment) -> None:

@@ -33,6 +33,7 @@ _NEEDS = {
     "server": "a database server",
     "own-server": "a database server started by the lab",
     "own-postgresql": "PostgreSQL started by the lab",
+    "own-mariadb": "MariaDB started by the lab",
     "own-mysql": "MySQL or MariaDB started by the lab",
 }
 CONCURRENCY = 3

@@ -6,7 +6,7 @@ from typing import Literal
 
 from postroom.lab.harness import MAX_WAIT, Harness
 
-Needs = Literal["", "sqlite", "server", "own-server", "own-postgresql", "own-mysql"]
+Needs = Literal["", "sqlite", "server", "own-server", "own-postgresql", "own-mysql", "own-mariadb"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -10,10 +10,11 @@ import pytest
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import STORM
 from postroom.lab.scenarios import SCENARIOS
+from postroom.lab.servers import galera
 from postroom.lab.servers.mysql import installed
 from postroom.lab.servers.process import PID_FILE
 from tests.support.mysql import query
-from tests.support.servers import Server, mysql_servers, needed
+from tests.support.servers import Server, missing, mysql_servers, needed
 from tests.system.crash.running import (
     LONGEST,
     SERVER_PLANTS,
@@ -63,6 +64,16 @@ def run(request, tmp_path_factory):
 def test_scenario_passes(run, name):
     assert run.wrong(name) == []
     assert run.scenario(name)["messages"] > 0
+
+
+def test_a_galera_cluster_survives_the_loss_of_its_writer(tmp_path):
+    if "mariadb" not in installed() or not galera.installed():
+        missing("Galera")
+
+    run = run_lab(tmp_path, "--store", "mariadb", "--only", "galera")
+
+    assert run.wrong("galera") == []
+    assert run.scenario("galera")["killed"] == {"server": 1}
 
 
 def test_server_is_killed(run):

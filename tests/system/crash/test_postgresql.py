@@ -55,7 +55,9 @@ def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 @pytest.mark.parametrize("name", NAMES)
 def test_a_scenario_leaves_nothing_wrong(run: Run, name: str) -> None:
     if name in run.report["skipped"]:
-        assert name == "pooled"
+        if name == "full-disk":  # no package can supply the privilege
+            pytest.skip(run.report["skipped"][name])
+        assert name in {"pooled", "pooled-clients"}
         missing("pgbouncer")
     scenario = run.scenario(name)
 

@@ -38,7 +38,12 @@ def store_capabilities(store: str) -> frozenset[str]:
     if store not in SERVERS:
         return frozenset({"server"})
     return frozenset(
-        {"server", "own-server", "own-postgresql" if store == POSTGRESQL else "own-mysql"}
+        {
+            "server",
+            "own-server",
+            "own-postgresql" if store == POSTGRESQL else "own-mysql",
+            f"own-{store}",
+        }
     )
 
 

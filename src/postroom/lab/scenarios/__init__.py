@@ -12,12 +12,16 @@ from postroom.lab.scenarios import (
     contention,
     database_servers,
     failover,
+    full_disk,
+    galera,
     hosted,
     ordering,
     partitions,
+    pooled_clients,
     reconcile,
     relays,
     requests,
+    upgrades,
     writers,
 )
 
@@ -35,6 +39,10 @@ SCENARIOS: Sequence[Scenario] = (
     *calls.SCENARIOS,
     *reconcile.SCENARIOS,
     *partitions.SCENARIOS,
+    *upgrades.SCENARIOS,
+    *pooled_clients.SCENARIOS,
+    *full_disk.SCENARIOS,
+    *galera.SCENARIOS,
     *database_servers.SCENARIOS,
     *failover.SCENARIOS,
 )
