@@ -49,8 +49,8 @@ from postroom.stores.rows import digest, micros, used_lanes
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
 from postroom.stores.sql.queries import check_prefix
-from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.sequences import OUTBOX, Lag
+from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
 
 _NOT_PERMITTED = "42501"
