@@ -147,6 +147,10 @@ class Database:
     async def _connect_once(self) -> Any:
         connection = await _connect(self._connector.connect(**self._arguments()))
         try:
+            settings = connection.get_settings()
+            # CockroachDB announces a PostgreSQL version, and its own in a second setting.
+            version = getattr(settings, "crdb_version", settings.server_version)
+            require_supported(version, self.location)
             if await identify(connection, self._current):
                 if self._pool is not None:
                     await self._pool.expire_connections()
@@ -320,14 +324,6 @@ class Database:
             await pool.expire_connections()
 
     async def _connected(self, connection: Any) -> None:
-        settings = connection.get_settings()
-        try:
-            # CockroachDB announces a PostgreSQL version, and its own in a second setting.
-            version = getattr(settings, "crdb_version", settings.server_version)
-            require_supported(version, self.location)
-        except StoreError:
-            _terminate(connection)
-            raise
         if connection.get_server_version().major < OLDEST_SERVER:
             found = connection.get_settings().server_version
             _terminate(connection)
