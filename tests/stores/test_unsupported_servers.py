@@ -1,4 +1,4 @@
-"""Servers that only speak the protocol are refused; their versions and catalogs are mocks."""
+"""Servers that only speak the protocol are named; their versions and catalogs are mocks."""
 
 from types import SimpleNamespace
 from urllib.parse import quote
@@ -10,41 +10,60 @@ from postroom.errors import StoreError
 from postroom.stores.mysql import MysqlStore
 from postroom.stores.mysql.connection import MysqlConnection
 from postroom.stores.postgresql.names import identifier
-from tests.stores.mysql.fixtures import SERVERS
+from tests.stores.mysql.fixtures import SERVERS, stage_on
+from tests.support.mysql import database
 
 
-@pytest.mark.parametrize(
-    ("settings", "expected"),
-    [
-        ({"crdb_version": "CockroachDB CCL v24.1.0"}, "CockroachDB.*transaction ids"),
-        ({"server_version": "11.2-YB-2.20.1.0-b0"}, "YugabyteDB.*sequences that ascend"),
-    ],
-)
-async def test_a_postgresql_version_is_refused(sandbox, monkeypatch, settings, expected):
-    announced = SimpleNamespace(**{"server_version": "13.0.0", **settings})
+async def test_cockroachdb_is_refused(sandbox, monkeypatch):
+    announced = SimpleNamespace(server_version="13.0.0", crdb_version="CockroachDB CCL v24.1.0")
 
     with monkeypatch.context() as patch:
         patch.setattr(asyncpg.Connection, "get_settings", lambda _: announced)
-        with pytest.raises(StoreError, match=expected):
+        with pytest.raises(StoreError, match=r"CockroachDB.*transaction ids"):
             await sandbox.store()
 
 
-@pytest.mark.parametrize("server", SERVERS)
-@pytest.mark.parametrize(
-    ("version", "expected"),
-    [("8.0.11-TiDB-v7.5.1", "TiDB.*auto-increment"), ("8.0.30-Vitess", "Vitess.*atomically")],
-)
-async def test_a_mysql_version_is_refused(server, monkeypatch, version, expected):
+async def test_yugabytedb_is_reported(sandbox, monkeypatch):
+    store = await sandbox.store()
+    announced = SimpleNamespace(server_version="15.2-YB-2.25.0.0-b0")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(asyncpg.Connection, "get_settings", lambda _: announced)
+        (problem,) = await store.diagnose()
+        assert await store.server_problems() == [problem]
+
+    assert "YugabyteDB" in problem.problem
+
+
+def announce(monkeypatch, version):
     async def identify(connection):
         connection.version = version
 
     monkeypatch.setattr(MysqlConnection, "identify", identify)
 
-    with pytest.raises(StoreError, match=expected):
+
+@pytest.mark.parametrize("server", SERVERS)
+async def test_tidb_is_refused(server, monkeypatch):
+    announce(monkeypatch, "8.0.11-TiDB-v7.5.1")
+
+    with pytest.raises(StoreError, match=r"TiDB.*auto-increment"):
         await MysqlStore(server.url).open()
 
 
-async def test_citus_is_refused_only_with_distributed_tables(sandbox):
+@pytest.mark.parametrize("server", SERVERS)
+async def test_vitess_is_reported(server):
+    with database(server.url) as url:
+        async with stage_on(url) as stage:
+            await stage.store.migrate()
+            for connection in stage.store._pool._idle:
+                connection.version += "-Vitess"
+
+            (problem,) = await stage.store.server_problems()
+
+    assert "Vitess" in problem.problem
+
+
+async def test_citus_is_reported_only_with_distributed_tables(sandbox):
     url = f"{sandbox.url}?search_path={quote(identifier(sandbox.schema))}"
     await sandbox.sql(
         "create table pg_dist_partition (logicalrelid, partmethod, repmodel) as "
@@ -54,5 +73,6 @@ async def test_citus_is_refused_only_with_distributed_tables(sandbox):
 
     await sandbox.sql("update pg_dist_partition set partmethod = 'h'")
 
-    with pytest.raises(StoreError, match=r"Citus.*one ascending sequence.*undistribute_table"):
-        await (await sandbox.store(url=url)).diagnose()
+    (problem,) = await (await sandbox.store(url=url)).diagnose()
+    assert "Citus" in problem.problem
+    assert "undistribute_table" in problem.fix

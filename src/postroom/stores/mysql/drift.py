@@ -3,12 +3,14 @@
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any
+from typing import Any, cast
 
 from postroom.diagnostics import Problem
+from postroom.stores.mysql.connection import MysqlConnection
 from postroom.stores.polling.transaction import Transaction
 from postroom.stores.sql.drift import RESTORE
 from postroom.stores.sql.queries import Migration
+from postroom.stores.sql.unsupported_servers import problems_of_version
 
 PRIVILEGE_HINT = "the server also hides tables on which this account has no privilege"
 
@@ -39,7 +41,9 @@ async def find_drift(tx: Transaction, migrations: Iterable[Migration]) -> list[P
 
 
 async def cluster_problems(tx: Transaction) -> list[Problem]:
-    """Warn about Galera: a node cannot tell whether clients write to the others too."""
+    """Report a server that is not one MySQL or MariaDB; a Galera node cannot see other writers."""
+    if problems := problems_of_version(cast("MysqlConnection", tx.connection).version):
+        return problems
     settings = dict(await tx.rows("cluster-settings"))
     # Percona's cluster has no global `wsrep_on`.
     if settings.get("wsrep_on") == "OFF" or settings.get("wsrep_provider", "none") == "none":

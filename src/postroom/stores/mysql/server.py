@@ -16,7 +16,7 @@ from postroom.stores.mysql.greeting import lacks_tls
 from postroom.stores.mysql.url import parse
 from postroom.stores.passwords import Login, Password, resolve
 from postroom.stores.polling.server import Cause, Timeouts
-from postroom.stores.sql.unsupported_servers import require_supported
+from postroom.stores.sql.unsupported_servers import refuse_by_name
 
 _OLDEST = {False: ("MySQL", (8, 0, 16)), True: ("MariaDB", (10, 6, 0))}
 """The first versions with JSON_TABLE, SKIP LOCKED and CHECK, by whether the server is MariaDB."""
@@ -190,9 +190,9 @@ class MysqlServer:
             ) from error
 
     def _require_version(self, connection: MysqlConnection) -> None:
-        require_supported(connection.version, self.location)
         name, oldest = _OLDEST[connection.mariadb]
         if connection.version_numbers < oldest:
+            refuse_by_name(connection.version, self.location)
             raise StoreError(
                 f"{self.location} runs {name} {connection.version}, and Postroom needs "
                 f"{'.'.join(map(str, oldest))} or newer: upgrade the server"

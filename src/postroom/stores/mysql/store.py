@@ -155,7 +155,7 @@ class MysqlStore(PollingStore):
         return [*drift, *await self.server_problems()]
 
     async def server_problems(self) -> Sequence[Problem]:
-        """Return a warning if the server is a node of a Galera cluster."""
+        """Return a problem if the server is a node of a cluster."""
         return await self._pool.run(None, cluster_problems)
 
     async def _check(self, tx: Transaction) -> None:

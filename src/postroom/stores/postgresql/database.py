@@ -32,7 +32,7 @@ from postroom.stores.postgresql.stalled_sessions import (
     other_roles_hint,
 )
 from postroom.stores.postgresql.transaction import Transaction
-from postroom.stores.sql.unsupported_servers import require_supported
+from postroom.stores.sql.unsupported_servers import refuse_by_name
 
 T = TypeVar("T")
 Procedure = Callable[[Transaction], Awaitable[T]]
@@ -147,10 +147,6 @@ class Database:
     async def _connect_once(self) -> Any:
         connection = await _connect(self._connector.connect(**self._arguments()))
         try:
-            settings = connection.get_settings()
-            # CockroachDB announces a PostgreSQL version, and its own in a second setting.
-            version = getattr(settings, "crdb_version", settings.server_version)
-            require_supported(version, self.location)
             if await identify(connection, self._current):
                 if self._pool is not None:
                     await self._pool.expire_connections()
@@ -324,11 +320,15 @@ class Database:
             await pool.expire_connections()
 
     async def _connected(self, connection: Any) -> None:
-        if connection.get_server_version().major < OLDEST_SERVER:
-            found = connection.get_settings().server_version
+        settings = connection.get_settings()
+        # CockroachDB announces a PostgreSQL version, and its own in a second setting.
+        cockroach_version = getattr(settings, "crdb_version", None)
+        if cockroach_version or connection.get_server_version().major < OLDEST_SERVER:
+            version = cockroach_version or settings.server_version
             _terminate(connection)
+            refuse_by_name(version, self.location)
             raise StoreError(
-                f"{self.location} runs PostgreSQL {found}, and Postroom needs {OLDEST_SERVER} or "
+                f"{self.location} runs PostgreSQL {version}, and Postroom needs {OLDEST_SERVER} or "
                 "newer: upgrade the server"
             )
         await _load_array_types(connection)

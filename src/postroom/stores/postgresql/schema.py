@@ -4,6 +4,7 @@ import asyncio
 import time
 from typing import TypeVar
 
+from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.errors import CLIENT_ERRORS, is_lock_timeout, translate
@@ -11,7 +12,7 @@ from postroom.stores.postgresql.names import MIGRATION_LOCK, Names, identifier
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.queries import Migration
-from postroom.stores.sql.unsupported_servers import refusal
+from postroom.stores.sql.unsupported_servers import problem_of, problems_of_version
 
 T = TypeVar("T")
 
@@ -33,12 +34,12 @@ async def require_utf8(tx: Transaction, location: str) -> None:
         )
 
 
-async def require_local_tables(tx: Transaction, location: str) -> None:
-    """Raise StoreError if Citus keeps one of the tables on several nodes."""
-    if not await tx.value("catalog-relation", name="pg_dist_partition"):
-        return
-    if table := await tx.value("distributed-table"):
-        raise refusal("Citus", location, f"run: select undistribute_table('{table}')")
+async def cluster_problems(tx: Transaction) -> list[Problem]:
+    """Report a server that keeps the tables on several nodes."""
+    has_citus = await tx.value("catalog-relation", name="pg_dist_partition")
+    if has_citus and (table := await tx.value("distributed-table")):
+        return [problem_of("Citus", f"run: select undistribute_table('{table}')")]
+    return problems_of_version(tx.connection.get_settings().server_version)
 
 
 async def alter(database: Database, names: Names, procedure: Procedure[T]) -> T:

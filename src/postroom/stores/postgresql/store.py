@@ -38,7 +38,7 @@ from postroom.stores.postgresql.listener import Listener
 from postroom.stores.postgresql.low_water_marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.read_connection import ReadConnection
-from postroom.stores.postgresql.schema import create_schema, require_local_tables, require_utf8
+from postroom.stores.postgresql.schema import cluster_problems, create_schema, require_utf8
 from postroom.stores.postgresql.search_budget import Progress
 from postroom.stores.postgresql.sequences import PostgresqlSequences
 from postroom.stores.postgresql.shared_pool import POOL_SIZE, SHARE_SIZE, PoolShare, SharedPool
@@ -211,10 +211,16 @@ class PostgresqlStore(ServerStore):
         """Return how the tables differ from their migrations, and a session that blocks relays."""
         version = len(await self._applied())
         database = self._database
+        if cluster := await database.read(cluster_problems):
+            return cluster  # its catalog differs, too
         drift = await database.read(lambda tx: find_drift(tx, self._names, version), slow=True)
         blocked = await blocked_renewals(database.query_once, database.timeouts.statement / 2)
         # The further checks read the tables, and would fail on a missing column.
         return [*(drift or await self.server_problems()), *blocked]
+
+    async def server_problems(self) -> Sequence[Problem]:
+        """Also report a server that only speaks the protocol."""
+        return await self._database.read(cluster_problems) or await super().server_problems()
 
     # External routes
 
@@ -518,5 +524,4 @@ class PostgresqlStore(ServerStore):
 
     async def _check(self, tx: Transaction) -> None:
         await require_utf8(tx, self._database.location)
-        await require_local_tables(tx, self._database.location)
         await check(tx, self._migrations, self.url)

@@ -1,5 +1,6 @@
-"""Refuse servers that speak a supported protocol but break an assumption of the stores."""
+"""Recognise servers that speak a supported protocol but break an assumption of the stores."""
 
+from postroom.diagnostics import Problem
 from postroom.errors import StoreError
 
 _ASSUMPTIONS = {
@@ -18,16 +19,24 @@ _VERSION_MARKS = {
 }
 
 
-def require_supported(version: str, location: str) -> None:
-    """Raise StoreError if the version text is that of such a server."""
+def problems_of_version(version: str) -> list[Problem]:
+    """Return a problem if the version text is that of such a server."""
     for mark, product in _VERSION_MARKS.items():
         if mark in version.lower():
-            raise refusal(product, location, "use PostgreSQL, MySQL or MariaDB")
+            return [problem_of(product, "use PostgreSQL, MySQL or MariaDB")]
+    return []
 
 
-def refusal(product: str, location: str, fix: str) -> StoreError:
-    """Return the error that names the product and the assumption that it breaks."""
-    return StoreError(
-        f"{location} runs {product}, where messages could be lost or reordered: Postroom assumes "
-        f"{_ASSUMPTIONS[product]}; {fix}"
+def refuse_by_name(version: str, location: str) -> None:
+    """Raise for such a server; only where no release has worked, so stored rows stay readable."""
+    for problem in problems_of_version(version):
+        raise StoreError(f"{location}: {problem.problem}; {problem.fix}")
+
+
+def problem_of(product: str, fix: str) -> Problem:
+    """Name the product and the assumption that it breaks."""
+    return Problem(
+        problem=f"the server is {product}, where messages can be lost or reordered: Postroom "
+        f"assumes {_ASSUMPTIONS[product]}",
+        fix=fix,
     )
