@@ -175,7 +175,7 @@ _REDIS = _Driver(
     server=True,
     client_options=(
         "db|username|password|ssl.*|socket_.*|client_name|decode_responses|encoding|protocol"
-        "|health_check_interval|max_connections|retry_on_timeout"
+        "|health_check_interval|max_connections|retry_on_timeout|sentinel_(?:username|password)"
     ),
     extra="redis",
     options={
@@ -268,6 +268,8 @@ _BROKERS = {
     "rediss": _REDIS,
     "valkey": _REDIS,
     "valkeys": _REDIS,
+    "redis+sentinel": _REDIS,
+    "rediss+sentinel": _REDIS,
     "servicebus": _SERVICEBUS,
     "sqs": _SQS,
     MEMORY: _Driver(module="postroom.brokers.memory", name="MemoryBroker", options={}),
@@ -281,6 +283,8 @@ _ALIASES = frozenset(
         "kafka+ssl",
         "valkey",
         "valkeys",
+        "redis+sentinel",
+        "rediss+sentinel",
         "servicebus",
         "sqs",
         "mysql",
@@ -296,8 +300,10 @@ _WITH_TLS = {
     "nats": "tls",
     "redis": "rediss",
     "valkey": "valkeys",
+    "redis+sentinel": "rediss+sentinel",
 }
 _MISTAKEN_URLS = (
+    (r"[\w+-]*sentinel:", "redis+sentinel", "write redis+sentinel://HOST,HOST,HOST/SERVICE"),
     ("sb:", "servicebus", "write servicebus://NAMESPACE, or the whole connection string"),
     (
         r"sns:|arn:aws|https://s[nq]s\.",
@@ -325,6 +331,7 @@ def open_broker(url: str, **options: object) -> Broker:
 
     Accepts `sqlite:///relative.db`, `amqp://user@host/vhost`, `amqps://...`, `kafka://host`,
     `nats://host`, `tls://host` (also NATS), `redis://host/0`, `rediss://...`,
+    `redis+sentinel://host1,host2/service`,
     `servicebus://namespace`, a Service Bus connection string, `sqs://region` and `memory:`. Third
     parties add schemes with an entry point in the group `postroom.brokers`.
     """

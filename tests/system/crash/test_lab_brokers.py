@@ -138,7 +138,7 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
 
     assert Plan(seed=0, broker="kafka").unsupported() == {**files, **blocked, **storm}
     assert Plan(seed=0, broker="nats").unsupported() == {**files, **cluster, **blocked}
-    assert Plan(seed=0, broker="redis").unsupported() == {**files, **cluster, **unbound}
+    assert Plan(seed=0, broker="redis").unsupported() == {**files, **unbound}
     assert Plan(seed=0, broker="kafka://127.0.0.1").unsupported() == {
         **files,
         **servers,

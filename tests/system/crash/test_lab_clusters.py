@@ -6,7 +6,7 @@ import pytest
 
 from postroom.lab import runner
 from postroom.lab.scenarios import clusters
-from postroom.lab.servers import kafka, postgresql, rabbitmq
+from postroom.lab.servers import kafka, postgresql, rabbitmq, redis
 from tests.support.servers import Server, needed
 from tests.system.crash.running import LONGEST, run_lab
 
@@ -18,7 +18,11 @@ pytestmark = [
     pytest.mark.timeout(LONGEST),
 ]
 
-INSTALLED = {"kafka": kafka.installed(), "rabbitmq": rabbitmq.installed()}
+INSTALLED = {
+    "kafka": kafka.installed(),
+    "rabbitmq": rabbitmq.installed(),
+    "redis": redis.installed(),
+}
 
 
 def own(name):

@@ -102,7 +102,7 @@ class RedisBroker:
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
         tls = replace(tls, **parsed.tls_options)
         if not parsed.secure and (parsed.tls_options or tls != Tls()):
-            raise ValueError("certificates need a rediss:// URL")
+            raise ValueError("certificates need a rediss:// URL, or rediss+sentinel://")
         tls.check_files()
         self.place = parsed.place
         self._names = Names(prefix)
@@ -163,6 +163,7 @@ class RedisBroker:
             self._consuming_client, self._subscriptions = None, {}
         if self._consuming_client is None:
             self._token = token_hex(4)
+            self._options = self._options.with_sentinels()
             self._consuming_client = Client(self._options, "postroom-consumer")
             self._publishing_client = Client(
                 self._options, "postroom-publisher", fsync=self._publish_options.fsync
@@ -179,6 +180,8 @@ class RedisBroker:
         for client in clients:
             if client is not None:
                 await client.close()
+        if self._options.sentinels is not None:
+            await self._options.sentinels.close()
 
     async def ping(self) -> None:
         """Raise BrokerUnavailable unless the server would accept a message now."""

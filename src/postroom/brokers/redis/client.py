@@ -9,7 +9,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, Protocol, cast
 
@@ -27,7 +27,8 @@ from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis.mapping import named
 from postroom.brokers.redis.protocol import Reply, command, describe, is_demoted
 from postroom.brokers.redis.scripts import Script
-from postroom.brokers.redis.url import RedisUrl
+from postroom.brokers.redis.sentinel import Address, Sentinels
+from postroom.brokers.redis.url import RedisUrl, SentinelUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable
 
@@ -48,6 +49,15 @@ class Options:
     url: RedisUrl
     tls: Tls | None
     connect_timeout: timedelta
+    sentinels: Sentinels | None = None
+
+    def with_sentinels(self) -> "Options":
+        """Return the options with new `sentinels`, if the URL names any; the caller closes them."""
+        if not isinstance(self.url, SentinelUrl):
+            return self
+        tls = _tls_arguments(self.tls) if self.tls else {}
+        # The other half of the timeout is for connecting to the primary.
+        return replace(self, sentinels=Sentinels(self.url, tls, self.timeout / 2))
 
     @property
     def timeout(self) -> float:
@@ -105,6 +115,7 @@ class Client:
         self._lock = asyncio.Lock()
         self._connection: RedisConnection | None = None
         self._abort: Callable[[], None] = lambda: None
+        self._address: Address = (options.url.host, options.url.port)
         self._closed = False
         self.max_bulk_bytes: int | None = None
         """The server's size limit for one command argument, in bytes, if known."""
@@ -228,23 +239,34 @@ class Client:
     async def _connected(self) -> RedisConnection:
         if self._closed:
             raise BrokerUnavailable(CLOSED)
-        if self._connection is not None and await _is_closed(self._connection):
+        if self._connection is not None and (
+            self._is_replaced() or await _is_closed(self._connection)
+        ):
             await self.drop()
         if self._connection is None:
             self._connection = await self._connect()
         return self._connection
 
+    def _is_replaced(self) -> bool:
+        """Return whether the sentinels report another primary than the connected one."""
+        sentinels = self._options.sentinels
+        return sentinels is not None and sentinels.primary not in (None, self._address)
+
     async def _connect(self) -> RedisConnection:
-        connection = _connection(self._options)
+        place = self.place
+        if self._options.sentinels is not None:
+            host, port = self._address = await self._options.sentinels.discover()
+            place = f"the primary {host}:{port} of {place}"
+        connection = _connection(self._options, self._address)
         try:
-            async with respond_within(self.place, self._options.timeout):
+            async with respond_within(place, self._options.timeout):
                 await connection.connect()
                 self._abort = _abort_of(connection)
                 await self._handshake(connection)
         except (RedisError, OSError) as error:
             await self._abandon(connection)
             why = describe(error) if isinstance(error, RedisError) else str(error)
-            raise BrokerUnavailable(f"cannot use {self.place}: {why}") from error
+            raise BrokerUnavailable(f"cannot use {place}: {why}") from error
         except BaseException:
             await self._abandon(connection)
             raise
@@ -276,11 +298,12 @@ async def _version(connection: RedisConnection, info: Reply) -> str:
     return decode_text(named(hello).get(b"version", b"")) if isinstance(hello, list) else ""
 
 
-def _connection(options: Options) -> RedisConnection:
+def _connection(options: Options, address: Address) -> RedisConnection:
     url = options.url
+    host, port = address
     known: dict[str, Any] = {
-        "host": url.host,
-        "port": url.port,
+        "host": host,
+        "port": port,
         "db": url.database,
         "username": url.username,
         "password": url.password,

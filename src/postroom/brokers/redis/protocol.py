@@ -16,6 +16,8 @@ from redis.exceptions import (
     ResponseError,
 )
 
+from postroom._internal.credentials import REFUSED
+
 Reply = Any
 """A server reply: bytes, a number, a list, None, or an error as a value."""
 
@@ -28,7 +30,7 @@ _EXPLANATIONS = {
     BusyLoadingError: "LOADING: the server is still loading its data from disk",
     MasterDownError: "MASTERDOWN: the server is a replica that has lost its primary",
     MovedError: "MOVED: the server is a Redis Cluster node, which this driver does not support",
-    AuthenticationError: "authentication failed: check the user and password",
+    AuthenticationError: f"authentication failed: Redis {REFUSED}; check the user and password",
     NoPermissionError: "NOPERM: the user lacks permission",
 }
 _SERVER_ERRORS = (

@@ -1,17 +1,20 @@
-"""The `redis://` URL, and the options that redis-py takes in it."""
+"""The `redis://` and `redis+sentinel://` URLs, and the options that redis-py takes in them."""
 
 import os
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any
-from urllib.parse import parse_qsl
+from typing import Any, ClassVar
+from urllib.parse import parse_qsl, unquote
 
 from postroom.brokers.security import check_security
 from postroom.brokers.url import BrokerUrl
 
 USERNAME = "POSTROOM_REDIS_USERNAME"
 PASSWORD = "POSTROOM_REDIS_PASSWORD"  # noqa: S105 - the name of a variable
+SENTINEL_USERNAME = "POSTROOM_REDIS_SENTINEL_USERNAME"
+SENTINEL_PASSWORD = "POSTROOM_REDIS_SENTINEL_PASSWORD"  # noqa: S105 - the name of a variable
 _FLAGS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _VERIFY = {"required": True, "optional": True, "none": False}
 _FILES = {"ssl_ca_certs": "cacertfile", "ssl_certfile": "certfile", "ssl_keyfile": "keyfile"}
@@ -29,10 +32,10 @@ class RedisUrl(BrokerUrl):
     """The parts of a `redis://` URL."""
 
     PORTS = dict.fromkeys(("redis", "rediss", "valkey", "valkeys"), 6379)
-    TLS_SCHEMES = ("rediss", "valkeys")
+    TLS_SCHEMES: ClassVar[tuple[str, ...]] = ("rediss", "valkeys")
     EXAMPLE = "redis://user:password@host:6379/0"
     HAS_PATH = True
-    SEPARATOR = None
+    SEPARATOR: ClassVar[re.Pattern[str] | None] = None
 
     database: int = 0
     tls_options: Mapping[str, Any] = field(default_factory=dict)
@@ -45,16 +48,34 @@ class RedisUrl(BrokerUrl):
         return f"{self.servers[0]}/{self.database}"
 
 
+@dataclass(frozen=True, kw_only=True)
+class SentinelUrl(RedisUrl):
+    """The servers are sentinels; `username` and `password` are those of the primary."""
+
+    PORTS = dict.fromkeys(("redis+sentinel", "rediss+sentinel"), 26379)
+    TLS_SCHEMES = ("rediss+sentinel",)
+    EXAMPLE = "redis+sentinel://user:password@host1:26379,host2:26379/service/0"
+    SEPARATOR = BrokerUrl.SEPARATOR
+
+    service: str = ""
+    sentinel_username: str | None = None
+    sentinel_password: str | None = field(default=None, repr=False)
+
+    @property
+    def place(self) -> str:
+        """The sentinels, service and database, safe to print."""
+        return f"{','.join(self.servers)}/{self.service}/{self.database}"
+
+
 def parse(text: str, environ: Mapping[str, str] = os.environ) -> RedisUrl:
     """Parse a URL with redis-py's query options; the environment fills in missing credentials."""
-    if "," in text.partition("?")[0].rpartition("@")[2]:
-        raise ValueError(
-            "name one Redis endpoint that leads to the primary; "
-            "host lists, Sentinel and Cluster are not supported"
-        )
-    url = RedisUrl.split(text)
+    url = _split(text)
     check_security(parse_qsl(url.query))
     query = dict(parse_qsl(url.query))
+    if isinstance(url, SentinelUrl):
+        url = _pop_sentinel(url, query, environ)
+    elif any(name.startswith("sentinel_") for name in query):
+        raise ValueError("options for sentinels need a redis+sentinel:// URL")
     database = query.pop("db", url.path[1:] or "0")
     if "@" in url.query:
         raise url.invalid(
@@ -85,6 +106,35 @@ def parse(text: str, environ: Mapping[str, str] = os.environ) -> RedisUrl:
             "RedisBroker takes its own options as keyword arguments"
         )
     return url
+
+
+def _split(text: str) -> RedisUrl:
+    if text.partition(":")[0].lower() in SentinelUrl.PORTS:
+        return SentinelUrl.split(text)
+    if "," in text.partition("?")[0].rpartition("@")[2]:
+        raise ValueError(
+            "name one Redis endpoint that leads to the primary, or list sentinels in a "
+            "redis+sentinel:// URL; Cluster is not supported"
+        )
+    return RedisUrl.split(text)
+
+
+def _pop_sentinel(
+    url: SentinelUrl, query: dict[str, str], environ: Mapping[str, str]
+) -> SentinelUrl:
+    """Read the service and the sentinels' credentials; only the database stays in the path."""
+    service, _, database = url.path[1:].partition("/")
+    if not service or "@" in service:
+        raise url.invalid("the path must start with the name of the service that Sentinel monitors")
+    username = query.pop("sentinel_username", environ.get(SENTINEL_USERNAME))
+    password = query.pop("sentinel_password", environ.get(SENTINEL_PASSWORD))
+    return replace(
+        url,
+        path=f"/{database}",
+        service=unquote(service),
+        sentinel_username=username or None,
+        sentinel_password=password or None,
+    )
 
 
 def _pop_tls(query: dict[str, str]) -> dict[str, Any]:

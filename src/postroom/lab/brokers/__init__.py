@@ -76,7 +76,7 @@ BROKERS: Mapping[str, BrokerInfo] = {
         scheme="redis",
         package="redis",
         capabilities=frozenset({TOPOLOGY, PROXY, SIZE_LIMIT, PARTITIONS}),
-        managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING}),
+        managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING, CLUSTER}),
     ),
     "servicebus": BrokerInfo(
         scheme="servicebus",
@@ -148,4 +148,6 @@ def load_backend(name: str) -> BrokerBackend:
 
 def shop_broker(url: str, file: Path) -> ShopBroker:
     """Return a shop's broker; if `url` is empty, the embedded broker in `file`."""
-    return load_backend(name_of(url)).shop(url) if url else EmbeddedShop(file)
+    # Only the lab's own cluster has this scheme; `--broker` does not take it.
+    name = "redis" if url.startswith("redis+sentinel:") else name_of(url)
+    return load_backend(name).shop(url) if url else EmbeddedShop(file)

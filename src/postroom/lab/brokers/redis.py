@@ -11,19 +11,21 @@ from redis import Redis
 from redis.exceptions import RedisError
 
 from postroom.brokers.redis import RedisBroker
+from postroom.brokers.redis.url import SentinelUrl, parse
 from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter, PrefixBackend
-from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
+from postroom.lab.brokers.urls import split_options, via_proxy
 from postroom.lab.errors import Unavailable
+from postroom.lab.servers import sentinel
 from postroom.lab.servers.redis import RedisServer, any_server
 from postroom.lab.shop import TOPIC
 
-_PORT = 6379
 _SIZE_LIMIT = 400_000
 """The driver's size limit in bytes. Redis cannot be limited to less than the outbox's 1 MiB."""
 _UNUSED_GROUP = "nobody"
 """An unused group, so that the stream is created even without consumers."""
 _LEASE = timedelta(seconds=2)
+_TIMEOUTS: Mapping[str, Any] = {"socket_timeout": 5, "socket_connect_timeout": 2}
 Fields = Mapping[bytes, bytes]
 
 
@@ -41,14 +43,21 @@ class RedisShop:
         self._shop_url = shop_url
         self._prefix = options["name"]
         self._shared = bool(options.get("shared"))
-        self.host, self.port = host_and_port(self.url, port=_PORT)
+        server = parse(self.url)
+        self.host, self.port = server.host, server.port
         self._partitions = count = int(options.get("partitions", 0))
         others = (f"{self._prefix}.{number}of{count}:{TOPIC}" for number in range(1, count))
         self._streams = (f"{self._prefix}:{TOPIC}", *others)
         self._groups: tuple[str, ...] = ()
         self._arrived: dict[tuple[str, bytes], str] = {}
         self._read_to: dict[str, bytes] = {}
-        self._client = Redis.from_url(self.url, socket_timeout=5, socket_connect_timeout=2)
+        self._replicas = 0
+        if isinstance(server, SentinelUrl):
+            self._replicas = 1  # without `WAIT`, a promotion may lose confirmed messages
+            sentinels = [(node.host, node.port) for node in server.nodes]
+            self._client = sentinel.primary_client(sentinels, **_TIMEOUTS)
+        else:
+            self._client = Redis.from_url(self.url, **_TIMEOUTS)
 
     def ping(self) -> None:
         """Raise Unavailable if the server is unreachable or denies access."""
@@ -67,6 +76,7 @@ class RedisShop:
             max_message_bytes=min(max_message_bytes, _SIZE_LIMIT),
             single_active_consumer=not self._shared,
             partitions=self._partitions or None,
+            replicas=self._replicas,
             lease=_LEASE,
             connect_timeout=timedelta(seconds=2),
         )
@@ -164,6 +174,12 @@ def _text(fields: Fields, name: str) -> str:
 
 class RedisBackend(PrefixBackend):
     """Isolates each shop with a key prefix."""
+
+    cluster_pid_files = sentinel.PID_FILES
+
+    def cluster(self, home: Path) -> sentinel.SentinelCluster:
+        """Return three servers and their sentinels, not started."""
+        return sentinel.SentinelCluster(any_server().program, home)
 
     def server(self, home: Path | None = None) -> RedisServer:
         """Return a server with `appendonly` enabled, not started."""

@@ -32,7 +32,7 @@ class RedisServer(ServerProcess):
         `certificates` holds ca.pem, server.pem and server.key for a TLS port.
         """
         super().__init__("Redis", home)
-        self._program = program
+        self.program = program
         self._settings = dict(settings or {})
         self._persistent = persistent
         self._certificates = certificates
@@ -45,8 +45,18 @@ class RedisServer(ServerProcess):
 
     def start(self) -> None:
         """Start the server and wait for it. Raises RuntimeError with its output on failure."""
-        self._serve([str(self._program), *self._arguments(self._folder())])
+        self._serve([str(self.program), *self._arguments(self._folder())])
         self._wait(lambda: answers("127.0.0.1", self.port))
+
+    def follow(self, primary: "RedisServer") -> None:
+        """Become a replica, and wait for the first synchronization."""
+        _request("127.0.0.1", self.port, b"REPLICAOF 127.0.0.1 %d\r\n" % primary.port)
+        self._wait(lambda: self.follows(primary))
+
+    def follows(self, primary: "RedisServer") -> bool:
+        """Return whether it is a connected replica of that server."""
+        lines = _request("127.0.0.1", self.port, b"INFO replication\r\n").splitlines()
+        return b"master_port:%d" % primary.port in lines and b"master_link_status:up" in lines
 
     def _arguments(self, home: Path) -> list[str]:
         settings = {
