@@ -2,6 +2,8 @@
 
 import re
 
+from postroom._internal.credentials import DATABASE_REFUSED, REFUSED
+
 DUPLICATES = (2601, 2627)
 NO_SAVEPOINT = (3903, 6401)
 """A rollback to a savepoint found no transaction, or no such savepoint."""
@@ -53,7 +55,8 @@ _OUTAGES = {
     **_TRANSIENT,
     _CANNOT_OPEN: "the database cannot be opened: check its name, its state and the user's access",
     # pymssql keeps only the most severe error of a login, and so drops a 4060 before this one.
-    _LOGIN_FAILED: "the login failed: the database cannot be opened, or refused the credentials",
+    _LOGIN_FAILED: f"the login failed: the database cannot be opened, or {REFUSED}",
+    **dict.fromkeys((18470, 18486, 18487, 18488), DATABASE_REFUSED),  # disabled or expired
 }
 _MISSING = {207, 208}
 _WITHOUT_VALUES = {*_OUTAGES, *_MISSING, 229, 515, 547, *NO_SAVEPOINT}

@@ -1,5 +1,7 @@
 """Classify the errors of MySQL and MariaDB by number."""
 
+from postroom._internal.credentials import DATABASE_REFUSED
+
 DUPLICATE = 1062
 DEADLOCK = 1213
 NO_SAVEPOINT = 1305
@@ -46,7 +48,8 @@ _OUTAGES = {
     **_CONFLICTS,
     **_READ_ONLY,
     **_TRANSIENT,
-    **dict.fromkeys((1044, 1045, 1130, 1698), "the database refused the credentials"),
+    # The last five: the password has expired, or the account is locked.
+    **dict.fromkeys((1044, 1045, 1130, 1698, 1820, 1862, 3118, 3955, 4151), DATABASE_REFUSED),
     1030: "the storage engine of the database failed: check its disk",
     1049: "the database does not exist: create it, or correct the URL",
     1129: "the database has blocked this host after failed connections: flush its host cache",

@@ -1,11 +1,13 @@
-"""Distinguish database outages from statement errors, by error code and never by text."""
+"""Distinguish database outages from statement errors, by error code."""
 
 import sqlite3
 from collections.abc import Iterator
 from typing import Any
 
 from postroom._internal.failover import OtherServerError
+from postroom._internal.credentials import DATABASE_REFUSED
 from postroom.connections import mssql_errors, mysql_errors
+from postroom.connections.logins import explain_timeout, is_rejected_login
 from postroom.connections.paramstyle import STYLES, translate
 from postroom.connections.sqlstates import (
     POOLER_ERRORS,
@@ -273,7 +275,9 @@ def _without_code(error: BaseException) -> str | None:
         return _sqlalchemy(error)
     if _from("psycopg_pool", error) and _is(error, "PoolClosed"):
         return _CLOSED
-    if _from("psycopg_pool", error) or _from("psycopg2.pool", error):
+    if _from("psycopg_pool", error):
+        return explain_timeout(_NO_CONNECTION)
+    if _from("psycopg2.pool", error):
         return _NO_CONNECTION
     if _from("psycopg", error) or _from("psycopg2", error):
         return _psycopg(error)
@@ -296,7 +300,7 @@ def _sqlalchemy(error: Any) -> str | None:
 def _psycopg(error: BaseException) -> str | None:
     # An error without a SQLSTATE comes from the connection, not from the server.
     if _is(error, "OperationalError") or type(error).__name__ == "DatabaseError":
-        return _LOST
+        return DATABASE_REFUSED if is_rejected_login(error) else _LOST
     return None
 
 

@@ -1,8 +1,12 @@
 """Classify database errors by SQLSTATE."""
 
+from postroom._internal.credentials import DATABASE_REFUSED
 from postroom.connections import mssql_errors, mysql_errors
+from postroom.connections.logins import is_rejected_login
 
 _FAILED = "25P02"
+_POOLER_ERROR = "08P01"
+_WRONG_PASSWORD = "28P01"  # noqa: S105 - an error code
 _FULL = "53100"
 _SERIALIZATION = "40001"
 _UNIQUE_VIOLATION = "23505"
@@ -21,8 +25,8 @@ _OUTAGES = {
     **_CONFLICTS,
     **POOLER_ERRORS,
     "25006": "the database is read-only: a standby, or a primary that was demoted",
-    "28000": "the database refused the credentials",
-    "28P01": "the database refused the credentials",
+    "28000": DATABASE_REFUSED,
+    _WRONG_PASSWORD: DATABASE_REFUSED,
     "3D000": "the database does not exist: create it, or correct the URL",
     "53000": "the database is out of resources",
     _FULL: "the disk of the database is full: free some space",
@@ -49,6 +53,8 @@ def sqlstate(error: BaseException) -> str | None:
     for name in ("sqlstate", "pgcode"):
         code = getattr(error, name, None)
         if isinstance(code, str) and len(code) == len(_FAILED):
+            if code == _POOLER_ERROR and is_rejected_login(error):
+                return _WRONG_PASSWORD
             # Concurrent `CREATE TABLE IF NOT EXISTS` can cause a unique violation in the catalog.
             # Treat it as a conflict, because a retry succeeds.
             return _SERIALIZATION if code == _UNIQUE_VIOLATION and _of_the_catalog(error) else code

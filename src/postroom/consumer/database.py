@@ -10,6 +10,7 @@ from typing import TypeVar, cast
 from postroom._internal.failover import OtherServerError
 from postroom._internal.observers import Observers
 from postroom.connections import outage
+from postroom.connections.logins import explain_timeout
 from postroom.connections.outages import (
     caused_by_data,
     caused_by_server,
@@ -221,7 +222,7 @@ class ConsumerDatabase:
             if (reason := outage(error)) is not None:
                 return printable(reason)
             if isinstance(error, TimeoutError):
-                return _TIMED_OUT
+                return explain_timeout(_TIMED_OUT)
             if caused_by_server(error):
                 return f"cannot write to Postroom's tables: {reason_without_sql(error)}"
             if self._begin_verified:
@@ -236,7 +237,7 @@ class ConsumerDatabase:
             async with asyncio.timeout(max(self._options.lease.total_seconds() / 4, least)):
                 return await check
         except TimeoutError:
-            return _TIMED_OUT
+            return explain_timeout(_TIMED_OUT)
 
     async def _require_commits(self) -> None:
         name, needs_store = self._options.name, self._options.mode != "broker"

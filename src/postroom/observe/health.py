@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -12,6 +12,7 @@ from typing import Any
 from postroom import events
 from postroom._internal.redact import redacted
 from postroom.observe.probe_server import Response, Routes, json_response, served
+from postroom.observe.rejections import Rejections
 from postroom.observe.stalls import Stall
 from postroom.store import route_title
 
@@ -45,7 +46,7 @@ class Report:
     stopping: bool
     """Whether the process received a stop request."""
     live: bool
-    """False if only a restart can help, because a component has failed or hangs."""
+    """False if only a restart can help, because a component has failed, hangs or cannot log in."""
     warnings: tuple[str, ...] = ()
     """Problems that delay some messages while the process stays ready, such as a slow handler."""
     outbox_problems: tuple[str, ...] = ()
@@ -73,6 +74,12 @@ class Report:
             "warnings": list(self.warnings),
             "parts": {name: list(reasons) for name, reasons in self.parts.items()},
         }
+
+
+def with_rejections(report: Report, parts: Sequence[str]) -> Report:
+    """Return the report as not live if any parts are given, whose credentials stay rejected."""
+    notes = [f"{part}: its credentials stay rejected; restart to load new ones" for part in parts]
+    return replace(report, live=report.live and not parts, warnings=(*report.warnings, *notes))
 
 
 def _merged(report: Report, name: str, worker: Report) -> Report:
@@ -175,9 +182,15 @@ class Health:
         self,
         *,
         longest_handler: timedelta = timedelta(minutes=10),
+        longest_rejection: timedelta = timedelta(minutes=2),
         elapsed: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Report not ready while a handler has run for longer than `longest_handler`."""
+        """Report not ready while a handler has run for longer than `longest_handler`.
+
+        Report not live once a server has rejected the credentials for `longest_rejection`.
+        """
+        self.longest_rejection = longest_rejection
+        self._rejections = Rejections()
         self.longest_handler = longest_handler
         self._elapsed = elapsed
         self._lock = Lock()
@@ -195,6 +208,7 @@ class Health:
             events.Retried: self._note_refusal,
             events.AcknowledgeFailed: self._note_failed_reply,
             events.DeadLetterFailed: self._note_failed_reply,
+            events.OutboxFailed: self._note_outbox_failure,
             events.Stopping: self._note_stopping,
         }
 
@@ -234,9 +248,17 @@ class Health:
                     for note in part.notes(now)
                 ),
             )
+        # A part without problems has logged in again.
+        rejected = filter(report.parts.get, self._rejected(self.longest_rejection))
+        report = with_rejections(report, list(rejected))
         for name, worker in self._workers().items():
             report = _merged(report, name, worker)
         return report
+
+    def _rejected(self, duration: timedelta) -> list[str]:
+        """Return the parts whose credentials were rejected for that long, until recently."""
+        with self._lock:
+            return list(self._rejections.lasting(duration.total_seconds(), self._elapsed()))
 
     @contextmanager
     def including(self, workers: Callable[[], Mapping[str, Report]]) -> Iterator[None]:
@@ -323,11 +345,13 @@ class Health:
             case events.StoreLost(relay=name, error=error):
                 part = self._part(f"relay {name}")
                 part.problems["store"] = f"cannot use its database: {error}"
+                self._rejections.note(f"relay {name}", event, self._elapsed())
             case events.StoreBack(relay=name):
                 self._part(f"relay {name}").problems.pop("store", None)
             case events.Paused(route=name, error=error):
                 part = self._part(f"route {name}")
                 part.problems["broker"] = f"cannot use its broker: {error}"
+                self._rejections.note(f"route {name}", event, self._elapsed())
             case events.Reached(route=name) | events.Resumed(route=name):
                 self._part(f"route {name}").problems.pop("broker", None)
 
@@ -340,6 +364,7 @@ class Health:
             if reason:  # it resumes to try again, which is no recovery yet
                 part.pauses[event.stored] = now + _SLOW, reason
             return
+        self._rejections.note(f"consumer {event.consumer}", event, now)
         part.pauses[event.stored] = math.inf, event.error
         part.repeats_pause = now - part.resumed_at < _RECENT
         if part.repeats_pause:
@@ -402,6 +427,9 @@ class Health:
         action = "dead-letter" if isinstance(event, events.DeadLetterFailed) else "acknowledge"
         warning = f"could not {action} message {event.message.id}: {event.error}"
         self._part(f"consumer {event.consumer}").last_warning = self._elapsed() + _RECENT, warning
+
+    def _note_outbox_failure(self, event: events.OutboxFailed) -> None:
+        self._rejections.note(event.part, event, self._elapsed())
 
     def _note_stopping(self, _: events.Event) -> None:
         self._stopping = True

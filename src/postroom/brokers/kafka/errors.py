@@ -2,6 +2,7 @@
 
 from confluent_kafka import KafkaError, KafkaException
 
+from postroom._internal.credentials import REFUSED
 from postroom._internal.redact import redacted
 from postroom.brokers.kafka import codes
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
@@ -55,7 +56,7 @@ class ConnectionState:
         if code == codes.ALL_BROKERS_DOWN:
             self.down = True
         else:
-            self.last_error = redacted(error.str())
+            self.last_error = _text(error)
         self.fatal = self.fatal or code in _FATAL
 
     def reset(self) -> None:
@@ -81,7 +82,16 @@ def is_refusal(error: KafkaError) -> bool:
 
 def describe(error: KafkaError) -> str:
     """Return the error as text, with credentials redacted."""
-    return redacted(f"{error.name()}: {error.str()}")
+    return f"{error.name()}: {_text(error)}"
+
+
+def _text(error: KafkaError) -> str:
+    text = redacted(error.str())
+    is_login = error.code() in (codes.AUTHENTICATION, KafkaError.SASL_AUTHENTICATION_FAILED)
+    # The client uses the same code if the connection fails during the login, or it has no token.
+    if is_login and not any(words in text for words in ("Local: ", "Failed to acquire")):
+        return f"the broker {REFUSED}: {text}"
+    return text
 
 
 def translate(error: KafkaError) -> BrokerError:

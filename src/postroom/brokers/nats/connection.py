@@ -16,6 +16,7 @@ from nats import errors
 from nats.aio.client import RawCredentials
 
 from postroom._internal.clock import check_span
+from postroom._internal.credentials import REFUSED
 from postroom._internal.redact import redacted
 from postroom.brokers.client import check_connect_timeout, check_version, respond_within
 from postroom.brokers.nats.mapping import EncodedMessage, is_subject
@@ -345,7 +346,11 @@ def _describe(error: BaseException | None) -> str:
         return "closed by the server"
     if isinstance(error, errors.SecureConnWantedError):  # raised from nats-py 2.17 on
         return NO_TLS
-    return redacted(printable(str(error).removeprefix("nats: ") or type(error).__name__))
+    text = redacted(printable(str(error).removeprefix("nats: ") or type(error).__name__))
+    # The protocol has no error codes.
+    if re.search(r"(?i)authorization (violation|failed)|authentication (expired|revoked)", text):
+        return f"the server {REFUSED}: {text}"
+    return text
 
 
 def login_options(path: str) -> dict[str, Any]:

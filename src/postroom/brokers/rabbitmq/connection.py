@@ -11,6 +11,7 @@ from pamqp import frame as codec
 from pamqp.base import Frame
 from pamqp.header import ProtocolHeader
 
+from postroom._internal.credentials import REFUSED
 from postroom.brokers.client import retrieve_exception
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed, Listener, closed_by
@@ -21,6 +22,7 @@ from postroom.errors import BrokerUnavailable
 _SUCCESS = 200
 _START = 0x0A000A
 _NOT_AMQP = (StructError, IndexError, ValueError, RecursionError, exceptions.UnmarshalingException)
+_ACCESS_REFUSED = 403
 
 
 class Connection(asyncio.Protocol):
@@ -272,7 +274,8 @@ async def open_connection(
 
 
 def _refused(url: AmqpUrl, lost: ChannelLost) -> NoReturn:
-    raise BrokerUnavailable(f"{url.place} refused the connection: {lost.reason}") from lost
+    refused = REFUSED if lost.closed.code == _ACCESS_REFUSED else "refused the connection"
+    raise BrokerUnavailable(f"{url.place} {refused}: {lost.reason}") from lost
 
 
 def _product_and_version(start: memoryview) -> tuple[str, str]:

@@ -8,6 +8,7 @@ from azure.servicebus.exceptions import (
     SessionLockLostError,
 )
 
+from postroom._internal.credentials import REFUSED
 from postroom._internal.redact import redacted
 from postroom.broker import APPLY
 from postroom.errors import BrokerUnavailable, TopologyMissing
@@ -94,7 +95,7 @@ def unavailable(error: BaseException, place: str, entity: object, right: str) ->
     text = text_of(error)
     if isinstance(error, ServiceBusAuthenticationError):
         return BrokerUnavailable(
-            f"{place} refused the credentials for {entity}: {text}; check the policy's name and "
+            f"{place} {REFUSED} for {entity}: {text}; check the policy's name and "
             "key, or the identity's tenant"
             + (", and that the entity exists" if may_be_missing(error) else "")
             + "; a policy of one queue or topic needs EntityPath, or the option entity"

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from azure.core.exceptions import ResourceNotFoundError
 
+from postroom._internal.credentials import REFUSED
 from postroom.brokers.client import CLOSED
 from postroom.brokers.servicebus.client import Namespace
 from postroom.brokers.servicebus.errors import text_of
@@ -210,7 +211,7 @@ class Management:
             # The policy of one entity is unknown to the rest of the namespace.
             if _BAD_TOKEN.search(text) and not self._namespace.options.address.entity:
                 return BrokerUnavailable(
-                    f"{self.place} refused the credentials: {text}; check the policy's name and "
+                    f"{self.place} {REFUSED}: {text}; check the policy's name and "
                     "key, or the identity's tenant"
                 )
             return ListingUnavailable(f"{self.place}: {action} {_NEEDS_MANAGE} ({text})")

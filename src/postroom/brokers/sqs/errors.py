@@ -7,6 +7,7 @@ from typing import Any
 
 from botocore import exceptions
 
+from postroom._internal.credentials import REFUSED
 from postroom.errors import BrokerUnavailable, ListingUnavailable, TopologyMissing, printable
 
 
@@ -78,7 +79,10 @@ def of_request(error: Exception, request: str) -> BrokerUnavailable:
         default = ServerError if status >= HTTPStatus.INTERNAL_SERVER_ERROR else BrokerUnavailable
         if error.operation_name.startswith(("AssumeRole", "GetRoleCredentials")):
             code = error.response.get("Error", {}).get("Code")
-            return CredentialsRefused(f"{request}: {error.operation_name} failed with {code}")
+            reason = f"{request}: {error.operation_name} failed with {code}"
+            if _kind_of(str(code), default) in (CredentialsRefused, AccessDenied):
+                reason += f": AWS {REFUSED}"
+            return CredentialsRefused(reason)
         return _of_reply(error.response.get("Error", {}), request, default)
     if isinstance(error, exceptions.NoCredentialsError):
         return CredentialsRefused(
@@ -95,14 +99,18 @@ def of_request(error: Exception, request: str) -> BrokerUnavailable:
     return BrokerUnavailable(f"{request}: {cause}")
 
 
+def _kind_of(code: str, default: type[BrokerUnavailable]) -> type[BrokerUnavailable]:
+    return next((kind for pattern, kind in _BY_CODE if re.search(pattern, code.lower())), default)
+
+
 def _of_reply(
     reply: Mapping[str, Any], request: str, default: type[BrokerUnavailable]
 ) -> BrokerUnavailable:
     code, text = str(reply.get("Code") or "an error"), str(reply.get("Message") or "")
-    kind = next((kind for pattern, kind in _BY_CODE if re.search(pattern, code.lower())), default)
+    kind = _kind_of(code, default)
     if kind is CredentialsRefused:
         # The service's text quotes the signed headers, which include the session token.
-        text = "check the credentials, the region and this machine's clock"
+        text = f"AWS {REFUSED}; check the credentials, the region and this machine's clock"
     elif _TOO_LARGE.search(f"{code} {text}"):
         kind = InvalidMessage
     return kind(printable(f"{request}: {code}: {text[:_MAX_TEXT]}".removesuffix(": ")))
