@@ -1,7 +1,7 @@
 """The operator API: find, replay, discard, release and prune rows."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers
@@ -103,7 +103,7 @@ class Desk:
             old |= {name: cutoffs.get(name) for name in longer if longer[name] == window}
         old |= await self._version_cutoffs(old, inbox)
         return await self.prune(
-            sent_before=None if sent is None else datetime.now(UTC) - sent,
+            sent_before=None if sent is None else await self._store.now() - sent,
             inbox_before={consumer: before for consumer, before in old.items() if before},
             limit=limit,
             dry_run=dry_run,

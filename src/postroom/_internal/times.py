@@ -4,6 +4,7 @@ import re
 from datetime import UTC, datetime
 
 from postroom._internal.durations import ExplainedError
+from postroom._internal.store_clock import store_now
 from postroom.errors import InvalidOperation
 from postroom.settings import duration
 
@@ -15,9 +16,9 @@ def parse_time(text: str, name: str) -> datetime:
     """
     stripped = text.strip()
     if stripped.lower() == "now":
-        return datetime.now(UTC)
+        return store_now()
     try:
-        return datetime.now(UTC) - duration(re.sub(r"(?i)^(?:now)?-| ago$", "", stripped))
+        return store_now() - duration(re.sub(r"(?i)^(?:now)?-| ago$", "", stripped))
     except ExplainedError as error:
         raise InvalidOperation(f"{name}: {error}") from None
     except ValueError:

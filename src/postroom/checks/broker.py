@@ -2,9 +2,10 @@
 
 import math
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 from postroom._internal.clock import span
+from postroom._internal.store_clock import store_now
 from postroom.broker import (
     Broker,
     Builder,
@@ -63,7 +64,7 @@ async def broker_retention(
 
 def _pruned_early(name: str, redeliverable: timedelta, cutoff: datetime | None) -> Finding | None:
     """Only a warning, because the ids cannot be restored and the risk ends by itself."""
-    now = datetime.now(UTC)
+    now = store_now()
     if cutoff is None or cutoff + redeliverable <= now:
         return None
     return Finding(
@@ -112,7 +113,7 @@ async def old_letters(
     """Yield the groups with a dead letter older than the inbox retention or a prune's cutoff."""
     if not isinstance(broker, Keeper):
         return
-    now = datetime.now(UTC)
+    now = store_now()
     max_letters = math.inf if broker.features.browses_dead_letters else _MAX_SCANNED
     for group in sorted(
         {queue.group for queue in await broker.queues() if 0 < queue.dead <= max_letters}

@@ -18,6 +18,7 @@ from postroom._internal.external import (
     Unverified,
 )
 from postroom._internal.redact import redacted
+from postroom._internal.store_clock import StoreClock
 from postroom.broker import APPLY, Broker
 from postroom.checks.backlog import Backlogs
 from postroom.checks.finding import Finding
@@ -112,7 +113,11 @@ class Verifier:
                     exclude=unmarked,
                 ):
                     written_at = absent.newest_at - _CLOCK_SKEW
-                    if cause := await broker.cause_of_deletion(rows.topic, written_at=written_at):
+                    clock = StoreClock()
+                    await clock.synchronize(self._store.now)
+                    with clock.as_current():
+                        cause = await broker.cause_of_deletion(rows.topic, written_at=written_at)
+                    if cause:
                         reason = f"they were skipped, or deleted by {cause}"
                         comparison.add_unknown(absent, reason, _REPLAY)
                     else:

@@ -2,7 +2,7 @@
 
 import shutil
 from collections.abc import AsyncIterator
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from postroom._internal.clock import span
@@ -23,6 +23,7 @@ _MIN_FREE_BYTES = 16 * 2**20
 """The minimum free disk space: four times the size of a SQLite WAL at a checkpoint."""
 _MAX_LAG_BYTES = 2**30
 """The size of unconfirmed write-ahead log from which a replication slot is reported."""
+_MAX_SKEW = timedelta(seconds=5)
 
 
 def duplicate_risk(
@@ -80,6 +81,24 @@ async def server_findings(store: object, about: str = "store") -> AsyncIterator[
     if isinstance(store, SqlStore):
         for problem in await store.server_problems():
             yield from_driver(about, problem)
+
+
+async def clock_skew(about: str, store: Store) -> Finding | None:
+    """Warn if this machine's clock differs from the database's, beyond the query's duration."""
+    before = datetime.now(UTC)
+    store_time = await store.now()
+    ahead, behind = before - store_time, store_time - datetime.now(UTC)
+    if (skew := max(ahead, behind)) < _MAX_SKEW:
+        return None
+    rounded = timedelta(seconds=round(skew.total_seconds()))
+    direction = "ahead of" if ahead > behind else "behind"
+    return Finding(
+        about=about,
+        problem=f"this machine's clock is {span(rounded)} {direction} the database's, which "
+        "shifts each deliver_at and expires_at that is computed here",
+        fix="synchronize both clocks, as with NTP",
+        severity="warning",
+    )
 
 
 async def unmigrated(about: str, store: Store) -> Finding | None:

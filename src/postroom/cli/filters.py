@@ -2,17 +2,20 @@
 
 import math
 from collections.abc import Collection
+from dataclasses import dataclass, fields
 from datetime import datetime, timedelta
 from typing import Annotated
 
 import typer
 
 from postroom._internal import times
+from postroom._internal.store_clock import StoreClock
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import format_time
 from postroom.errors import InvalidOperation
 from postroom.operations import Selection
 from postroom.settings import duration
+from postroom.store import Store
 
 _MAX_LIMIT = 2**31 - 1
 _SECONDS = {"s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600}
@@ -51,6 +54,28 @@ ChangeLimit = Annotated[
 ]
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _TypedSelection(Selection):
+    """Keeps the times as typed, because they are first parsed before a database is open."""
+
+    since_text: str | None
+    until_text: str | None
+
+
+async def by_store_clock(selection: Selection, store: Store) -> Selection:
+    """Return a parsed selection with its durations counted back from the database's time."""
+    if not isinstance(selection, _TypedSelection):
+        return selection
+    values = {field.name: getattr(selection, field.name) for field in fields(Selection)}
+    if selection.since_text or selection.until_text:
+        clock = StoreClock()
+        await clock.synchronize(store.now)
+        with clock.as_current():
+            period = parse_selection(since=selection.since_text, until=selection.until_text)
+        values |= {"since": period.since, "until": period.until}
+    return Selection(**values)
+
+
 def parse_selection(
     ids: Collection[str] | None = None,
     *,
@@ -73,7 +98,7 @@ def parse_selection(
             "so nothing can match",
             fix="swap them; durations count back from now, as in --since 3h --until 1h",
         )
-    return Selection(
+    return _TypedSelection(
         ids=ids or None,
         consumer=consumer,
         type=type_name,
@@ -81,6 +106,8 @@ def parse_selection(
         route=route,
         since=start,
         until=end,
+        since_text=since,
+        until_text=until,
     )
 
 

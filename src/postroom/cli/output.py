@@ -184,11 +184,11 @@ def printable(text: str, kept: str = "\n\t") -> str:
     return text.translate(escapes) if escapes else text
 
 
-def age(moment: datetime | None, now: datetime | None = None) -> str:
+def age(moment: datetime | None, now: datetime) -> str:
     """Return how long ago something was, in two units at most."""
     if moment is None:
         return ""
-    return span((now or datetime.now(UTC)) - moment)
+    return span(now - moment)
 
 
 def format_time(moment: datetime | None) -> str:

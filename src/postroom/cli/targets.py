@@ -8,6 +8,7 @@ import typer
 
 from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import by_store_clock
 from postroom.cli.outboxes import (
     NO_OUTBOX,
     Results,
@@ -88,6 +89,7 @@ class Targets:
         application, selection = self._application, selection or Selection()
         if isinstance(application, Postroom):
             consumers = for_outbox(application, self._consumers)
+            selection = await by_store_clock(selection, application.store)
             target = Target(
                 application, Operations(application), consumers, selection, causes or None
             )
@@ -100,7 +102,8 @@ class Targets:
         errors: list[OperationError] = []
 
         async def attempt(postroom: Postroom) -> tuple[Target, T] | None:
-            target: Target | None = self._target(application, postroom, selection, causes)
+            own = await by_store_clock(selection, postroom.store)
+            target: Target | None = self._target(application, postroom, own, causes)
             while target is not None:
                 try:
                     return target, await work(target)

@@ -8,6 +8,7 @@ from datetime import timedelta
 from functools import partial
 
 from postroom import events
+from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, unless_stopped
 from postroom.broker import Delivery, GroupPreparer, Subscriber
 from postroom.consumer.ack import Acknowledger
@@ -66,6 +67,7 @@ class Subscription:
         self._stalls = StallMonitor(options, database, acks, active)
         self._catch_up = catch_up
         self._operator_pause = pause
+        self._clock = StoreClock(options.clock)
         self._has_subscribed = False
         self._may_follow_repair = options.on_failover == "pause"
         self._paused = False
@@ -102,7 +104,25 @@ class Subscription:
             await asyncio.wait((probing, stopping))
 
     async def _probe(self) -> str | None:
-        return await self._database.probe() or await self._operator_pause.read()
+        reason = await self._database.probe() or await self._operator_pause.read()
+        return reason or await self._read_clock()
+
+    async def _read_clock(self) -> str | None:
+        """Read the store's clock, by which deliveries expire; return the reason for an outage."""
+        if not isinstance(store := self._options.store, Store):
+            return None
+        try:
+            await self._clock.synchronize(store.now)
+        except StoreError as error:
+            # Only the mode `broker` works without a readable store.
+            if isinstance(error, StoreUnavailable) or self._options.mode != "broker":
+                return error.reason
+        return None
+
+    async def _refresh_clock(self) -> None:
+        while True:
+            await asyncio.sleep(REFRESH_SECONDS)
+            await self._read_clock()  # after a failure, the last reading stays in use
 
     async def _consume(
         self, broker: Subscriber, checks: SubscriptionChecks, stop: asyncio.Event
@@ -111,7 +131,9 @@ class Subscription:
         state = self._state
         state.reset()
         self._ending = False
-        receiving = asyncio.ensure_future(self._receive(broker, checks, stop))
+        with self._clock.as_current():
+            receiving = asyncio.ensure_future(self._receive(broker, checks, stop))
+        refreshing = asyncio.ensure_future(self._refresh_clock())
         stopping = asyncio.ensure_future(stop.wait())
         try:
             await asyncio.wait(
@@ -119,8 +141,9 @@ class Subscription:
             )
         finally:
             stopping.cancel()
+            cancel_until_done(refreshing)
             cancel_until_done(receiving, is_cleaning_up=lambda: self._ending)
-            await asyncio.wait((receiving,))
+            await asyncio.wait((receiving, refreshing))
         reason = state.ended.result() if state.ended.done() else None
         error = None if receiving.cancelled() else receiving.exception()
         if error is not None and not isinstance(error, BrokerUnavailable):

@@ -3,11 +3,11 @@
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Literal, Protocol
 
 from postroom import events
+from postroom._internal.store_clock import store_now
 
 Labels = tuple[str, ...]
 """Label values, in the order of `Metric.labels`, and then the outbox if it has a name."""
@@ -210,13 +210,13 @@ class EventMetrics:
     def _sent(self, batch: Sequence[events.Sent]) -> None:
         outbox, route = batch[0].outbox, batch[0].entry.route
         self._recorder(SENT, outbox, route)(len(batch))
-        now, latencies = datetime.now(UTC), []
+        now, latencies = store_now(), []
         for event in batch:
             entry = event.entry
             if (due := entry.created_at) is not None:
                 if (deliver_at := entry.message.deliver_at) is not None:
                     due = max(due, deliver_at)
-                # The database's clock may be ahead of this one.
+                # `now` lags by the time that the database took to tell it.
                 latencies.append((now - due).total_seconds() if due < now else 0.0)
         self._latency_recorder(outbox, route)(latencies)
 

@@ -65,7 +65,9 @@ class Dispatcher(RouteWorker):
         """Serve `route`, reading from `store` and publishing to `broker`."""
         super().__init__(route, store, leases, options=options, clock=clock, observers=observers)
         self._suspects = SuspectTracker(options.suspect_after)
-        self._classifier = ResultClassifier(route, self._suspects, self._outage, observers, clock)
+        self._classifier = ResultClassifier(
+            route, self._suspects, self._outage, observers, self.sweeper.store_clock
+        )
         self._publisher = BatchPublisher(
             carrier_of(broker, route),
             route,
@@ -272,7 +274,8 @@ class Dispatcher(RouteWorker):
                 continue
             if (error := errors.get(entry.seq, unsent)) is None:
                 sent += 1
-                self._observers.emit(events.Sent(entry=entry))
+                with self.sweeper.store_clock.as_current():
+                    self._observers.emit(events.Sent(entry=entry))
             else:
                 self._observers.emit(events.Dropped(entry=entry, error=error_of(error)))
         return done + Step(sent=sent, refused=len(ours) - sent)
@@ -308,7 +311,8 @@ class Dispatcher(RouteWorker):
         ours = [one for one in settled if one.entry.seq in done]
         for kind, run in groupby(ours, key=lambda one: type(one.outcome)):
             if kind is Sent:
-                self._observers.emit_each(lambda one: events.Sent(entry=one.entry), list(run))
+                with self.sweeper.store_clock.as_current():  # for the latency metric
+                    self._observers.emit_each(lambda one: events.Sent(entry=one.entry), list(run))
             else:
                 for one in run:
                     if kind is Dead:

@@ -4,9 +4,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from postroom import events
-from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
 from postroom._internal.redact import without_credentials
+from postroom._internal.store_clock import StoreClock
 from postroom.errors import (
     BrokerError,
     NotAttempted,
@@ -167,7 +167,7 @@ class ResultClassifier:
         suspects: SuspectTracker,
         outage: Outage,
         observers: Observers,
-        clock: Clock,
+        clock: StoreClock,
     ) -> None:
         """Record suspects in `suspects` and broker outages in `outage`."""
         self._route = route

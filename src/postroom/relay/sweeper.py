@@ -7,14 +7,12 @@ from datetime import datetime, timedelta
 from postroom import events
 from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
+from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom.errors import StoreError
 from postroom.lane import Lane
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store
-
-_CLOCK_CHECK = 60.0
-"""Seconds between two readings of the store's clock, for one of many outboxes."""
 
 
 class Sweeper:
@@ -30,9 +28,7 @@ class Sweeper:
         self._clock = clock
         self._observers = observers
         self._lanes: Sequence[Lane] = ()
-        self._ahead = timedelta(0)
-        """How far the store's clock is ahead of the local clock."""
-        self._compared_at = -math.inf
+        self.store_clock = StoreClock(clock)
         self._next_at = 0.0
         self._orphans_at = 0.0
         self._immediately = False
@@ -48,7 +44,7 @@ class Sweeper:
 
     def now(self) -> datetime:
         """Return the time by the store's clock, which decides what is due and what has expired."""
-        return self._clock.now() + self._ahead
+        return self.store_clock.now()
 
     def within(self, delay: timedelta) -> None:
         """Schedule the next sweep no later than `delay` from now."""
@@ -71,6 +67,8 @@ class Sweeper:
 
     async def sweep(self, lanes: Sequence[Lane]) -> int:
         """If a sweep is due, make the due rows of these lanes ready; return their number."""
+        # Rows are also read, and may expire, while the first sweep runs or after it failed.
+        await self._read_clock(max_age=math.inf)
         now = self._clock.elapsed()
         if set(lanes) != set(self._lanes):
             self._lanes = lanes
@@ -92,7 +90,7 @@ class Sweeper:
             raise
         self.failing = False
         if orphans:
-            await self._compare_clocks(now)
+            await self._read_clock(max_age=REFRESH_SECONDS if self._intervals.watched else 0)
             self._orphans_at = now + self._options.sweep.total_seconds()
         ready = swept.due + swept.scheduled + swept.freed
         if self._changed or ready:
@@ -108,7 +106,6 @@ class Sweeper:
             self.within(swept.next_due - self.now())
         return ready
 
-    async def _compare_clocks(self, now: float) -> None:
-        if not self._intervals.watched or now >= self._compared_at + _CLOCK_CHECK:
-            self._ahead = await self._store.now() - self._clock.now()
-            self._compared_at = now
+    async def _read_clock(self, *, max_age: float) -> None:
+        if self.store_clock.age >= max_age:
+            await self.store_clock.synchronize(self._store.now)

@@ -204,7 +204,9 @@ class Console:
         needs_outbox = context.page not in {"", "counts"}
         if needs_outbox and self._targets.names is not None and context.outbox is None:
             return context.render("choose.html")
-        return await page(context)
+        clock = await self._targets.clock(context.outbox)
+        with clock.as_current():
+            return await page(context)
 
 
 def _bare_error(error: PageError) -> Response:

@@ -12,6 +12,7 @@ from starlette.responses import HTMLResponse, Response
 
 from postroom._internal.clock import span
 from postroom._internal.redact import redacted
+from postroom._internal.store_clock import store_now
 from postroom.operations.notices import first_line, has_outage
 from postroom.store import consumer_of, inbox_route
 
@@ -117,5 +118,5 @@ def _utc(moment: datetime) -> str:
 
 
 def _relative(moment: datetime) -> str:
-    age = datetime.now(UTC) - moment
+    age = store_now() - moment
     return f"in {span(-age)}" if age < -timedelta(seconds=1) else f"{span(age)} ago"

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound
@@ -16,6 +17,7 @@ from postroom.outboxes import Outboxes
 from postroom.web.errors import PageError
 
 _WARM_UP_TIMEOUT = 10.0
+_CLOCK_TIMEOUT = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,7 @@ class Targets:
     def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
         self._postroom = postroom
         self._consumers = consumers or postroom.consumers
+        self._clock = StoreClock()
         self._targets: dict[str | None, Target] = {}
         if isinstance(postroom, Outboxes):
             self.history = History(postroom, consumers)
@@ -84,6 +87,15 @@ class Targets:
             own += [one for one in loose if isinstance(one, Consumer)]
             self._targets[name] = _target(postroom, own)
         return self._targets[name]
+
+    async def clock(self, name: str | None) -> StoreClock:
+        """Return the database's clock, as last read from this outbox or any other."""
+        if self._clock.age >= REFRESH_SECONDS:
+            with suppress(Exception):  # the page reports it
+                async with asyncio.timeout(_CLOCK_TIMEOUT):
+                    target = await self.get(name or min(self.names or (), default=None))
+                    await self._clock.synchronize(target.postroom.store.now)
+        return self._clock
 
     def receivers(self, target: Target) -> Sequence[Consumer]:
         """Return all consumers that the outbox can send to."""

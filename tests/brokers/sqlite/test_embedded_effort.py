@@ -42,7 +42,7 @@ def effort(path: Path, fill: Callable[[sqlite3.Connection], None]) -> int:
         connection.set_progress_handler(step, 1)
         publisher.publish(connection, messages(1, lambda _: "mine"), 2)
         assert deliveries.peek(connection, BILLING, 2).more
-        [handed] = deliveries.take(connection, BILLING, 1, 2).delivered
+        [handed] = deliveries.take(connection, BILLING, 1, 2, 2).delivered
         deliveries.ack(connection, BILLING, handed)
         connection.set_progress_handler(None, 0)
     file.close()

@@ -5,12 +5,13 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Any
 from urllib.parse import parse_qsl
 
 from postroom._internal.clock import check_span, span, to_micros
 from postroom._internal.external import Published
+from postroom._internal.store_clock import store_now
 from postroom.broker import APPLY, BrokerFeatures, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,
@@ -274,7 +275,7 @@ class KafkaBroker:
         if "compact" in settings.get("cleanup.policy", ""):
             return "the topic's compaction"
         retention_ms = int(settings.get("retention.ms", -1))
-        if 0 <= retention_ms < (time.time() - written_at.timestamp()) * 1000:
+        if 0 <= retention_ms < (store_now() - written_at).total_seconds() * 1000:
             return f"the topic's retention of {span(timedelta(milliseconds=retention_ms))}"
         if int(settings.get("retention.bytes", -1)) >= 0 and await asyncio.to_thread(
             is_truncated, *await self._scan_arguments(topic, written_at)
@@ -418,7 +419,7 @@ class KafkaBroker:
             partition=partition.number,
             offset=record.offset,
             reason=reason,
-            at=datetime.now(UTC),
+            at=store_now(),
         )
         result = await writer.write(copy)
         if result is not None:

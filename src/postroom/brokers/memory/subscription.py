@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Self
 
 from postroom._internal.clock import LONGEST, Clock, to_micros
+from postroom._internal.store_clock import store_now
 from postroom.brokers.memory.group import Group, Pending
 from postroom.codecs import received
 from postroom.errors import BrokerUnavailable, DeliveryLost
@@ -88,7 +89,9 @@ class Subscription:
     def _take(self) -> "MemoryDelivery | None":
         if len(self._in_flight) + len(self._lost) >= self._prefetch:
             return None
-        pending = self.group.take(self._topics, now=self.clock.now(), elapsed=micros(self.clock))
+        pending = self.group.take(
+            self._topics, now=store_now(self.clock), elapsed=micros(self.clock)
+        )
         if pending is None:
             return None
         delivery = MemoryDelivery(self, pending)
@@ -149,4 +152,4 @@ class MemoryDelivery:
         """Move the message to its group's dead letters, with the reason."""
         pending = self._subscription.end(self)
         pending.failed += 1
-        self._subscription.group.dead_letter(pending, reason, self._subscription.clock.now())
+        self._subscription.group.dead_letter(pending, reason, store_now(self._subscription.clock))

@@ -2,9 +2,9 @@
 
 import json
 from collections.abc import Awaitable, Callable, Iterator
-from datetime import UTC, datetime
 
 from postroom._internal.clock import to_micros
+from postroom._internal.store_clock import store_now
 from postroom.brokers.nats import mapping
 from postroom.brokers.nats.headers import Lines, line, quoted
 from postroom.brokers.nats.jetstream import JetStream
@@ -120,7 +120,7 @@ class FailureStore:
             mapping.GROUP: quoted(self._group),
             mapping.SEQUENCE: b"%d" % metadata.sequence,
             mapping.REASON: quoted(reason),
-            mapping.DIED_AT: b"%d" % to_micros(datetime.now(UTC)),
+            mapping.DIED_AT: b"%d" % to_micros(store_now()),
             mapping.ATTEMPTS: b"%d" % failures,
         }
         yield [*kept, *extra.items()], payload

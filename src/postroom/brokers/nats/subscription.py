@@ -3,11 +3,12 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any
 from uuid import uuid4
 
 from postroom._internal.clock import LONGEST, SystemClock
+from postroom._internal.store_clock import store_now
 from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.client import Client
@@ -306,7 +307,7 @@ class NatsDelivery:
     def expired(self) -> bool:
         """Whether the message's `expires_at` has passed."""
         at = self.message.expires_at
-        return at is not None and at <= datetime.now(UTC)
+        return at is not None and at <= store_now()
 
     @property
     def lost(self) -> bool:

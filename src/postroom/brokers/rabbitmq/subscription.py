@@ -4,13 +4,14 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from itertools import count
 from typing import Any, Self
 
 from pamqp import commands
 
 from postroom._internal.clock import LONGEST, to_micros
+from postroom._internal.store_clock import store_now
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.acks import AckBuffer
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
@@ -308,7 +309,7 @@ class RabbitmqDelivery:
         """Return a coroutine that dead-letters or delays it if expired or not due, else None."""
         if self.message.expires_at is None and mapping.DUE_AT not in self.properties.headers:
             return None
-        now = datetime.now(UTC)
+        now = store_now()
         if self.message.expires_at is not None and self.message.expires_at <= now:
             self.deliver()
             return self._dead_letter("expired", self._failed)
@@ -339,7 +340,7 @@ class RabbitmqDelivery:
     async def _delay(self, delay: timedelta, failed: int, reason: str | None) -> None:
         due = None
         if delay > MAX_DELAY:
-            due, delay = to_micros(datetime.now(UTC) + delay), MAX_DELAY
+            due, delay = to_micros(store_now() + delay), MAX_DELAY
         headers = mapping.extras(
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
@@ -348,7 +349,7 @@ class RabbitmqDelivery:
         await self._replace(exchange, key, headers, reason)
 
     async def _dead_letter(self, reason: str, failed: int) -> None:
-        now = to_micros(datetime.now(UTC))
+        now = to_micros(store_now())
         headers = mapping.extras(
             attempts=failed,
             topic=self.message.topic,

@@ -3,10 +3,10 @@
 import asyncio
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
 
 from redis.exceptions import ResponseError
 
+from postroom._internal.store_clock import store_now
 from postroom.broker import APPLY
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.partitions import MOVE, mismatch
@@ -261,7 +261,7 @@ class Consumer:
             entry=entry.id,
             reason=reason,
             attempts=attempts,
-            at=datetime.now(UTC),
+            at=store_now(),
         )
         if len(fields) > _MAX_LUA_ARGUMENTS:
             await self._client.call("XADD", dead, "*", *fields)

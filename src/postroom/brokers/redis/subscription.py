@@ -3,10 +3,11 @@
 import asyncio
 from bisect import insort
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any, Self
 
 from postroom._internal.clock import LONGEST, SystemClock
+from postroom._internal.store_clock import store_now
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client
@@ -367,7 +368,7 @@ class RedisDelivery:
     def expired(self) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that dead-letters the message if it has expired, otherwise None."""
         moment = self.message.expires_at
-        if moment is None or moment > datetime.now(UTC):
+        if moment is None or moment > store_now():
             return None
         self.deliver()
         return self._dead_letter("expired", self.entry.attempt - 1)

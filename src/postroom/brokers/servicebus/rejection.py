@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 
 from azure.servicebus import ServiceBusReceivedMessage
 
+from postroom._internal.store_clock import store_now
 from postroom.brokers.servicebus.mapping import DEAD_LETTER_PROPERTIES, properties_of
 from postroom.errors import printable
 
@@ -27,9 +28,7 @@ class Rejection:
 
 def description(error: str, attempts: int) -> str:
     """Return the `DeadLetterErrorDescription` for a message that is rejected now."""
-    return (
-        f"{printable(error)[:_MAX_ERROR]} (attempt {attempts}, at {datetime.now(UTC).isoformat()})"
-    )
+    return f"{printable(error)[:_MAX_ERROR]} (attempt {attempts}, at {store_now().isoformat()})"
 
 
 def rejection_of(raw: ServiceBusReceivedMessage) -> Rejection:
@@ -43,5 +42,5 @@ def rejection_of(raw: ServiceBusReceivedMessage) -> Rejection:
     return Rejection(
         ": ".join(filter(None, (reason, text))) or "unknown",
         raw.delivery_count or 0,
-        raw.enqueued_time_utc or datetime.now(UTC),
+        raw.enqueued_time_utc or store_now(),
     )

@@ -164,8 +164,10 @@ def peek(connection: Connection, consumer: Consumer, now: int) -> PollResult:
     return PollResult(next_at=next_at)
 
 
-def take(connection: Connection, consumer: Consumer, room: int, now: int) -> PollResult:
-    """Deliver at most `room` messages, in order; expired ones become dead letters.
+def take(
+    connection: Connection, consumer: Consumer, room: int, now: int, store_time: int
+) -> PollResult:
+    """Deliver at most `room` messages, in order; those expired at `store_time` become dead.
 
     An unregistered consumer gets nothing. Its deliveries may come from a replaced file, and their
     acknowledgements must not be applied to messages of this one.
@@ -181,7 +183,7 @@ def take(connection: Connection, consumer: Consumer, room: int, now: int) -> Pol
         for position in positions:
             row = connection.execute(_LOAD, (consumer.group, position)).fetchone()
             one = _row(position, row)
-            if (expires_at := row[-1]) is not None and expires_at <= now:
+            if (expires_at := row[-1]) is not None and expires_at <= store_time:
                 _dead_letter(connection, consumer.group, position, row, reason="expired", now=now)
                 expired += 1
             else:

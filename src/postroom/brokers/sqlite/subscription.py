@@ -10,6 +10,7 @@ from sqlite3 import Connection
 from typing import Self
 
 from postroom._internal.clock import LONGEST, Clock, to_micros
+from postroom._internal.store_clock import store_now
 from postroom.brokers.sqlite import deliveries
 from postroom.brokers.sqlite.deliveries import Consumer, DeliveryRow, PollResult
 from postroom.brokers.sqlite.worker import Worker
@@ -132,7 +133,9 @@ class Subscription:
         self._stale = False
         self._poll_at = now + _PAUSE
         job = self._worker.write_unless(
-            self._nothing_to_take, partial(self._take, room), lock_timeout=self._lock_timeout
+            self._nothing_to_take,
+            partial(self._take, room, to_micros(store_now(self.clock))),
+            lock_timeout=self._lock_timeout,
         )
         self._polling = asyncio.wrap_future(job)
         self._polling.add_done_callback(self._polled)
@@ -141,8 +144,8 @@ class Subscription:
         found = deliveries.peek(connection, self.consumer, self.now())
         return None if found.more else found
 
-    def _take(self, room: int, connection: Connection) -> PollResult:
-        return deliveries.take(connection, self.consumer, room, self.now())
+    def _take(self, room: int, store_time: int, connection: Connection) -> PollResult:
+        return deliveries.take(connection, self.consumer, room, self.now(), store_time)
 
     def _polled(self, future: asyncio.Future[PollResult]) -> None:
         self._polling = None

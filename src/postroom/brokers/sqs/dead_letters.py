@@ -9,10 +9,10 @@ import logging
 from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from uuid import uuid4
 
 from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import for_each, to_its_end
 from postroom.broker import DeadLetter
 from postroom.brokers.client import hashed_position
@@ -37,7 +37,7 @@ async def send_dead_letter(
     client: Client, source: Source, message: Message, native_id: str, reason: str, attempts: int
 ) -> None:
     """Add a dead letter. Raises BrokerUnavailable."""
-    now = to_micros(datetime.now(UTC))
+    now = to_micros(store_now())
     rejection = mapping.Rejection(printable(reason)[:_MAX_REASON], attempts, now)
     fifo = mapping.fifo_fields(None, native_id) if source.fifo else {}
     await _send_copy(client, source.dead_queue, message, rejection, fifo)

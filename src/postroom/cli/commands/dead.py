@@ -172,11 +172,12 @@ def list_groups(  # noqa: PLR0913 - one parameter per option
     async def command(targets: Targets) -> None:
         results = await targets.each(
             lambda target: target.operations.dead_groups(
-                selected,
+                target.selection,
                 broker=broker,
                 limit=ALL if targets.many else limit,
                 consumers=target.consumers,
-            )
+            ),
+            selected,
         )
         targets.print_notices({name: results[name].warnings for name in results}, _HINTS)
         dead, outboxes = merged(results, limit), outbox_counts(results)

@@ -1,6 +1,7 @@
 """The `find` command: list messages by key, type, state, time or correlation id."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Annotated
 
@@ -22,9 +23,9 @@ from postroom.cli.output import (
 )
 from postroom.cli.runtime import Json, examples
 from postroom.cli.suggestions import command_line
-from postroom.cli.targets import Targets, outbox_field, run_on_targets
+from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
 from postroom.message import Entry, State
-from postroom.operations import Search, SearchResult
+from postroom.operations import Search, SearchResult, Selection
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import Notice, first_line
 
@@ -84,14 +85,12 @@ def find(  # noqa: PLR0913 - its parameters are its options
 ) -> None:
     """List messages in every state, in the outbox and in the inboxes, newest first."""
     period = parse_selection(since=since, until=until)
-    search = Search(
+    typed = Search(
         key=key,
         type=type_name,
         states=states or (),
         route=route,
         correlation_id=correlation_id,
-        since=period.since,
-        until=period.until,
     )
     if (word := next((one for one in paths or () if ":" not in one), None)) is not None:
         context.params["paths"] = ()  # or building the suggestion would import the word
@@ -99,6 +98,7 @@ def find(  # noqa: PLR0913 - its parameters are its options
         raise CommandFailed(Exit.USAGE, f"{word!r} is not MODULE:CONSUMER", fix=fix)
 
     async def command(targets: Targets) -> None:
+        search = await _with_period(typed, period, targets)
         quick = not (complete or as_json or targets.many)
         pages = await targets.each(
             lambda target: target.operations.find(
@@ -139,6 +139,18 @@ def find(  # noqa: PLR0913 - its parameters are its options
             eprint(f"next page: {following}", wrap=False)
 
     run_on_targets(context, paths, command, all_by_default=True, only_one=cursor is not None)
+
+
+async def _with_period(search: Search, period: Selection, targets: Targets) -> Search:
+    """Use one period for all outboxes, because the command for the next page names only one."""
+
+    async def period_of(target: Target) -> Selection:
+        return target.selection
+
+    if period.since or period.until:
+        periods = await targets.each(period_of, period)
+        period = next(iter(periods.values()), period)
+    return replace(search, since=period.since, until=period.until)
 
 
 def print_search_notices(notices: Sequence[Notice]) -> None:

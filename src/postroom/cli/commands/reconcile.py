@@ -11,7 +11,7 @@ import typer
 from postroom.app import Postroom
 from postroom.cli.confirmation import actor, confirm
 from postroom.cli.exit_codes import Exit
-from postroom.cli.filters import Key, Limit, NamedConsumers, Type, parse_selection
+from postroom.cli.filters import Key, Limit, NamedConsumers, Type, by_store_clock, parse_selection
 from postroom.cli.loader import Consumers
 from postroom.cli.output import echo, eprint, format_time, print_json, print_table
 from postroom.cli.runtime import DryRun, Json, Yes, chosen_consumers, examples
@@ -83,7 +83,10 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     async def compare(postroom: Postroom) -> Reconciliation:
         own = receiving_from(postroom, consumers)
         return await Operations(postroom).reconcile(
-            selection, consumers=own, progress=progress, include_in_flight=in_flight
+            await by_store_clock(selection, postroom.store),
+            consumers=own,
+            progress=progress,
+            include_in_flight=in_flight,
         )
 
     async def command(targets: Targets) -> None:

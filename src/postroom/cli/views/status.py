@@ -95,7 +95,7 @@ def tables(status: Status) -> list[RenderableType]:
     if status.consumers:
         parts += [_consumer_table(status), Text()]
     if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:
-        parts += [_queue_table(status.brokers), Text()]
+        parts += [_queue_table(status.brokers, status.at), Text()]
     owners = {
         (queue.group, owner, ", ".join(map(str, partitions)))
         for queue in queues
@@ -182,7 +182,7 @@ def _consumer_table(status: Status) -> RenderableType:
     return build_table(("consumer", *states, "oldest", "running", "handled ids"), rows)
 
 
-def _queue_table(brokers: Sequence[BrokerStatus]) -> RenderableType:
+def _queue_table(brokers: Sequence[BrokerStatus], now: datetime) -> RenderableType:
     rows = [
         (
             queue.group or "(none)",
@@ -191,7 +191,7 @@ def _queue_table(brokers: Sequence[BrokerStatus]) -> RenderableType:
             queue.out if broker.counts_in_flight else "?",
             queue.delayed,
             queue.dead,
-            age(queue.oldest_at),
+            age(queue.oldest_at, now),
             "?" if queue.consumers is None else queue.consumers,
         )
         for broker in brokers

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 
 from postroom._internal.arguments import check_arguments
@@ -95,7 +95,7 @@ class Prune(Pipeline[Sources, PruneResult]):
     async def _prune(
         self, sources: Sources, database: Database, actor: str, *, dry_run: bool
     ) -> tuple[int, int]:
-        began, kept = datetime.now(UTC), self._postroom.settings.retention
+        began, kept = await database.store.now(), self._postroom.settings.retention
         by_retention = self._sent is None and self._inbox is None
         age, archived = kept.sent if by_retention else self._sent, 0
         if age is not None and not dry_run:
@@ -110,11 +110,11 @@ class Prune(Pipeline[Sources, PruneResult]):
             )
         if by_retention:
             sent, inbox = await desk.prune_old(sent=age, inbox=kept.inbox, dry_run=dry_run)
-            warnings += await _idle_consumers(desk, kept.inbox)
+            warnings += await _idle_consumers(desk, kept.inbox, began)
             if not dry_run:
                 warnings += await _kept_versions(store, kept.inbox)
         else:
-            now = datetime.now(UTC)
+            now = await store.now()
             inbox_before, notices = await self._inbox_cutoffs(store, now)
             warnings += notices
             sent, inbox = await desk.prune(
@@ -189,9 +189,8 @@ async def _kept_versions(store: Store, retention: timedelta) -> list[Notice]:
     return notices
 
 
-async def _idle_consumers(desk: Desk, retention: timedelta) -> list[Notice]:
+async def _idle_consumers(desk: Desk, retention: timedelta, now: datetime) -> list[Notice]:
     """Name the idle consumers whose old ids are kept."""
-    now = datetime.now(UTC)
     return [
         Notice(
             code="consumer_idle",

@@ -8,6 +8,7 @@ from typing import Self
 
 from postroom._internal.in_memory import CANNOT_OPEN
 from postroom._internal.redact import redacted
+from postroom._internal.store_clock import StoreClock
 from postroom.app import Postroom
 from postroom.broker import Broker, Keeper, TopicsIntroduced
 from postroom.checks import broker as broker_checks
@@ -118,6 +119,7 @@ class Checker:
         self._health: Sequence[Finding] = ()
         self._routes_with_rows: Sequence[str] = ()
         self._cutoffs: Sequence[PruneCutoff] = ()
+        self._clock = StoreClock()
 
     def report(
         self, outbox: str | None = None, paths: Mapping[str, str] | None = None
@@ -183,7 +185,8 @@ class Checker:
             own = [consumer for consumer in sources.consumers if consumer.broker == name]
             findings = self._broker_findings(name, broker, own)
             self._checked.append(f"broker {name}")
-            await self._collect(f"broker {name}", findings, variable=f"{PREFIX}BROKER{suffix}")
+            with self._clock.as_current():
+                await self._collect(f"broker {name}", findings, variable=f"{PREFIX}BROKER{suffix}")
         if self._passive:
             self._findings += _skipped(postroom, sources.consumers)
         return self
@@ -263,7 +266,9 @@ class Checker:
         yield store_checks.low_disk("store", store)
         async for finding in diagnosed("store", store):
             yield finding
+        yield await store_checks.clock_skew(name, store)
         if store is postroom.store:
+            await self._clock.synchronize(store.now)
             connector = await store_checks.replication_status(store, postroom.routes)
             yield store_checks.replication(connector)
         yield await store_checks.unmigrated(name, store)

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 from postroom.app import Postroom
 from postroom.operations.members import AnyConsumer
@@ -96,7 +96,8 @@ def sample_of(status: Status | Overview) -> Sample:
             oldest = {
                 name: max(age, oldest[name]) for name, age in ages(one).items() if name in oldest
             }
-    return Sample(at=datetime.now(UTC), counts=counts, ages=oldest, complete=_completeness(parts))
+    at = status.at if isinstance(status, Status) else status.shared.at
+    return Sample(at=at, counts=counts, ages=oldest, complete=_completeness(parts))
 
 
 def _completeness(parts: Sequence[Status | str]) -> Mapping[str, bool]:

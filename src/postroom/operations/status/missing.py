@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 
 from postroom._internal.durations import Duration, to_timedelta
 from postroom.app import Postroom
@@ -58,10 +58,11 @@ class MissingMessages:
 
     async def _compare(self, name: str | None) -> Sequence[ConsumerBalance] | None:
         """Return the balances that prove something, or None if a failure left none."""
-        host, start = self._host, datetime.now(UTC) - _WINDOW
-        selection = Selection(since=self._since.setdefault(name, start))
+        host = self._host
         try:
             outbox = host if isinstance(host, Postroom) else await host.open(name or "")
+            start = await outbox.store.now() - _WINDOW
+            selection = Selection(since=self._since.setdefault(name, start))
             sources = Sources(outbox, receiving_from(outbox, self._consumers), passive=True)
             report = await compare(await sources.open(), selection, None)
         except Exception as error:  # noqa: BLE001 - a driver may raise anything

@@ -1,11 +1,12 @@
 """`StatusReader`: read the databases and brokers of one outbox or of many."""
 
 import asyncio
+import time
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict, dataclass, field, replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from functools import partial
 from typing import Any
 
@@ -153,12 +154,17 @@ class StatusReader:
         root, tenants = sources[None], {name: own for name, own in sources.items() if name}
         await self._forget(keep={own.postroom for own in sources.values()})
         status = await self._read_database(root, root.main)
+        read_at = time.monotonic()
         others = root.databases[1:]
         reading = asyncio.gather(*(self._latest(root, database) for database in others))
         (outboxes, brokers), readings = await asyncio.gather(
             self._read_outboxes_and_brokers(root, tenants, reading), reading
         )
         status = _with_databases(status, root, dict(zip(others, readings, strict=True)))
+        now = status.at + timedelta(seconds=time.monotonic() - read_at)
+        # With many outboxes, the root has no database of its own.
+        times = (outbox.at for outbox in outboxes.values() if isinstance(outbox, Status))
+        status = replace(status, at=max(times, default=now))
         self._unnamed = _unnamed_groups(sources, [(None, status), *outboxes.items()])
         brokers = await asyncio.gather(*map(self._with_unnamed, brokers))
         parts = _divide(brokers, sources, outboxes)
@@ -286,7 +292,7 @@ class StatusReader:
         connector = await replication_status(store, postroom.routes) if is_main else None
         failovers = await failover_notices(store, database.owner)
         return Status(
-            at=datetime.now(UTC),
+            at=await store.now(),
             store=redacted(postroom.settings.store) if is_main else database.url or "URL",
             schema_version=stats.schema_version,
             routes=tuple([await _route_status(store, stats, pauses, route) for route in routes]),
@@ -415,7 +421,6 @@ def _with_databases(
                 sources.discovered[inbox.name] = database
     return replace(
         status,
-        at=datetime.now(UTC),
         consumers=tuple(inboxes[name] for name in sorted(inboxes)),
         findings=[finding for part in parts for finding in part.findings],
         warnings=tuple(notice for part in parts for notice in part.warnings),
@@ -489,7 +494,7 @@ async def _consumer_status(
         **asdict(route) | {"name": name, "operator_pause": route.operator_pause},
         running=len(processes),
         pause_reason=reason or None,
-        handling_since=datetime.now(UTC) - timedelta(seconds=seconds) if seconds else None,
+        handling_since=await store.now() - timedelta(seconds=seconds) if seconds else None,
         silent_since=None if processes else max(heartbeats, default=None),
         paused=bool(reason) or any(route.name in process.paused_routes for process in processes),
         handled_ids=stats.inbox.get(name, 0),

@@ -57,6 +57,8 @@ class Evidence:
     """The records of one message, before they are interpreted."""
 
     id: str
+    at: datetime
+    """When they were read, by the database's clock."""
     sources: Sources
     participants: Mapping[Database, Participants]
     queues: Mapping[str, Sequence[QueueStatus]]
@@ -141,7 +143,8 @@ async def collect(
     await sources.check_migrations()
     queues = await sources.queues(name for own in users.values() for name in own.consumers)
     named = {broker: by_consumer(postroom, listed) for broker, listed in queues.items()}
-    evidence = Evidence(id=message_id, sources=sources, participants=users, queues=named)
+    now = await sources.main.store.now()
+    evidence = Evidence(id=message_id, at=now, sources=sources, participants=users, queues=named)
     ids = spellings(message_id)
     if passive:
         await _read_records(evidence, message_id)  # they may rule out a group's dead letters

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 
 from postroom import ids
 from postroom.app import Postroom
@@ -156,7 +156,7 @@ def _why_unknown(postroom: Postroom, evidence: Evidence, name: str) -> str | Non
 def _may_be_pruned(postroom: Postroom, evidence: Evidence, name: str, home: Database) -> bool:
     row = evidence.outbox_row
     sent = None if row is None else row.settled_at
-    if sent is not None and datetime.now(UTC) - sent > postroom.settings.retention.inbox:
+    if sent is not None and evidence.at - sent > postroom.settings.retention.inbox:
         return True
     # A resend renews the time of sending but not the inbox row, so use the time it became due.
     times = (row.created_at, row.message.deliver_at) if row else (made_at(evidence.id),)

@@ -3,12 +3,13 @@
 import asyncio
 from collections.abc import Coroutine
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import datetime
 from itertools import islice
 from secrets import token_hex
 
 from starlette.responses import Response
 
+from postroom._internal.store_clock import store_now
 from postroom._internal.times import parse_time
 from postroom.operations import Change, ChangeResult, Reconciliation, Selection
 from postroom.web.context import PAGE_SIZE, Context
@@ -24,7 +25,7 @@ class _Run:
     consumer: str
     include_in_flight: bool
     id: str = field(default_factory=token_hex)
-    at: datetime = field(default_factory=lambda: datetime.now(UTC))
+    at: datetime = field(default_factory=store_now)
     fraction: float = 0
     report: Reconciliation | None = None
     preview: ChangeResult | None = None
