@@ -8,8 +8,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from postroom import events
+from postroom.observe.health import Health
 
 Record = Mapping[str, object]
+NOT_LIVE = "not-live"
 
 
 class Journal:
@@ -17,6 +19,8 @@ class Journal:
 
     def __init__(self, path: Path) -> None:
         """Open the file for appending; a restarted process continues the same journal."""
+        self.health: Health | None = None
+        """If set, it sees the events, and `NOT_LIVE` is logged when `/live` would fail."""
         self._file = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o644)
         size = os.fstat(self._file).st_size
         if size and os.pread(self._file, 1, size - 1) != b"\n":
@@ -31,6 +35,10 @@ class Journal:
     def observe(self, event: events.Event) -> None:
         """Add a line for an event of a relay or a consumer."""
         self.write(type(event).__name__, **dict(_fields(event)))
+        if self.health is not None:
+            self.health(event)
+            if not self.health.report().live:
+                self.write(NOT_LIVE)
 
 
 def _fields(event: events.Event) -> Iterator[tuple[str, object]]:

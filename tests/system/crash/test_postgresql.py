@@ -57,8 +57,9 @@ def test_a_scenario_leaves_nothing_wrong(run: Run, name: str) -> None:
     if name in run.report["skipped"]:
         if name == "full-disk":  # no package can supply the privilege
             pytest.skip(run.report["skipped"][name])
-        assert name in {"pooled", "pooled-clients"}
-        missing("pgbouncer")
+        missing(
+            {"pooled": "pgbouncer", "pooled-clients": "pgbouncer", "clock-skew": "faketime"}[name]
+        )
     scenario = run.scenario(name)
 
     assert {figure: scenario[figure] for figure in FIGURES} == dict.fromkeys(FIGURES, 0)

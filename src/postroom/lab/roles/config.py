@@ -30,6 +30,10 @@ class ProcessConfig:
     """The point at which the process sends itself a signal."""
     plant: str = ""
     """Name of the planted bug to run with, if any."""
+    clock_skew: int = 0
+    """Seconds by which its wall clock is ahead."""
+    longest_rejection: float = 0
+    """If set, the option of `Health` in seconds; the process then logs when it is not live."""
 
     # order services
     orders: int = 0

@@ -9,7 +9,7 @@ from datetime import timedelta
 from postroom.broker import Broker
 from postroom.lab.async_helpers import connected
 from postroom.lab.errors import Unavailable
-from postroom.lab.faults import planted_bugs
+from postroom.lab.faults import planted_bugs, wrong_clock
 from postroom.lab.faults.faulty_broker import FaultyBroker
 from postroom.lab.faults.kill_points import WRITE_LOCKED, Trigger, TriggeringSqliteStore
 from postroom.lab.journal import Journal
@@ -18,6 +18,7 @@ from postroom.lab.roles.config import ProcessConfig
 from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on_sigterm
 from postroom.lab.roles.naive import naive_consumer, naive_orders
 from postroom.lab.roles.orders import OrderService
+from postroom.observe.health import Health
 from postroom.relay import Relay, RelayOptions
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
@@ -131,6 +132,10 @@ ROLES: Mapping[str, Callable[[ProcessConfig, Journal, Trigger], None]] = {
 def run_role(text: str) -> None:
     """Run the role that a JSON-encoded `ProcessConfig` describes, until it finishes."""
     config = ProcessConfig.from_json(text)
+    if config.clock_skew:
+        wrong_clock.restart_shifted(config.replace(clock_skew=0).to_json(), config.clock_skew)
     journal = Journal(config.env.journals / f"{config.name}.jsonl")
+    if config.longest_rejection:
+        journal.health = Health(longest_rejection=timedelta(seconds=config.longest_rejection))
     journal.write("started", role=config.role)
     ROLES[config.role](config, journal, Trigger(config.point))
