@@ -148,6 +148,9 @@ class _Run:
             **plan.unsupported(),
             **{one.name: reason for one in selected if (reason := one.skip_reason())},
         }
+        if STAND_IN in brokers.capabilities(plan.broker):
+            reason = "this broker's requests are signed with the local time"
+            skipped |= {scenario.name: reason for scenario in selected if scenario.shifts_clocks}
         for name, reason in skipped.items():
             self.progress(Skipped(name, reason))
         results = await self._run_all([one for one in selected if one.name not in skipped])

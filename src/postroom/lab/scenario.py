@@ -39,6 +39,8 @@ class Scenario:
     """Whether it runs without consumers and verifies the arrivals at the broker."""
     drain_timeout: float = MAX_WAIT
     """Seconds allowed for the backlog to drain afterwards, as long as there is progress."""
+    shifts_clocks: bool = False
+    """Whether it shifts the clocks of processes, which hosted brokers do not tolerate."""
     timed: bool = False
     """Whether it must run alone, as when it measures recovery time."""
     skip_reason: Callable[[], str] = str

@@ -53,6 +53,7 @@ SCENARIOS: Sequence[Scenario] = (
         summary="the clocks of the relay and the consumers are off by an hour, either way",
         run=clock_skew,
         needs="server",
+        shifts_clocks=True,
         skip_reason=wrong_clock.skip_reason,
     ),
 )
