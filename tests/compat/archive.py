@@ -27,8 +27,10 @@ def messages(outbox):
     ]
 
 
-def application(folder, outbox):
-    store = SqliteStore(folder / f"{outbox or 'unnamed'}.db", clock=ManualClock(data.START))
+def application(folder, outbox, clock=None):
+    store = SqliteStore(
+        folder / f"{outbox or 'unnamed'}.db", clock=clock or ManualClock(data.START)
+    )
     return Postroom(Settings(broker="memory:", outbox_name=outbox), store=store, observers=[])
 
 
@@ -36,11 +38,13 @@ async def record(folder):
     """Return the text of each file, by its path in the archive."""
     archive = folder / "archive"
     for outbox in OUTBOXES:
-        async with application(folder, outbox) as app:
+        clock = ManualClock(data.START)
+        async with application(folder, outbox, clock) as app:
             await app.store.migrate()
             with closing(sqlite3_transactions(app.store.path)) as begin:
                 for message in messages(outbox):
                     await data.send(app.store, begin, message)
+            clock.advance(1)
             prune = Operations(app).prune(sent_older_than=timedelta(0), archive=archive)
             assert (await prune.apply(actor="Zoë")).sent == len(messages(outbox))
     return _read(archive)

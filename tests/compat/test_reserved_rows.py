@@ -128,6 +128,7 @@ async def check_rows_apply(store, begin, clock):
         await check_paused_route(store, clock)
         await check_paused_consumer(store, begin)
         await check_rate_limit(store, clock)
+        clock.advance(timedelta(days=31))
         await check_retention(store, begin)
 
 
