@@ -55,13 +55,13 @@ def backlog(connection: sqlite3.Connection, count: int) -> None:
 
 def one_blocked_key(connection: sqlite3.Connection, count: int) -> None:
     publisher.publish(connection, messages(count, lambda _: "hot"), 1)
-    [handed] = deliveries.take(connection, BILLING, 1, 1).delivered
+    [handed] = deliveries.take(connection, BILLING, 1, 1, 1).delivered
     deliveries.retry(connection, BILLING, handed, free_at=HOUR, reason="not yet")
 
 
 def delayed_keys(connection: sqlite3.Connection, count: int) -> None:
     publisher.publish(connection, messages(count, str), 1)
-    for handed in deliveries.take(connection, BILLING, count, 1).delivered:
+    for handed in deliveries.take(connection, BILLING, count, 1, 1).delivered:
         deliveries.retry(connection, BILLING, handed, free_at=HOUR, reason="not yet")
 
 
@@ -85,7 +85,7 @@ def test_a_new_group_of_a_long_key_is_set_up_in_one_pass(tmp_path: Path) -> None
         connection.set_progress_handler(lambda: 1, budget)  # interrupts when it is spent
         deliveries.join(connection, BILLING, 2)
         connection.set_progress_handler(None, 0)
-        [handed] = deliveries.take(connection, BILLING, 9, 2).delivered
+        [handed] = deliveries.take(connection, BILLING, 9, 2, 2).delivered
     file.close()
 
     assert handed.message.id == "0"
