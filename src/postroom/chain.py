@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 
+from postroom._internal.derived_ids import REPROCESS, DerivedIds, current_ids
 from postroom.errors import printable
 from postroom.message import REPLAY, Message
 
@@ -18,8 +19,10 @@ OUTBOX = "postroom-outbox"
 TraceHeaders = tuple[str, str]
 """A well-formed `traceparent`, and its `tracestate` or an empty string."""
 
-_LABELS = frozenset({"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX, REPLAY})
-"""Headers that a relay adds to one message; they must not be copied to another."""
+_LABELS = frozenset(
+    {"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX, REPLAY, REPROCESS}
+)
+"""Headers that Postroom adds to one message; they must not be copied to another."""
 _EVENT_ID = "ce-id"
 _TRACEPARENT = re.compile(
     r"(?!ff|00.{54})[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}"
@@ -32,12 +35,14 @@ _cause: ContextVar[Message | None] = ContextVar("postroom_cause", default=None)
 
 
 @contextmanager
-def caused_by(message: Message) -> Iterator[None]:
+def caused_by(message: Message, ids: DerivedIds | None = None) -> Iterator[None]:
     """Record this message as the cause of every message that is put inside the block."""
     token = _cause.set(message)
+    ids_token = current_ids.set(ids)
     try:
         yield
     finally:
+        current_ids.reset(ids_token)
         _cause.reset(token)
 
 

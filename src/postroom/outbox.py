@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import NamedTuple, Protocol, Self, Unpack
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.derived_ids import RowCheck, current_ids, is_derived, warn_if_random
 from postroom._internal.external import Replicating, check_message, unsupported
 from postroom.chain import chained
 from postroom.codecs import PutOptions, check, check_moment, encode_to
@@ -124,7 +125,12 @@ class SyncOutbox:
         self._check(connection)
         messages, spans = self._encoder.messages(events, options)
         with spans:
-            run(connection, self._encoder.insert(messages))
+            rows = self._encoder.rows(messages)
+            for row, exists in self._encoder.repeat_checks(rows):
+                if run(connection, exists):
+                    _skip_repeat(rows, row)
+            if rows:
+                run(connection, self._encoder.insert(rows))
         if (here := self._encoder.database_check()) is not None:
             self._encoder.warn_if_elsewhere(run(connection, here))
         if self._encoder.tenant is not None:
@@ -210,7 +216,12 @@ class Outbox:
         await self._check(connection)
         messages, spans = self._encoder.messages(events, options)
         with spans:
-            await run_async(connection, self._encoder.insert(messages))
+            rows = self._encoder.rows(messages)
+            for row, exists in self._encoder.repeat_checks(rows):
+                if await run_async(connection, exists):
+                    _skip_repeat(rows, row)
+            if rows:
+                await run_async(connection, self._encoder.insert(rows))
         if (here := self._encoder.database_check()) is not None:
             self._encoder.warn_if_elsewhere(await run_async(connection, here))
         if self._encoder.tenant is not None:
@@ -373,6 +384,7 @@ class _Encoder:
             {place for route in routes if len(route.places) > 1 for place in route.places}
         )
         self._local = store if isinstance(store, Local) else None
+        self._row_check = store if isinstance(store, RowCheck) else None
         self._external = frozenset(route.name for route in routes.external)
         self._unsupported = {name: unsupported(store, name) for name in self._external}
         self._replicating = store if self._external and isinstance(store, Replicating) else None
@@ -390,9 +402,8 @@ class _Encoder:
         if affected == 0 and isinstance(self.store, Local):
             _log.warning(_ELSEWHERE, self.store.path)
 
-    def insert(self, messages: tuple[Message, ...]) -> Statement:
-        """Return the statement that writes the messages."""
-        _puts[None if self.tenant is None else self.tenant.name] += 1
+    def rows(self, messages: tuple[Message, ...]) -> list[Addressed]:
+        """Return a row for each destination of each message."""
         destination_of = self._destination_of
         rows = [
             Addressed(place, each)
@@ -401,6 +412,19 @@ class _Encoder:
         ]
         if captures and (capture := captures.get(id(self.store))):
             rows = capture.redirect(rows)
+        return rows
+
+    def repeat_checks(self, rows: list[Addressed]) -> list[tuple[Addressed, Statement]]:
+        """Return the rows with derived ids, each with a statement that counts 1 if it exists."""
+        if current_ids.get() is None or self._row_check is None:
+            return []
+        has_row = self._row_check.has_row
+        derived = [row for row in rows if is_derived(row.message.id)]
+        return [(row, has_row(row.route, row.message.id)) for row in derived]
+
+    def insert(self, rows: list[Addressed]) -> Statement:
+        """Return the statement that writes the rows."""
+        _puts[None if self.tenant is None else self.tenant.name] += 1
         if self._replicating is not None and any(row.route in self._external for row in rows):
             return self._replicating.insert_external(rows, self._external)
         return self.store.insert(rows)
@@ -458,6 +482,9 @@ class _Encoder:
         limit = self._limits.max_headers_bytes
         if not isinstance(event, Message):
             message = encode_to(event, options, self._topic_of)
+            if (ids := current_ids.get()) is not None:
+                identity = (message.type, message.topic, message.key)
+                message = replace(message, id=ids.next_id(identity, message.payload))
             return chained(message, trace=copy_trace, max_header_bytes=limit)
         if options:
             raise InvalidMessage(
@@ -466,10 +493,21 @@ class _Encoder:
             )
         event = chained(event, trace=copy_trace, max_header_bytes=limit)
         check(event)
+        warn_if_random(event)
         return event if event.topic else replace(event, topic=self._topic_of(event.type))
 
     def _topic_of(self, name: str) -> str:
         return self._destination_of(name).topic
+
+
+def _skip_repeat(rows: list[Addressed], row: Addressed) -> None:
+    """Leave out a row that the outbox has already, and would refuse."""
+    rows.remove(row)
+    _log.warning(
+        "%s message %s is not written again: an earlier run of its handler has put it",
+        row.message.type,
+        row.message.id,
+    )
 
 
 def _checked_ids(message_ids: tuple[str, ...]) -> tuple[str, ...]:

@@ -168,7 +168,8 @@ class CallRunner:
         limit = limit or options.timeout
         timeout = Timeout(name, limit.total_seconds() if limit else math.inf)
         note = partial(self._note, asyncio.get_running_loop(), message)
-        state, scope = CallState(self._outbox, note, self._in_thread), ContextScope()
+        state = CallState(self._outbox, note, self._in_thread)
+        scope = ContextScope(options.follow_up_ids)
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
             message=private_copy(message),
@@ -249,9 +250,11 @@ class CallRunner:
 
     @contextmanager
     def _running(self, message: Message, span: ProcessSpan, scope: ContextScope) -> Iterator[None]:
+        # Only `context.put` commits with the inbox row; it takes its ids from the scope.
+        ids = self._options.follow_up_ids(message, own_transaction=True)
         self.running.add(scope)
         try:
-            with caused_by(message), span.current(), scope.await_check:
+            with caused_by(message, ids), span.current(), scope.await_check:
                 yield
         finally:
             scope.ended = True

@@ -13,9 +13,9 @@ from typing import NamedTuple, NoReturn, TypeVar
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.call_groups import CallGroups
+from postroom._internal.derived_ids import refusing_puts_without_cause
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import to_its_end
-from postroom.chain import caused_by
 from postroom.connections.commit_guard import (
     CommitGuard,
     EndedByHandler,
@@ -31,6 +31,7 @@ from postroom.consumer.handlers import BatchHandler, Handler
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
+from postroom.consumer.scope import ContextScope
 from postroom.consumer.threads import Timeout
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
@@ -91,9 +92,9 @@ class Invocation:
     event: object
     context: object
 
-    def as_cause(self) -> AbstractContextManager[None]:
+    def as_cause(self, scope: ContextScope) -> AbstractContextManager[None]:
         """Record the message as the cause of the handler's puts, if this run has only one."""
-        return caused_by(self.messages[0]) if len(self.messages) == 1 else nullcontext()
+        return scope.caused_by(self.messages[0]) if len(self.messages) == 1 else nullcontext()
 
 
 def invocations(calls: Sequence[Call], contexts: Sequence[object]) -> Iterator[Invocation]:
@@ -391,7 +392,11 @@ class Deduplicator:
                     progress.index = invocation.index
                     # A run for several messages stays in the batch's span.
                     own = spans[invocation.index] if len(invocation.messages) == 1 else NO_SPAN
-                    with invocation.as_cause(), own.current():
+                    with (
+                        refusing_puts_without_cause(),
+                        invocation.as_cause(transaction.scope),
+                        own.current(),
+                    ):
                         await self._call(transaction, invocation, guard, progress)
                     # Check now, or the next handler could write outside any transaction.
                     await joined.require()

@@ -10,6 +10,7 @@ import types
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
+    AbstractContextManager,
     asynccontextmanager,
     nullcontext,
     suppress,
@@ -18,7 +19,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
-from postroom.chain import caused_by
+from postroom._internal.derived_ids import without_cause
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
 from postroom.connections.interrupts import (
@@ -65,6 +66,7 @@ class HandlerTransaction(Protocol):
 
     joined: JoinedTransaction
     """Runs Postroom's own statements."""
+    scope: ContextScope
 
     async def put(self, messages: Sequence[Message]) -> None:
         """Write prepared messages to the outbox."""
@@ -186,10 +188,15 @@ class _Executor:
         cause: Message | None,
         span: ProcessSpan,
     ) -> T:
-        scope = ContextScope()
+        scope = ContextScope(self._options.follow_up_ids)
+        as_cause: AbstractContextManager[None] = nullcontext()
+        if cause is not None:
+            as_cause = scope.caused_by(cause)
+        elif self._options.derive_ids:
+            as_cause = without_cause(self._options.name)
         hook_check = HookAwaitCheck()
         try:
-            with nullcontext() if cause is None else caused_by(cause), span.current(), hook_check:
+            with as_cause, span.current(), hook_check:
                 async with self.commits.wrap(self._begin()) as connection:
                     try:
                         transaction = wrap(connection, scope)
@@ -311,13 +318,13 @@ class _TaskTransaction:
         self._options = options
         self._outbox = ScopedOutbox(outbox, connection, scope)
         self._parent = parent
-        self._scope = scope
+        self.scope = scope
 
     async def put(self, messages: Sequence[Message]) -> None:
         await self._outbox.put(self._connection, *messages)
 
     async def finish_puts(self) -> None:
-        while self._scope.puts:  # noqa: ASYNC110 - rare, and an event would slow every put
+        while self.scope.puts:  # noqa: ASYNC110 - rare, and an event would slow every put
             await asyncio.sleep(0.001)
 
     def context(
@@ -331,7 +338,7 @@ class _TaskTransaction:
             connection=self._connection,
             outbox=self._outbox,
             _span=span,
-            _scope=self._scope,
+            _scope=self.scope,
         )
 
     def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
@@ -344,7 +351,7 @@ class _TaskTransaction:
         await _in_copied_context(self._call(handler, event, context))
 
     async def _call(self, handler: Handler, event: object, context: object) -> None:
-        await_check = self._scope.await_check
+        await_check = self.scope.await_check
         with await_check:
             require_run(await handler(event, context))
             await await_check.finish(self._connection)
@@ -464,13 +471,13 @@ class _ThreadTransaction:
         self._options = options
         self._outbox = ScopedSyncOutbox(outbox, connection, scope)
         self._job = job
-        self._scope = scope
+        self.scope = scope
 
     async def put(self, messages: Sequence[Message]) -> None:
         self._outbox.put(self._connection, *messages)
 
     async def finish_puts(self) -> None:
-        while self._scope.puts:
+        while self.scope.puts:
             time.sleep(0.001)  # noqa: ASYNC251 - in the handler's thread
 
     def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> Context[Any]:
@@ -482,7 +489,7 @@ class _ThreadTransaction:
             connection=self._connection,
             outbox=self._outbox,
             _span=span,
-            _scope=self._scope,
+            _scope=self.scope,
         )
 
     def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
@@ -490,7 +497,7 @@ class _ThreadTransaction:
         return Awaited(self._job.guard(self._connection, timeout, on_mysql=on_mysql))
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
-        await_check = self._scope.await_check
+        await_check = self.scope.await_check
         try:
             with await_check:
                 if self._options.batch > 1:

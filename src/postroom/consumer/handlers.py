@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, U
 from postroom._internal.arguments import check_arguments, check_run
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
-from postroom.chain import OUTBOX, caused_by
+from postroom.chain import OUTBOX
 from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
 from postroom.connections import AsyncConnection, SyncConnection
@@ -84,7 +84,7 @@ class Context(_BaseContext, Generic[S]):
         They carry the handled message's id as `causation-id` and its correlation id, and continue
         its trace. Raises NoTransaction after the handler has returned.
         """
-        with self._scope, caused_by(self.message), self._span.for_put():
+        with self._scope, self._scope.caused_by(self.message), self._span.for_put():
             return self.outbox.put(self.connection, *events, **options)
 
 
@@ -103,7 +103,7 @@ class AsyncContext(_BaseContext, Generic[A]):
         They carry the handled message's id as `causation-id` and its correlation id, and continue
         its trace. Raises NoTransaction after the handler has returned.
         """
-        with self._scope, caused_by(self.message), self._span.for_put():
+        with self._scope, self._scope.caused_by(self.message), self._span.for_put():
             return await self.outbox.put(self.connection, *events, **options)
 
 
@@ -135,7 +135,7 @@ class _BaseCallContext(_BaseContext):
             raise self._call.interruption
 
     def _add_put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
-        with self._scope, caused_by(self.message), self._span.for_put():
+        with self._scope, self._scope.caused_by(self.message), self._span.for_put():
             messages = self._call.outbox.prepare(*events, **options)
             self._call.puts.append(messages)
         return messages

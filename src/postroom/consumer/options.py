@@ -9,6 +9,7 @@ from typing import Any, Literal, Self, TypedDict, TypeVar
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom._internal.combinations import warn_once
+from postroom._internal.derived_ids import DerivedIds
 from postroom._internal.durations import Duration, convert_durations
 from postroom.consumer.failures import BEGIN_HINT, Action, FailurePolicy
 from postroom.consumer.handlers import (
@@ -66,6 +67,7 @@ class ConsumerArguments(TypedDict, total=False):
     handlers: Handlers
     confirm_commits: bool | None
     rate_limit: RateLimit | str | None
+    derive_ids: bool
 
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
@@ -150,6 +152,9 @@ class ConsumerOptions:
     default, the consumer decides from the source of `begin`."""
     rate_limit: RateLimit | str | None = None
     """How many handlers all its processes together may start, such as `"50/s"`."""
+    derive_ids: bool = False
+    """Derive the ids of the messages that a handler puts from the handled message, so that their
+    receivers drop them if the handler runs again after a failover or restore."""
 
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""
@@ -246,6 +251,13 @@ class ConsumerOptions:
                 f"publishes, and with {option} the consumer cannot skip the broker's copies: leave "
                 "that option out, or remove the consumer from the route's `consumers`"
             )
+
+    def follow_up_ids(self, cause: Message, *, own_transaction: bool = False) -> DerivedIds | None:
+        """Return the ids for the puts of one attempt; None without `derive_ids`."""
+        if not self.derive_ids:
+            return None
+        by_content = own_transaction or not self.handlers.uses_inbox(cause)
+        return DerivedIds(self.name, self.tenant, cause, by_content=by_content)
 
     def broker_copy_check(self) -> Callable[[Message], bool]:
         """Return a function that tells whether `put` also writes a message's type to this inbox."""

@@ -2,12 +2,15 @@
 
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
+from postroom._internal.derived_ids import DerivedIds
+from postroom.chain import caused_by
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, running_task_or_thread
 from postroom.errors import NoTransaction
+from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
 
 _log = logging.getLogger(__name__)
@@ -22,9 +25,11 @@ connections_in_use: set[int] = set()
 class ContextScope:
     """Ends the contexts of a transaction, before a pool lends its connection to another one."""
 
-    __slots__ = ("await_check", "ended", "owner", "puts")
+    __slots__ = ("_ids", "_new_ids", "await_check", "ended", "owner", "puts")
 
-    def __init__(self) -> None:
+    def __init__(self, new_ids: Callable[[Message], DerivedIds | None] = lambda _: None) -> None:
+        self._new_ids = new_ids
+        self._ids: dict[str, DerivedIds | None] = {}
         self.await_check = AwaitCheck()
         self.ended = False
         """Whether the handlers have returned."""
@@ -32,6 +37,11 @@ class ContextScope:
         """The task or thread that is committing; its commit hooks may still put."""
         self.puts: list[None] = []
         """An item for each running put; a list, because threads can change it without a lock."""
+
+    def caused_by(self, message: Message) -> AbstractContextManager[None]:
+        """Make the message the cause of the block's puts; all its blocks share a series of ids."""
+        ids = self._ids.setdefault(message.id, self._new_ids(message))
+        return caused_by(message, ids)
 
     def is_over(self) -> bool:
         """Return whether the caller may no longer use the transaction."""

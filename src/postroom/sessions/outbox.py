@@ -9,6 +9,7 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
+from postroom._internal.derived_ids import require_single_cause
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
@@ -278,6 +279,7 @@ class SessionOutbox:
         for instance in pending.tracked(session):
             for _, pull in self._collectors_of(instance):
                 if events := tuple(pull(instance)):
+                    require_single_cause()
                     pending.add(self._outbox.prepare(*events), owner, instance)
 
     def _write(self, session: Session, pending: PendingMessages) -> None:

@@ -9,6 +9,7 @@ from hashlib import sha256
 from typing import Any, cast
 
 from postroom._internal.clock import from_micros, nearest_moment, to_micros
+from postroom._internal.derived_ids import REPROCESS
 from postroom._internal.external import MARK
 from postroom._internal.fast_init import draft_of
 from postroom.lane import Lane, lane_of
@@ -218,6 +219,19 @@ def _cleaned(row: Sequence[Any]) -> Sequence[Any]:
     values[_HEADERS] = "{}"
     payload = row[_PAYLOAD]
     return [*values, payload if isinstance(payload, bytes) else str(payload).encode(), row[20]]
+
+
+def reprocessed(headers: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the headers of a handled message that is to be reprocessed once more."""
+    earlier = headers.get(REPROCESS, "")
+    # A sender may have set the header to any text.
+    count = int(earlier[-18:]) if earlier.isdecimal() else 0
+    return {**headers, REPROCESS: str(count + 1)}
+
+
+def reprocessed_column(stored: str | bytes) -> str:
+    """Like `reprocessed`, for the `headers` column."""
+    return _headers_text(reprocessed(_headers(text_of(stored))))
 
 
 def _headers_text(headers: Mapping[str, str]) -> str:

@@ -20,6 +20,7 @@ from weakref import WeakValueDictionary
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
+from postroom._internal.derived_ids import follow_up_id
 from postroom._internal.endpoint import Endpoint
 from postroom._internal.host import Host, require_sync_put
 from postroom.codecs import encode
@@ -142,13 +143,13 @@ class WebhookSender:
         fields = {"type": encoded.type, "timestamp": self.consumer.clock.now().isoformat()}
         body = json.dumps(fields).encode()[:-1] + b', "data": ' + encoded.payload + b"}"
         return [
-            self._message(name, concurrency, encoded.type, body)
+            self._message(name, concurrency, encoded, body)
             for name, concurrency in self._recipients(encoded.type, to).items()
         ]
 
-    def _message(self, name: str, concurrency: int, kind: str, body: bytes) -> Message:
+    def _message(self, name: str, concurrency: int, event: Message, body: bytes) -> Message:
         key = name
-        headers = {"event": kind}
+        headers = {"event": event.type}
         if concurrency > 1:
             # Without any key, an endpoint that hangs would take every slot of the consumer.
             # The random start spreads the webhooks of short-lived processes.
@@ -156,7 +157,8 @@ class WebhookSender:
             number = self._last_key_numbers[name] = last % concurrency + 1
             key = f"{name}#{number}"
             headers["endpoint"] = name
-        return Message(type=self._type, key=key, payload=body, headers=headers)
+        message_id = follow_up_id((self._type, name, event.type, event.key), event.payload)
+        return Message(id=message_id, type=self._type, key=key, payload=body, headers=headers)
 
     def _recipients(self, kind: str, to: Recipients) -> dict[str, int]:
         """Return the concurrency of each recipient, by name."""

@@ -12,6 +12,7 @@ from kombu.exceptions import ContentDisallowed, KombuError
 from kombu.utils import json
 
 from postroom._internal.clock import check_span
+from postroom._internal.derived_ids import current_ids
 from postroom._internal.durations import Duration, to_timedelta
 from postroom._internal.host import Host, bound_consumer, require_sync_put
 from postroom.connections import SqlalchemySession, SyncConnection
@@ -26,7 +27,7 @@ from postroom.errors import (
 )
 from postroom.integrations.celery.publisher import Publisher
 from postroom.integrations.celery.recording import record
-from postroom.integrations.celery.skips import LockHolders, Replacements
+from postroom.integrations.celery.skips import LockHolders, Replacements, count_overrides
 from postroom.message import Message, new_id_text
 from postroom.route import local_type
 from postroom.store import Store
@@ -98,7 +99,7 @@ class CeleryOutbox:
         self._require_own_task(signature)
         options = signature.options | options
         # A given task id may be any text, and may be used twice; a message id may not.
-        message_id = new_id_text()
+        message_id = self._message_id(signature, options.get("task_id"))
         options["task_id"] = str(options.get("task_id") or message_id)
         if any(options.get(name) for name in _CONNECTION_OPTIONS):
             raise InvalidMessage("the outbox has its own connections: omit connection and producer")
@@ -130,6 +131,14 @@ class CeleryOutbox:
             headers={"task": signature.task, "task-id": options["task_id"]},
             deliver_at=deliver_at,
         )
+
+    def _message_id(self, signature: Any, task_id: object) -> str:
+        ids = current_ids.get()
+        # A class that skips duplicates could take a retry for the call that holds its lock.
+        if ids is None or count_overrides(signature):
+            return new_id_text()
+        arguments = repr((signature.args, signature.kwargs)).encode()
+        return ids.next_id((self._type, signature.task, str(task_id or "")), arguments)
 
     def _require_own_task(self, signature: Any) -> None:
         if not isinstance(signature, Signature):

@@ -44,7 +44,7 @@ class LockHolders:
 
     def note(self, signature: Any, message_id: str) -> None:
         """Remember a call that was not skipped."""
-        if _count_overrides(signature):
+        if count_overrides(signature):
             self._latest[_fingerprint(signature)] = message_id, signature.options["task_id"]
 
     def skip(self, signature: Any, duplicate_of: str | None) -> Skip | None:
@@ -61,7 +61,7 @@ class LockHolders:
             return None
         publications = []
         # A second override may add something that the task needs, such as its tenant.
-        if _count_overrides(signature) == 1:
+        if count_overrides(signature) == 1:
             with suppress(Exception):  # a true duplicate must not fail; the sender reports it
                 as_holder = signature.clone(task_id=task_id)
                 publications = record(as_holder, overrides=False).publications
@@ -120,7 +120,8 @@ async def _exists(store: Store, message_id: str) -> bool:
         return False  # a test has not opened the store, or its role may not read the inbox
 
 
-def _count_overrides(signature: Any) -> int:
+def count_overrides(signature: Any) -> int:
+    """Count the classes of the task that override `apply_async`."""
     classes = type(signature.app.tasks.get(signature.task)).__mro__
     return sum("apply_async" in vars(cls) for cls in classes if cls is not Task)
 

@@ -5,6 +5,7 @@ import os
 import socket
 import traceback
 from contextlib import nullcontext
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from importlib import import_module
@@ -17,13 +18,14 @@ from django.core.checks import CheckMessage, Error
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.utils import timezone
 
+from postroom._internal.derived_ids import follow_up_id
 from postroom.connections.django import savepoint
 from postroom.consumer.failures import FailurePolicy
 from postroom.errors import InvalidMessage, SettingsError, UnknownType
 from postroom.integrations.django.conf import check_consumer_options, databases
 from postroom.integrations.django.consumer import DjangoConsumer
 from postroom.integrations.django.outbox import put_task
-from postroom.message import Message, new_id_text
+from postroom.message import Message
 from postroom.outcome import Dead
 from postroom.route import local_type
 
@@ -70,7 +72,10 @@ class PostroomBackend(BaseTaskBackend):
         if not is_same:
             raise InvalidMessage(f"{task.module_path} names another task; rename one of them")
         now = timezone.now()
-        result = self._result(task, new_id_text(), args, kwargs, now)
+        message_type = local_type(self._consumer_name(task.queue_name), "task")
+        result = self._result(task, "", args, kwargs, now)
+        arguments = json.dumps([result.args, result.kwargs]).encode()
+        result = replace(result, id=follow_up_id((message_type, task.module_path), arguments))
         run_after = task.run_after
         stored = {
             "task": task.module_path,
@@ -83,7 +88,7 @@ class PostroomBackend(BaseTaskBackend):
         if run_after is not None and timezone.is_naive(run_after):  # USE_TZ is off
             run_after = timezone.make_aware(run_after, timezone.get_default_timezone())
         message = Message(
-            type=local_type(self._consumer_name(task.queue_name), "task"),
+            type=message_type,
             id=result.id,
             payload=json.dumps(stored, allow_nan=False).encode(),
             headers={"task": task.module_path},

@@ -141,6 +141,10 @@ class Changes:
         row = self.tables.lanes.get((lane.route, lane.number))
         return int(row is not None and row.epoch == lane.epoch and row.owner is not None)
 
+    def has_row(self, route: str, message_id: str) -> int:
+        """Return 1 if the outbox has this row."""
+        return int(self._has((route, message_id)))
+
     def unblocked(self, consumer: str, key: str | None) -> int:
         """Return 1 unless a stored message of the key must go first."""
         return int(key is None or not self._is_behind(consumer, key))

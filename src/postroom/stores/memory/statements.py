@@ -91,6 +91,10 @@ class MemoryWriter:
         """Return the statement that counts 1 on this server, and 0 on others."""
         return _statement("on-server", lambda changes: int(changes.tables.server == server))
 
+    def has_row(self, route: str, message_id: str) -> Statement:
+        """Return the statement that counts 1 if the outbox has this row."""
+        return _statement("has-row", lambda changes: changes.has_row(route, message_id))
+
     def unblocked(self, consumer: str, key: str | None) -> Statement:
         """Return the statement that counts 1 unless a stored message of the key must go first."""
         return _statement("unblocked", lambda changes: changes.unblocked(consumer, key))

@@ -54,6 +54,7 @@ from postroom.stores.memory.tables import (
     lane_id_of,
 )
 from postroom.stores.memory.transaction import MemoryTransaction
+from postroom.stores.rows import reprocessed
 from postroom.stores.token_bucket import bucket_key, reserve
 
 _FEATURES = StoreFeatures(wakes=True, durable=False, many_processes=False)
@@ -382,8 +383,12 @@ class MemoryStore(MemoryWriter):
         self._tables.forget(rows)
         for row in rows:
             was_published = row.state is State.SENT and consumer_of(row.route) is None
+            message = row.message
+            if row.state is State.SENT and not was_published:
+                message = message.with_headers(reprocessed(message.headers))
             again = replace(
                 row,
+                message=message,
                 state=State.READY,
                 attempts=0,
                 blocks=False,

@@ -198,6 +198,9 @@ update postroom_version set version = :version, gapless = 1 where {one-key};
 select 1 from postroom_lane with (readcommitted)
 where route = :route and number = :number and epoch = :epoch and owner is not null;
 
+-- name: has-row
+select 1 from postroom_outbox with (readcommitted, {seek-id}) where {one-row};
+
 -- name: unblocked
 {stored-first};
 

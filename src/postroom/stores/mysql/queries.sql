@@ -158,6 +158,9 @@ update postroom_version force index (primary) set version = :version, gapless = 
 select 1 from postroom_lane
 where route = unhex(:route) and number = :number and epoch = :epoch and owner is not null;
 
+-- name: has-row
+select 1 from postroom_outbox force index (primary) where {one-row};
+
 -- name: unblocked
 {stored-first};
 

@@ -173,6 +173,7 @@ _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "retain": partial(_update, "new-version", "retain"),
     "passed": partial(_count, "passed"),
     "has-epoch": partial(_count, "has-epoch"),
+    "has-row": partial(_count, "has-row"),
     "hurry": _hurry,
     "here": partial(_count, "here"),
     "on-server": partial(_count, "on-server"),

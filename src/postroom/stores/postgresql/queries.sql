@@ -265,6 +265,9 @@ from unnest(cast(:route as text[]), cast(:number as smallint[]), cast(:epoch as 
 join postroom_lane as lane using (route, number, epoch)
 where lane.owner is not null;
 
+-- name: has-row
+select 1 from postroom_outbox where id = cast(:id as text) and route = cast(:route as text);
+
 -- name: unblocked
 select 1 where not postroom_behind(cast(:route as text), cast(:key as text));
 
@@ -783,6 +786,11 @@ due as materialized (
     order by entry.due_at, entry.seq
     for update skip locked
 );
+
+-- name: set-headers
+update postroom_outbox
+set headers = (cast(:headers as text[]))[array_position(cast(:seq as bigint[]), seq)]
+where seq = any (cast(:seq as bigint[]));
 
 -- name: unblock
 update postroom_outbox set blocks = false

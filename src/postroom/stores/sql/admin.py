@@ -11,7 +11,7 @@ from postroom._internal.pruning import IDLE_INTERVALS
 from postroom.message import Entry, State
 from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats, consumer_of
 from postroom.stores.actions import Action, audit_detail, idle_interval
-from postroom.stores.rows import entry_of, inbox_status, micros, record_of
+from postroom.stores.rows import entry_of, inbox_status, micros, record_of, reprocessed_column
 from postroom.stores.sql import positions
 from postroom.stores.sql.dialect import Dialect, Match, Transaction
 from postroom.stores.sql.leases import heartbeats
@@ -173,8 +173,19 @@ async def _replay(
     seqs = [seq for seq in order or by_seq if seq in by_seq]
     original = await positions.before_move(tx, seqs)
     await dialect.reset_versions(tx, sorted(seqs))
+    await _count_reprocessing(tx, matches)
     count = await dialect.replay(tx, [by_seq[seq] for seq in seqs])
     return count, await positions.keep(tx, original)
+
+
+async def _count_reprocessing(tx: Transaction, matches: Sequence[Match]) -> None:
+    """Mark the handled messages among these, so that their follow-ups get new derived ids."""
+    seqs = [row.seq for row in matches if row.state == State.SENT and consumer_of(row.route)]
+    if not seqs:
+        return
+    rows = await tx.rows("headers-among", seqs=seqs)
+    changes = [{"seq": seq, "headers": reprocessed_column(headers)} for seq, headers in rows]
+    await tx.change_many("set-headers", changes)
 
 
 async def record(tx: Transaction, action: str, actor: str, detail: str, count: int) -> int:

@@ -14,7 +14,7 @@ A dialect's `queries.sql` must define these, and may override any in `stores/sql
   `may-prune-failures`
 - the caller's transaction, as `Writer` specifies: `cancel`, `move`, `mark`, `mark-behind`,
   `unmark`, `keep`, `start`, `advance`, `advance-by-one`, `passed`, `hurry`, `has-epoch`,
-  `unblocked`
+  `has-row`, `unblocked`
 
 Unless it has a single writer, it also needs `lock-leases`, and `lock-lanes` for `change_many`.
 `_statement` must bind `mark-many` and `mark-many-behind`, as queries of their own or row by row.

@@ -319,6 +319,12 @@ select {ordered-columns} from postroom_outbox as entry;
 -- A CASE matches no index, so that no page sorts the table.
 and case when entry.state in ('scheduled', 'dead') then 0 else 1 end <> 0 {page};
 
+-- name: headers-among
+select entry.seq, entry.headers from postroom_outbox as entry where {where-seqs};
+
+-- name: set-headers
+update postroom_outbox set headers = :headers where seq = :seq;
+
 -- name: keyed-among
 select entry.route, entry.id, entry.seq from postroom_outbox as entry
 where {where-seqs} and entry.{key-column} is not null;

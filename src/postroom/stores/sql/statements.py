@@ -92,6 +92,10 @@ class SqlWriter:
         ]
         return self._statement("has-epoch", rows)
 
+    def has_row(self, route: str, message_id: str) -> Statement:
+        """Return the statement that counts 1 if the outbox has this row."""
+        return self._statement("has-row", [{"id": message_id, "route": route}])
+
     def unblocked(self, consumer: str, key: str | None) -> Statement:
         """Return the statement that counts 1 unless a stored message of the key must go first."""
         return self._statement("unblocked", [{"route": inbox_route(consumer), "key": key}])

@@ -103,6 +103,9 @@ on conflict (consumer, key_hash) do update set version = excluded.version;
 update postroom_lane set epoch = epoch
 where route = :route and number = :number and epoch = :epoch and owner is not null;
 
+-- name: has-row
+update postroom_outbox set attempts = attempts where id = :id and route = :route;
+
 -- name: unblocked
 update postroom_schema set applied_at = applied_at where version = 1 and not exists ({stored-first});
 

@@ -14,7 +14,9 @@ from django.db import transaction
 from django.test import TestCase, TransactionTestCase, override_settings, tag
 from django.utils import timezone
 
-from postroom import Backoff, RetryPolicy
+from postroom import Backoff, Message, RetryPolicy
+from postroom._internal.derived_ids import DerivedIds
+from postroom.chain import caused_by
 from postroom.errors import InvalidMessage, NoTransaction, UnknownType
 from postroom.integrations.django.celery import OutboxTask
 from postroom.integrations.django.tables import outbox_entries
@@ -58,6 +60,15 @@ class Enqueuing(TestCase):
         (entry,) = outbox_entries("default")
         assert (entry.message.id, entry.message.deliver_at) == (result.id, due)
         assert entry.state == "scheduled"
+
+    def test_a_second_run_with_derived_ids_enqueues_the_same_tasks(self):
+        cause = Message(type="order", payload=b"{}")
+
+        def run_handler():
+            with caused_by(cause, DerivedIds("billing", None, cause, by_content=False)):
+                return [jobs.bill.enqueue("a").id, jobs.ship.delay_on_commit("a")]
+
+        assert run_handler() == run_handler() == [message.id for message in outbox_messages()]
 
     def test_invalid_calls_store_nothing(self):
         with self.assertRaises(TypeError):

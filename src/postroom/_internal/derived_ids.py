@@ -1,0 +1,141 @@
+"""Derive the ids of follow-up messages, so that a handler that runs again puts the same ones."""
+
+import hashlib
+import json
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextvars import ContextVar
+from itertools import count
+from typing import Protocol, runtime_checkable
+
+from postroom._internal.combinations import warn_once
+from postroom.errors import PutRefused
+from postroom.message import Message, made_at, new_id_text
+from postroom.statement import Statement
+
+REPROCESS = "postroom-reprocess"
+"""The header that counts how often an operator has had a stored message reprocessed."""
+_VERSION_GROUP = "8000"
+"""UUID version 8, which has no time: the cause's time would misstate a follow-up's order."""
+_NO_CAUSE = "derive_ids cannot tell which message of a batch caused a put"
+_NO_CAUSE_FIX = "use context.put, or context.each[i].put in a batch handler"
+
+Identity = Sequence[str | None]
+
+
+@runtime_checkable
+class RowCheck(Protocol):
+    """Optional: a store that can look for an outbox row in the caller's transaction."""
+
+    def has_row(self, route: str, message_id: str) -> Statement:
+        """Return the statement that counts 1 if the row exists, else 0."""
+        ...
+
+
+class DerivedIds:
+    """The ids of one attempt at one message. No release may change how they are computed."""
+
+    def __init__(
+        self, consumer: str, tenant: str | None, cause: Message, *, by_content: bool
+    ) -> None:
+        """Set `by_content` for puts that commit without an inbox row.
+
+        The next run then sees this run's writes, and may put the next message in the same position.
+        """
+        self.consumer = consumer
+        self._origin = (consumer, tenant, cause.id, cause.headers.get(REPROCESS))
+        self._by_content = by_content
+        self._ordinals: defaultdict[Identity, Iterator[int]] = defaultdict(count)
+
+    def next_id(self, identity: Identity, content: bytes) -> str:
+        """Return the id of the next message with this identity."""
+        content_hash = hashlib.sha256(content).hexdigest() if self._by_content else None
+        identity = (*identity, content_hash)
+        ordinal = next(self._ordinals[identity])
+        name = json.dumps([self._origin, identity, ordinal])
+        digits = hashlib.sha256(name.encode()).hexdigest()
+        return f"{digits[:8]}-{digits[8:12]}-{_VERSION_GROUP}-8{digits[12:15]}-{digits[15:27]}"
+
+
+class BatchIds:
+    """Handles the puts of a batch transaction that belong to no single message."""
+
+    def __init__(self, consumer: str) -> None:
+        self.consumer = consumer
+        self._in_handler = False
+        self._refused = False
+
+    def next_id(self, identity: Identity, content: bytes) -> str:
+        """Refuse the put, unless the transaction may have committed already."""
+        del identity, content
+        if self._in_handler:
+            self.refuse()
+        problem = f"{_NO_CAUSE} in a commit hook, so its id is random"
+        warn_once(f"consumer {self.consumer}", problem, _NO_CAUSE_FIX)
+        return new_id_text()
+
+    def refuse(self) -> None:
+        """Fail the batch; the consumer then handles its messages one at a time."""
+        self._refused = True
+        problem = f"{_NO_CAUSE}, so such batches are split"
+        warn_once(f"consumer {self.consumer}", problem, _NO_CAUSE_FIX)
+        raise PutRefused(f"{_NO_CAUSE}; {_NO_CAUSE_FIX}")
+
+    @contextmanager
+    def in_handler(self) -> Iterator[None]:
+        """Refuse puts in the block, and fail even if the handler catches the refusal."""
+        self._in_handler = True
+        try:
+            yield
+        finally:
+            self._in_handler = False
+        if self._refused:
+            self.refuse()
+
+
+current_ids = ContextVar[DerivedIds | BatchIds | None]("postroom_derived_ids", default=None)
+
+
+@contextmanager
+def without_cause(consumer: str) -> Iterator[None]:
+    """Mark a transaction that has no single message, in a consumer with `derive_ids`."""
+    token = current_ids.set(BatchIds(consumer))
+    try:
+        yield
+    finally:
+        current_ids.reset(token)
+
+
+def refusing_puts_without_cause() -> AbstractContextManager[None]:
+    """Return the block for a handler of a batch."""
+    ids = current_ids.get()
+    return ids.in_handler() if isinstance(ids, BatchIds) else nullcontext()
+
+
+def follow_up_id(identity: Identity, content: bytes) -> str:
+    """Return a derived id in a handler with `derive_ids`, and a random one elsewhere."""
+    ids = current_ids.get()
+    return new_id_text() if ids is None else ids.next_id(identity, content)
+
+
+def require_single_cause() -> None:
+    """Refuse a put in a batch, for a commit hook that is known to run before the commit."""
+    if isinstance(ids := current_ids.get(), BatchIds):
+        ids.refuse()
+
+
+def is_derived(message_id: str) -> bool:
+    """Return whether the id has the form of a derived one."""
+    return message_id[14:18] == _VERSION_GROUP
+
+
+def warn_if_random(message: Message) -> None:
+    """Warn if a handler with `derive_ids` puts a prebuilt message with a generated id."""
+    ids = current_ids.get()
+    if ids is not None and made_at(message.id) is not None:
+        warn_once(
+            f"consumer {ids.consumer}",
+            f"derive_ids does not replace the id of a prebuilt {message.type} message",
+            "put the event itself, or set id=str(UUID(context.idempotency_key(STEP)))",
+        )
