@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
 from datetime import timedelta
 from functools import partial
@@ -29,13 +29,20 @@ class Environment:
     """
 
     def __init__(
-        self, root: Path, database_url: str = "", schema: str = "", broker_url: str = ""
+        self,
+        root: Path,
+        database_url: str = "",
+        schema: str = "",
+        broker_url: str = "",
+        on_sqlite: Sequence[str] = (),
     ) -> None:
         """`schema` is the prefix of the schema names."""
         self.root = root
         self.database_url = database_url
         self.schema = schema
         self.broker_url = broker_url
+        self.on_sqlite = on_sqlite
+        """The databases that are SQLite files in any case, and so outlast the server."""
         self.consumers: tuple[str, ...] = CONSUMERS
         """The consumer names. If empty, arrivals at the broker are verified instead."""
         self._databases: dict[str, Database] = {}
@@ -117,7 +124,7 @@ class Environment:
         self._loop_thread.close()
 
     def _open(self, name: str) -> Database:
-        if not self.database_url or name == "broker":
+        if not self.database_url or name in {"broker", *self.on_sqlite}:
             return SqliteDatabase(self.file(name))
         schema = self.schema and f"{self.schema}_{name}"
         if self.on_mysql:

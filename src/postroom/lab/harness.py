@@ -21,6 +21,7 @@ from postroom.lab.fork_server import ForkServer
 from postroom.lab.processes import Process, kill_all, terminate_all
 from postroom.lab.roles.config import ProcessConfig
 from postroom.lab.timeline import Timeline
+from postroom.lab.verification import FinalState
 from postroom.message import State
 
 STALL_TIMEOUT = 8 * LEASE
@@ -46,6 +47,7 @@ class Harness:
         customers: int = 10,
         messages: int = 0,
         seconds: float = 15,
+        failovers: int = 1,
         timed: bool = False,
     ) -> None:
         """Prepare a shop in this deployment; `open` creates it."""
@@ -61,12 +63,18 @@ class Harness:
         """The number of orders for scenarios that accept one; 0 for their default."""
         self.seconds = seconds
         """The duration of scenarios that accept one."""
+        self.failovers = failovers
+        """The number of failovers in scenarios that accept one."""
         self.seed = seed
         self.plant = plant
         self.timeline = Timeline()
         self.processes: dict[str, Process] = {}
         self.checks: list[tuple[str, bool]] = []
         """The scenario's own checks, as (description, passed)."""
+        self.notes: list[str] = []
+        """Measurements to print with the result."""
+        self.amend_final_state: Callable[[FinalState], FinalState] = lambda final: final
+        """Adds what only the scenario knows, before verification."""
         self.order_exempt: set[str] = set()
         """Ids exempt from the order check: dead under `continue`, then replayed."""
         self.check_consumer_order = False
@@ -128,6 +136,7 @@ class Harness:
             database_url=self.database_url,
             schema=self.env.schema,
             broker_url=self.env.broker_url,
+            on_sqlite=self.env.on_sqlite,
             number=number,
             seed=self.seed * 100 + number,
             plant=self.plant,
@@ -172,14 +181,19 @@ class Harness:
     # Waiting
 
     async def wait_until(
-        self, what: str, condition: Callable[[], bool], seconds: float = 30
+        self,
+        what: str,
+        condition: Callable[[], bool],
+        seconds: float = 30,
+        *,
+        interval: float = _POLL_INTERVAL,
     ) -> None:
         """Wait until the condition holds. Raises WaitTimeout on timeout."""
         deadline = time.monotonic() + min(seconds, MAX_WAIT)
         while not _holds(condition):
             if time.monotonic() > deadline:
                 raise WaitTimeout(what)
-            await asyncio.sleep(_POLL_INTERVAL)
+            await asyncio.sleep(interval)
 
     async def wait_ready(self, *processes: Process) -> None:
         """Wait until these processes (by default all) are ready or have exited."""

@@ -27,6 +27,8 @@ class Result:
     """The scenario's total duration."""
     checks: Sequence[tuple[str, bool]] = ()
     """The scenario's own checks, as (description, passed)."""
+    notes: Sequence[str] = ()
+    """The scenario's own measurements."""
     timeline: Timeline = field(default_factory=Timeline)
 
     @property
@@ -67,6 +69,7 @@ class Result:
             "effect_amounts": dict(verdict.effect_amounts),
             "seconds": round(self.seconds, 3),
             "checks": [{"what": what, "held": passed} for what, passed in self.checks],
+            "notes": list(self.notes),
         }
 
 

@@ -56,6 +56,8 @@ class Plan:
     """`embedded`, the name of a broker that the lab starts, or a broker URL."""
     messages: int = 0
     """How many orders `contending-writers` places; 0 for its default."""
+    failovers: int = 1
+    """How often each scenario with asynchronous replication fails over."""
 
     def selected(self) -> Sequence[Scenario]:
         """Return the scenarios to run, the storm excepted."""
@@ -209,8 +211,8 @@ class _Run:
                 root, location, dedicated=scenario.dedicated_database
             ) as deployment,
         ):
-            if scenario.without_consumers:
-                deployment.env.consumers = ()
+            deployment.env.consumers = () if scenario.without_consumers else scenario.consumers
+            deployment.env.on_sqlite = scenario.on_sqlite
             harness = Harness(
                 deployment,
                 self.fork_server,
@@ -219,6 +221,7 @@ class _Run:
                 customers=scenario.customers,
                 messages=self.plan.messages,
                 seconds=self.plan.seconds,
+                failovers=self.plan.failovers,
                 timed=scenario.timed,
             )
             recovery, verdict = await self._run_and_verify(scenario, harness)
@@ -230,6 +233,7 @@ class _Run:
             recovery_seconds=recovery,
             seconds=time.monotonic() - began,
             checks=harness.checks,
+            notes=harness.notes,
             timeline=harness.timeline,
         )
         self.progress(result)
@@ -249,7 +253,7 @@ class _Run:
             final = inspection.read(
                 harness.env, harness.order_exempt, consumer_order=harness.check_consumer_order
             )
-            return recovery, verification.verify(final)
+            return recovery, verification.verify(harness.amend_final_state(final))
         finally:
             await harness.close()
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from postroom.lab.harness import MAX_WAIT, Harness
+from postroom.lab.shop import CONSUMERS
 
 Needs = Literal["", "sqlite", "server", "own-server", "own-postgresql", "own-mysql", "own-mariadb"]
 
@@ -19,6 +20,9 @@ class Scenario:
     run: Callable[[Harness], Awaitable[None]]
     """Injects the fault. The runner handles recovery and verification afterwards."""
     customers: int = 10
+    consumers: tuple[str, ...] = CONSUMERS
+    on_sqlite: tuple[str, ...] = ()
+    """The databases that are SQLite files with any store."""
     plants: tuple[str, ...] = ()
     """The planted bugs that it must catch."""
     figures: tuple[str, ...] = ()

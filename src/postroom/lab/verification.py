@@ -56,6 +56,8 @@ class FinalState:
     """First arrivals at the broker. If set, order is checked here and not at the consumers."""
     order_exempt: Collection[str] = ()
     """Ids exempt from the order check: dead under `continue`, then replayed."""
+    unordered: Collection[str] = ()
+    """Consumers exempt from the order check: they kept running before a repair."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -178,6 +180,7 @@ def _out_of_order(final: FinalState, outcomes: _Outcomes) -> int:
     return sum(
         _inversions(final, effects, outcomes.dead(name) | outcomes.lost(name))
         for name, effects in final.effects.items()
+        if name not in final.unordered
     )
 
 

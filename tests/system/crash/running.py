@@ -15,6 +15,7 @@ import pytest
 from postroom.lab.brokers.base import CLUSTER, PARTITIONS
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import STORM, Plan
+from postroom.lab.scenarios import async_failover
 
 LONGEST = 1500
 """Seconds after which a lab run counts as hung."""
@@ -92,6 +93,8 @@ def scenarios_for_broker(broker: str) -> list[str]:
 def scenarios_for_store(store: str) -> list[str]:
     """Return the scenarios that fail that database server, or depend on its locks."""
     selected = Plan(seed=0, store=store).selected()
+    # These take long, so test_async_failover.py runs each on one server only.
+    selected = [scenario for scenario in selected if scenario not in async_failover.SCENARIOS]
     return [*_ON_EVERY_STORE, *(scenario.name for scenario in selected if scenario.needs)]
 
 

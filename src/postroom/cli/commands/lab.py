@@ -46,7 +46,10 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
     seconds: Annotated[
         float,
         typer.Option(
-            "--seconds", min=1, max=_MAX_SECONDS, help="Duration of the storm of random faults."
+            "--seconds",
+            min=1,
+            max=_MAX_SECONDS,
+            help="Duration of the storm of random faults, and the longest outage of --failovers.",
         ),
     ] = 15,
     seed: Annotated[
@@ -84,6 +87,12 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
             help="Number of orders in the scenario contending-writers.",
         ),
     ] = 0,
+    failovers: Annotated[
+        int,
+        typer.Option(
+            "--failovers", min=1, help="Number of failovers in each asynchronous failover scenario."
+        ),
+    ] = 1,
     plant: Annotated[
         str,
         typer.Option("--plant", metavar="BUG", help="Inject a known bug."),
@@ -123,6 +132,7 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
         store=store,
         broker=broker,
         messages=messages,
+        failovers=failovers,
     )
     lab_run.run_plan(plan, keep=keep, json=json, html=html)
 

@@ -104,6 +104,8 @@ class _Display:
         console.print(_table(report))
         console.print(Text(_LEGEND, style="dim"), soft_wrap=True)
         for result in report.scenarios:
+            for note in result.notes:
+                console.print(Text(f"{result.name}: {note}"), soft_wrap=True)
             for what in result.failed:
                 console.print(Text(f"{result.name}: check failed: {what}", style="red"))
         if report.plant:

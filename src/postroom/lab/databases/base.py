@@ -107,8 +107,8 @@ class Database(Protocol):
         """Provide a consumer's database access."""
         ...
 
-    def store(self, *, timeout: timedelta = ...) -> Store:
-        """Return Postroom's store for this database, not opened."""
+    def store(self, *, timeout: timedelta | None = ...) -> Store:
+        """Return Postroom's store for this database, not opened; None keeps its own timeouts."""
         ...
 
     def execute(self, sql: str, *values: object) -> int:

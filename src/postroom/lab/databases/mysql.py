@@ -148,8 +148,10 @@ class MysqlDatabase:
             return pymysql_handler_client(hosts)
         return asyncmy_handler_client(hosts)
 
-    def store(self, *, timeout: timedelta = TIMEOUT) -> MysqlStore:
+    def store(self, *, timeout: timedelta | None = TIMEOUT) -> MysqlStore:
         """Return Postroom's store for this database, not opened."""
+        if timeout is None:
+            return MysqlStore(self._url)
         return MysqlStore(self._url, timeouts=Timeouts(connect=timeout, statement=timeout))
 
     def execute(self, sql: str, *values: object) -> int:

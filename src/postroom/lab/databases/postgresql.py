@@ -77,8 +77,10 @@ class PostgresqlDatabase:
             return psycopg_handler_client(self._url, local)
         return AsyncpgHandlerClient.opened(self._url, local)
 
-    def store(self, *, timeout: timedelta = TIMEOUT) -> PostgresqlStore:
+    def store(self, *, timeout: timedelta | None = TIMEOUT) -> PostgresqlStore:
         """Return Postroom's store for this schema, not opened."""
+        if timeout is None:
+            return PostgresqlStore(self._url, schema=self.schema)
         return PostgresqlStore(
             self._url,
             schema=self.schema,

@@ -49,8 +49,10 @@ class SqliteDatabase:
         """Provide a consumer's database access."""
         yield SqliteHandlerClient(sqlite3_transactions(self.path, timeout=TIMEOUT.total_seconds()))
 
-    def store(self, *, timeout: timedelta = TIMEOUT) -> SqliteStore:
+    def store(self, *, timeout: timedelta | None = TIMEOUT) -> SqliteStore:
         """Return Postroom's store for this file, not opened."""
+        if timeout is None:
+            return SqliteStore(self.path)
         return SqliteStore(self.path, busy_timeout=timeout)
 
     def execute(self, sql: str, *values: object) -> int:

@@ -51,7 +51,7 @@ def server_of(harness: Harness, kind: type[_S]) -> _S:
     return found
 
 
-async def crash(harness: Harness, which: PostgresqlServer | None = None) -> None:
+async def crash(harness: Harness, which: DatabaseServer | None = None) -> None:
     """Kill all processes of a server (by default the shop's) with SIGKILL."""
     await run_shielded((which or server(harness)).kill)
     harness.server_kills += 1
@@ -100,10 +100,25 @@ async def down(harness: Harness, how: Callable[[Harness], Awaitable[None]]) -> A
 def _require_synchronous(url: str) -> None:
     run_sql(url, "ALTER SYSTEM SET synchronous_standby_names = '*'")
     run_sql(url, "SELECT pg_reload_conf()")
+    _wait_until("the standby replicates synchronously", url, _SYNCHRONOUS)
+
+
+def detach(standby: PostgresqlServer, primary: PostgresqlServer) -> None:
+    """End the replication, once `standby` has the commits so far."""
+    ((position,),) = run_sql(primary.url, "SELECT pg_current_wal_flush_lsn()::text")
+    has_replayed = f"SELECT pg_last_wal_replay_lsn() >= '{position}'"
+    _wait_until("the standby catches up", standby.url, has_replayed)
+    run_sql(standby.url, "ALTER SYSTEM SET primary_conninfo = ''")
+    run_sql(standby.url, "SELECT pg_reload_conf()")
+    has_no_receiver = "SELECT count(*) = 0 FROM pg_stat_wal_receiver"
+    _wait_until("the replication ends", standby.url, has_no_receiver)
+
+
+def _wait_until(what: str, url: str, condition: str) -> None:
     deadline = time.monotonic() + _TIMEOUT
-    while not run_sql(url, _SYNCHRONOUS)[0][0]:
+    while not run_sql(url, condition)[0][0]:
         if time.monotonic() > deadline:
-            raise WaitTimeout("the standby replicates synchronously")
+            raise WaitTimeout(what)
         time.sleep(_POLL_INTERVAL)
 
 

@@ -1,5 +1,6 @@
-"""The faults that take MySQL's own SQL: killed sessions, read-only mode and a switchover."""
+"""The faults that take MySQL's own SQL: killed sessions, read-only mode and replication."""
 
+import shutil
 from contextlib import suppress
 
 from postroom.lab.environment import Environment, run_sql
@@ -39,11 +40,18 @@ def set_read_only(server: MysqlServer, *, on: bool) -> None:
 
 def replicate(primary: MysqlServer, replica: MysqlServer) -> None:
     """Restart the idle `primary` and start a read-only copy; each replicates the other."""
+    start_replica(primary, replica)
+    _follow(primary, replica)
+
+
+def start_replica(primary: MysqlServer, replica: MysqlServer) -> None:
+    """Restart the idle `primary`, and start `replica` on a read-only copy that follows it."""
     primary.stop()
+    shutil.rmtree(replica.data, ignore_errors=True)
     replica.copy_data(primary)
-    for number, server in enumerate((primary, replica), 1):
+    for server in (primary, replica):
         server.settings |= {
-            "server-id": str(number),
+            "server-id": str(server.port),
             "log-bin": "binlog",
             "relay-log": "relay",
             "binlog-format": "ROW",
@@ -51,24 +59,38 @@ def replicate(primary: MysqlServer, replica: MysqlServer) -> None:
         server.start()
     set_read_only(replica, on=True)
     _follow(replica, primary)
-    _follow(primary, replica)
 
 
 def promote(replica: MysqlServer, primary: MysqlServer) -> None:
     """Let `replica` accept writes, once it has applied those of the read-only `primary`."""
-    mariadb = primary.flavour == MARIADB
-    status = "SHOW MASTER STATUS" if mariadb else "SHOW BINARY LOG STATUS"
-    ((file, position, *_),) = run_sql(primary.url, status)
-    wait = f"SELECT {'master' if mariadb else 'source'}_pos_wait(?, ?, ?)"
-    ((applied,),) = run_sql(replica.url, wait, file, position, _CATCH_UP_SECONDS)
-    if applied is None or applied < 0:
-        raise WaitTimeout("the replica catches up")
+    _catch_up(replica, primary)
     set_read_only(replica, on=False)
 
 
+def detach(replica: MysqlServer, primary: MysqlServer) -> None:
+    """End the replication, once `replica` has the commits so far."""
+    _catch_up(replica, primary)
+    run_sql(replica.url, "STOP REPLICA")
+    run_sql(replica.url, "RESET REPLICA ALL")
+
+
+def _catch_up(replica: MysqlServer, primary: MysqlServer) -> None:
+    wait = f"SELECT {'master' if primary.flavour == MARIADB else 'source'}_pos_wait(?, ?, ?)"
+    ((applied,),) = run_sql(replica.url, wait, *_log_position(primary), _CATCH_UP_SECONDS)
+    if applied is None or applied < 0:
+        raise WaitTimeout("the replica catches up")
+
+
+def _log_position(server: MysqlServer) -> tuple[str, int]:
+    status = "SHOW MASTER STATUS" if server.flavour == MARIADB else "SHOW BINARY LOG STATUS"
+    ((file, position, *_),) = run_sql(server.url, status)
+    return file, position
+
+
 def _follow(replica: MysqlServer, source: MysqlServer) -> None:
+    file, position = _log_position(source)
     login = {"HOST": "'127.0.0.1'", "PORT": source.port, "USER": "'admin'"}
-    login["PASSWORD"] = f"'{PASSWORD}'"
+    login |= {"PASSWORD": f"'{PASSWORD}'", "LOG_FILE": f"'{file}'", "LOG_POS": position}
     if source.flavour == MARIADB:
         change = "CHANGE MASTER TO " + ", ".join(f"MASTER_{k} = {v}" for k, v in login.items())
     else:

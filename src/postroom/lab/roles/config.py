@@ -1,6 +1,7 @@
 """The configuration passed to each child process of the lab."""
 
 import json
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Literal
@@ -23,6 +24,8 @@ class ProcessConfig:
     """Prefix of the schema names."""
     broker_url: str = ""
     """URL of the shop's broker; empty for the embedded broker."""
+    on_sqlite: Sequence[str] = ()
+    """The databases that are not on that server."""
     number: int = 0
     """Ordinal of the process among those of its role."""
     seed: int = 0
@@ -34,6 +37,8 @@ class ProcessConfig:
     """Seconds by which its wall clock is ahead."""
     longest_rejection: float = 0
     """If set, the option of `Health` in seconds; the process then logs when it is not live."""
+    default_settings: bool = False
+    """Whether a relay has the product's timing instead of the lab's shorter one."""
 
     # order services
     orders: int = 0
@@ -62,6 +67,8 @@ class ProcessConfig:
     """How many times a handler may start on a message without finishing before it is dead."""
     pause: float = 0
     """Seconds that the handler sleeps per message."""
+    park_gaps: bool = False
+    """Whether a service has `versions=ParkGaps()`."""
     api_port: int = 0
     """If set, the handler has no transaction and calls the API on this loopback port."""
 
@@ -71,7 +78,9 @@ class ProcessConfig:
     @property
     def env(self) -> Environment:
         """The locations of the shop's files and databases."""
-        return Environment(Path(self.root), self.database_url, self.schema, self.broker_url)
+        return Environment(
+            Path(self.root), self.database_url, self.schema, self.broker_url, self.on_sqlite
+        )
 
     def replace(self, **changes: Any) -> "ProcessConfig":
         """Return a copy with some fields changed."""

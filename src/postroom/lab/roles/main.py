@@ -13,7 +13,7 @@ from postroom.lab.faults import planted_bugs, wrong_clock
 from postroom.lab.faults.faulty_broker import FaultyBroker
 from postroom.lab.faults.kill_points import WRITE_LOCKED, Trigger, TriggeringSqliteStore
 from postroom.lab.journal import Journal
-from postroom.lab.roles import autocommit, consumers
+from postroom.lab.roles import autocommit, consumers, services
 from postroom.lab.roles.config import ProcessConfig
 from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on_sigterm
 from postroom.lab.roles.naive import naive_consumer, naive_orders
@@ -49,7 +49,7 @@ async def _run_relay(config: ProcessConfig, journal: Journal, trigger: Trigger) 
         store,
         planted_bugs.relay_broker(config, FaultyBroker(broker, config.env.faults)),
         routes=Routes([Route(retry=_retries(config), on_dead=config.on_dead)]),
-        options=_relay_options(config),
+        options=None if config.default_settings else _relay_options(config),
         observers=(journal.observe, trigger.observe),
     )
     journal.write("ready")
@@ -61,6 +61,8 @@ async def _run_relay(config: ProcessConfig, journal: Journal, trigger: Trigger) 
 
 
 def _relay_store(config: ProcessConfig, trigger: Trigger) -> Store:
+    if config.default_settings:
+        return config.env.shop.store(timeout=None)
     if config.point is not None and config.point.event == WRITE_LOCKED:
         return TriggeringSqliteStore(config.env.file("shop"), trigger)
     return planted_bugs.relay_store(config)
@@ -123,6 +125,8 @@ ROLES: Mapping[str, Callable[[ProcessConfig, Journal, Trigger], None]] = {
     "autocommit": _autocommit,
     "relay": _relay,
     "consumer": consumers.run,
+    "service": services.run_service,
+    "ledger": services.run_ledger,
     "locker": _locker,
     "naive-orders": _naive_orders,
     "naive-consumer": _naive_consumer,

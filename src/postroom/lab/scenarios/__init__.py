@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios import (
+    async_failover,
     broker_servers,
     brokers,
     calls,
@@ -49,4 +50,5 @@ SCENARIOS: Sequence[Scenario] = (
     *passwords.SCENARIOS,
     *database_servers.SCENARIOS,
     *failover.SCENARIOS,
+    *async_failover.SCENARIOS,
 )

@@ -26,7 +26,7 @@ _S = TypeVar("_S", PostgresqlServer, MysqlServer)
 async def failover(harness: Harness) -> None:
     """Fail over between two servers and back; the clients' URL lists both hosts."""
     first = database_outages.server_of(harness, PostgresqlServer)
-    second = _second_server(
+    second = second_server(
         harness, PID_FILE, lambda home: PostgresqlServer(first.binaries, home=home)
     )
     hosts = f"127.0.0.1:{first.port},127.0.0.1:{second.port}"
@@ -54,7 +54,7 @@ async def failover(harness: Harness) -> None:
 async def switchover(harness: Harness) -> None:
     """Switch between two servers and back; the old primary keeps its connections, read-only."""
     first = database_outages.server_of(harness, MysqlServer)
-    second = _second_server(
+    second = second_server(
         harness, process.PID_FILE, lambda home: MysqlServer(first.program, home=home)
     )
     await run_shielded(partial(mysql_outages.replicate, first, second))
@@ -83,7 +83,7 @@ def _both_hosts(first: MysqlServer, second: MysqlServer) -> str:
     return first.application_url.replace(port, f"{port},127.0.0.1:{second.port}")
 
 
-def _second_server(harness: Harness, pid_file: str, create: Callable[[Path], _S]) -> _S:
+def second_server(harness: Harness, pid_file: str, create: Callable[[Path], _S]) -> _S:
     """Return a second server, not started; it is removed after verification."""
     home = new_home("standby")
     harness.deployment.manifest.add_server(home, pid_file)

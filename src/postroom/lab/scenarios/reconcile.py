@@ -67,7 +67,7 @@ async def nothing_missing(harness: Harness) -> None:
     harness.start("orders", per_second=20, flaky=0.1)
     runs = []
     # They overlap, because each may watch a backlog for many seconds.
-    async with _operations(harness) as operations, task_group() as group:
+    async with shop_operations(harness) as operations, task_group() as group:
         for _ in range(_RUNS):
             await harness.wait_for_orders(30)
             runs.append(group.create_task(operations.reconcile()))
@@ -98,7 +98,7 @@ async def _handle_orders(harness: Harness) -> Sequence[str]:
 
 async def _repair(harness: Harness, lost: Sequence[str], consumers: Sequence[str]) -> None:
     expected = [(consumer, message_id) for consumer in consumers for message_id in lost]
-    async with _operations(harness) as operations:
+    async with shop_operations(harness) as operations:
         report = await operations.reconcile()
         listed = [(message.consumer, message.id) for message in report.messages()]
         in_flight = sum(balance.in_flight for balance in report.consumers)
@@ -120,7 +120,8 @@ async def _repair(harness: Harness, lost: Sequence[str], consumers: Sequence[str
 
 
 @asynccontextmanager
-async def _operations(harness: Harness) -> AsyncIterator[Operations]:
+async def shop_operations(harness: Harness) -> AsyncIterator[Operations]:
+    """Yield the operations of the shop, with all its consumers."""
     env = harness.env
     settings = Settings(routes=tuple(shop.routes(env.broker.topic)))
     store, broker = env.shop.store(timeout=_TIMEOUT), env.broker.client()

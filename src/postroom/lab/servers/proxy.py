@@ -91,6 +91,10 @@ class Proxy:
         """Forward new connections again, and reset the open ones, which may have lost data."""
         self._call(self._restore)
 
+    def redirect(self, port: int) -> None:
+        """Lead new connections to another port; open ones stay, as after a change in DNS."""
+        self._target = (self._target[0], port)
+
     def slow(self, seconds: float) -> None:
         """Delay every chunk by `seconds`."""
         self._delay = seconds

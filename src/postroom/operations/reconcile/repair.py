@@ -32,7 +32,7 @@ _BATCH = 100
 _FOLLOW_UPS = Notice(
     code="follow_ups",
     message="if a consumer's database was restored, its handlers put their messages a second time, "
-    "with new ids; see docs/guides/restore.md",
+    "with new ids unless it sets derive_ids; see docs/guides/restore.md",
     level="note",
 )
 
@@ -137,5 +137,6 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
                 f"{counted(late, 'missing message')}, so {effect}"
             )
             sources.warnings.append(Notice(code="out_of_order", message=text))
-    sources.warnings += [_FOLLOW_UPS] if missing else []
+    if any(consumer.name in missing and not consumer.derive_ids for consumer in sources.consumers):
+        sources.warnings.append(_FOLLOW_UPS)
     return RepairPlan(sources, missing, sum(map(len, missing.values())))
