@@ -67,6 +67,7 @@ class ProcessConfig:
     """How many times a handler may start on a message without finishing before it is dead."""
     pause: float = 0
     """Seconds that the handler sleeps per message."""
+    on_failover: Literal["continue", "pause"] = "continue"
     park_gaps: bool = False
     """Whether a service has `versions=ParkGaps()`."""
     api_port: int = 0

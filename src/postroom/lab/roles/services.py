@@ -73,6 +73,7 @@ async def _run_service(config: ProcessConfig, journal: Journal) -> None:
             mode=config.mode,
             versions=ParkGaps() if config.park_gaps else None,
             derive_ids=True,
+            on_failover=config.on_failover,
             routes=shop.routes(config.env.broker.topic),
             observers=(journal.observe,),
         )

@@ -1,6 +1,6 @@
 """Promote a standby that lacks the last commits, repair, and check two services in a row.
 
-Each consumer mode runs twice. One consumer is stopped from the failure until after the repair, and
+Each consumer mode runs twice. One consumer pauses itself until after the repair, and
 must keep the order. The other keeps running, and shows the recovery time.
 """
 
@@ -27,10 +27,10 @@ from postroom.lab.servers import postgresql, process
 from postroom.lab.servers.mysql import MysqlServer
 from postroom.lab.verification import FinalState, verify
 
-_STOPPED: Mapping[str, Mode] = {"stock": "direct", "billing": "store-first", "loyalty": "broker"}
+_PAUSING: Mapping[str, Mode] = {"stock": "direct", "billing": "store-first", "loyalty": "broker"}
 _RUNNING: Mapping[str, Mode] = {"shipping": "direct", "tax": "store-first", "mail": "broker"}
 """Not billing: the reconnect delay of its psycopg pool would count as recovery time."""
-_MODES = {**_STOPPED, **_RUNNING}
+_MODES = {**_PAUSING, **_RUNNING}
 _BY_VERSION = "history"
 """A consumer that keeps running, and keeps the order with `ParkGaps`."""
 _ORDERS_PER_SECOND = 20
@@ -76,8 +76,14 @@ class _Failovers:
         harness = self._harness
         harness.start("relay", default_settings=True)
         for name in self._env.consumers:
-            options = {"mode": _MODES.get(name, "direct"), "park_gaps": name == _BY_VERSION}
-            harness.start("service", f"{name}-1", consumer=name, **options)
+            harness.start(
+                "service",
+                f"{name}-1",
+                consumer=name,
+                mode=_MODES.get(name, "direct"),
+                park_gaps=name == _BY_VERSION,
+                on_failover="pause" if name in _PAUSING else "continue",
+            )
             harness.start("ledger", ledger_of(name), consumer=name)
         await harness.wait_ready()
 
@@ -93,7 +99,6 @@ class _Failovers:
 
     async def _fail_over(self, downtime: float) -> None:
         harness, old_primary = self._harness, self._servers.primary
-        stopped = [harness.processes[f"{name}-1"] for name in _STOPPED]
         self._place_order_per_customer()
         await self._wait_for_ledgers()
         tail = await self._commit_unreplicated_effects()
@@ -104,7 +109,6 @@ class _Failovers:
         )
         if not self._old_primary_stays:
             await database_outages.crash(harness, old_primary)
-        await harness.stop(*stopped)
         await asyncio.sleep(0 if self._old_primary_stays else downtime)
         await self._servers.promote()
         if self._old_primary_stays:
@@ -116,20 +120,7 @@ class _Failovers:
         await harness.wait_exited(writer)
         self._check_loss(tail)
         await self._repair()
-        self._place_order_per_customer()  # these must not overtake the repaired ones
-        await self._restart(stopped)
-
-    async def _restart(self, consumers: Sequence[Process]) -> None:
-        """Start the stopped consumers, and wait until everything has taken effect."""
-        # In `broker` mode, deliveries do not wait for repaired messages.
-        switched = [consumer for consumer in consumers if consumer.config.mode == "broker"]
-        for consumer in consumers:
-            consumer.start(mode="direct" if consumer in switched else consumer.config.mode)
         await self._wait_for_ledgers()
-        await self._harness.stop(*switched)
-        for consumer in switched:
-            consumer.start(mode="broker")
-        await self._harness.wait_ready(*switched)
 
     async def _commit_unreplicated_effects(self) -> Mapping[str, set[tuple[str, float]]]:
         """Detach the standby during a backlog, so that it has orders without their effects."""
@@ -188,6 +179,10 @@ class _Failovers:
         async with shop_operations(self._harness) as operations:
             report = await operations.reconcile(include_in_flight=True)
             await operations.repair(report).apply(actor="lab")
+            self._place_order_per_customer()  # these must not overtake the repaired ones
+            for name in _PAUSING:
+                result = await operations.resume(name, actor="lab")
+                self._harness.check(f"{name} had paused itself", result.changed)
 
     async def _wait_for_ledgers(self) -> None:
         """Wait until the orders so far have taken effect in both services."""
