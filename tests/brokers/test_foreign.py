@@ -24,7 +24,7 @@ from postroom.brokers.rabbitmq import RabbitmqBroker, frames
 from postroom.brokers.redis import RedisBroker
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
-from postroom.consumer.identity import fit_to_row
+from postroom.consumer.receiving.identity import fit_to_row
 from postroom.events import Event
 from postroom.ids import Ids
 from postroom.stores.sqlite import SqliteStore

@@ -124,7 +124,7 @@ def test_a_key_on_two_kafka_topics_is_reported(shop, server):
     ],
 )
 def test_one_topic_per_aggregate_is_not_reported(keys, topics, warns):
-    from postroom.consumer.checks import split_keys  # noqa: PLC0415
+    from postroom.consumer.receiving.checks import split_keys  # noqa: PLC0415
 
     routes = [Route(name=n, types=(n,), topic=t) for n, t in zip("ab", topics, strict=True)]
     consumer = Consumer("billing", begin=print, store=Postroom().store, routes=Routes(routes))

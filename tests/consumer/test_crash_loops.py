@@ -11,8 +11,8 @@ from typing import Any, cast
 import pytest
 
 from postroom.connections import run
-from postroom.consumer import turns
-from postroom.consumer.crash_loops import CrashLoopGuard
+from postroom.consumer.attempts import turns
+from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.result import AttemptOutcome, Failed, Result
 from postroom.statement import Statement
 from postroom.stores.sqlite import SqliteStore

@@ -10,7 +10,7 @@ from datetime import timedelta
 from postroom import Desk, Query, State, events, ids
 from postroom.broker import Delivery
 from postroom.connections import run
-from postroom.consumer.identity import IdResolver
+from postroom.consumer.receiving.identity import IdResolver
 from postroom.errors import BrokerUnavailable, Undecodable
 from postroom.message import Message
 from tests.consumer.conftest import Billing, OrderPlaced, _message

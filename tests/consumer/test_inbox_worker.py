@@ -10,7 +10,8 @@ import pytest
 
 from postroom import events
 from postroom.connections import run
-from postroom.consumer import Consumer, inbox_worker
+from postroom.consumer import Consumer
+from postroom.consumer.stored import worker as inbox_worker
 from postroom.errors import StoreUnavailable
 from postroom.lane import lane_of
 from postroom.store import Addressed, inbox_route
@@ -96,7 +97,7 @@ class Gate:
 @pytest.mark.soak_cases("fresh")
 @pytest.mark.parametrize("history", ["fresh", "crashed", "redelivered"])
 async def test_a_new_process_fills_every_slot(billing, history, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.turns._MAX_HOLD", 3600)
+    monkeypatch.setattr("postroom.consumer.attempts.turns._MAX_HOLD", 3600)
     gate = Gate(billing)
     if history == "redelivered":
         (first, *_) = await billing.publish(*orders(24, keys=24))
@@ -322,8 +323,8 @@ async def test_a_batch_handler_gets_stored_messages_together_and_retries_alone(b
 
 @pytest.mark.parametrize("batch", [1, 10])
 async def test_a_row_that_the_previous_owner_has_locked_frees_its_slot(billing, batch, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.locks._LOCK_TIMEOUT", 0.3)
-    monkeypatch.setattr("postroom.consumer.locks._MIN_DELAY", 0.05)
+    monkeypatch.setattr("postroom.consumer.transactions.locks._LOCK_TIMEOUT", 0.3)
+    monkeypatch.setattr("postroom.consumer.transactions.locks._MIN_DELAY", 0.05)
     ids = store(billing, orders(6, keys=2))
 
     with billing.place.watcher.transaction(force_rollback=True):

@@ -14,8 +14,8 @@ from postroom import Consumer, events
 from postroom.connections import mysql_transactions, run, run_async
 from postroom.connections.at_once import at_once
 from postroom.consumer import ParkGaps
-from postroom.consumer.checks import uses_other_database
-from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.transactions.checks import uses_other_database
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import HandlerTimeout, StoreUnavailable
 from postroom.statement import Statement
 from tests.connections.mysql import lose_deadlock, mysql_place, on_servers, result

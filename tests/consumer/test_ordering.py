@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from postroom.broker import Delivery
 from postroom.brokers.memory import MemoryBroker
-from postroom.consumer.identity import IdentifiedDelivery
-from postroom.consumer.ordering import KeyScheduler
+from postroom.consumer.receiving.identity import IdentifiedDelivery
+from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.message import Message
 
 KEYS = [None, "", "a", "b"]

@@ -98,7 +98,7 @@ async def check_frozen_peer(billing, peer, mode, batch):
 async def test_locked_first_deliveries_do_not_take_every_slot(
     server, kind, concurrency, monkeypatch
 ):
-    monkeypatch.setattr("postroom.consumer.locks._LOCK_TIMEOUT", 0.3)
+    monkeypatch.setattr("postroom.consumer.transactions.locks._LOCK_TIMEOUT", 0.3)
     async with postgresql_billing(kind, server) as billing:
         with psycopg.connect(server.url) as peer:
             locked = await billing.publish(*(OrderPlaced(f"k{n}", 1) for n in range(concurrency)))
@@ -148,7 +148,7 @@ async def test_a_frozen_peer_delays_only_its_keys_on_mysql(server, kind, mode, b
 
 @pytest.mark.parametrize("server", SERVERS)
 async def test_a_write_that_does_not_return_makes_the_process_not_ready(server, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.locks._STALLED", 0.3)
+    monkeypatch.setattr("postroom.consumer.transactions.locks._STALLED", 0.3)
     async with postgresql_billing("psycopg", server) as billing:
         (message,) = await billing.publish(OrderPlaced("ann", 1))
         async with running(billing, mode="store-first") as health:

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom.consumer.read_ahead import ReadAhead, Row
+from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.outcome import Dead, Retry, Sent

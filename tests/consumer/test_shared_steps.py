@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 
 from postroom import Query
-from postroom.consumer.deduplication import Deduplicator
+from postroom.consumer.attempts.deduplication import Deduplicator
 from postroom.consumer.handlers import Handlers
-from postroom.consumer.shared_steps import SharedStep
+from postroom.consumer.transactions.shared_steps import SharedStep
 from tests.consumer.conftest import OrderPlaced, billing_on
 from tests.consumer.test_inbox_worker import orders
 from tests.consumer.test_without_inbox import billing  # noqa: F401 - a fixture
@@ -54,7 +54,7 @@ async def test_each_call_is_made_and_recorded_once(billing, monkeypatch, obstacl
 
 
 async def test_a_store_without_groups_records_each_call(tmp_path, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.calls.CallGroups", type(None))
+    monkeypatch.setattr("postroom.consumer.attempts.calls.CallGroups", type(None))
     ids = []
     async with asynccontextmanager(billing_on)("sqlite3", tmp_path / "billing.db") as database:
         consumer = replace(database.consumer(mode="store-first"), handlers=Handlers())

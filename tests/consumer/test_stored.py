@@ -10,10 +10,10 @@ import pytest
 
 from postroom import events
 from postroom._internal.observers import Observers
-from postroom.consumer.ack import Acknowledger
-from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.delivery import StoreFirstWriter
-from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.attempts.active import ActiveTasks
+from postroom.consumer.receiving.ack import Acknowledger
+from postroom.consumer.receiving.delivery import StoreFirstWriter
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, State
 from postroom.retry import Backoff, RetryPolicy

@@ -203,7 +203,7 @@ async def test_a_key_goes_on_when_patience_is_over(
 
 
 async def test_a_gap_is_skipped_when_the_stored_versions_fill_whole_pages(simple, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.gaps._PAGE", 1)
+    monkeypatch.setattr("postroom.consumer.stored.gaps._PAGE", 1)
     brief = ParkGaps(patience=timedelta(milliseconds=50))
     await simple.publish(*versions("ann", (1, 3)))
 

@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.consumer.identity import fit_to_row
+from postroom.consumer.receiving.identity import fit_to_row
 from postroom.message import Message
 
 LONG = st.builds("{}{}".format, st.sampled_from(["k" * 700, "\0" * 90]), st.text(max_size=2))

@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import product
 from unittest.mock import patch
 
-from postroom.consumer.deduplication import Deduplicator
+from postroom.consumer.attempts.deduplication import Deduplicator
 from tests.sweep.history import Step
 from tests.sweep.regressions import consumer, play, put
 from tests.sweep.run import run_repeatably

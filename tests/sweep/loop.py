@@ -194,9 +194,11 @@ def virtual_time(clock, seed):
     ]
     with ExitStack() as stack:
         enter = stack.enter_context
-        enter(patch("postroom.consumer.threads.ThreadPool._submit", _submit_to_greenlet))
-        enter(patch("postroom.consumer.ordering.Job.__hash__", lambda job: hash(job.task)))
-        if turns := sys.modules.get("postroom.consumer.turns"):  # 0.3.0 has no such module
+        enter(
+            patch("postroom.consumer.transactions.threads.ThreadPool._submit", _submit_to_greenlet)
+        )
+        enter(patch("postroom.consumer.attempts.active.Job.__hash__", lambda job: hash(job.task)))
+        if turns := sys.modules.get("postroom.consumer.attempts.turns"):  # 0.3.0 has no such module
             enter(patch.multiple(turns, _process=process.get, _by_process={}))
         seeded_os = SimpleNamespace(urandom=random.randbytes)
         enter(patch.object(sys.modules["postroom.message"], "os", seeded_os))

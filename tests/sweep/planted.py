@@ -39,27 +39,27 @@ BUGS = {
         "relay/plan.py", "if entry.behind or (", "if (", "reordered", seed=5
     ),
     "delivery-passes-a-stored-message": Bug(
-        "consumer/deduplication.py",
+        "consumer/attempts/deduplication.py",
         "key = None if is_head else message.key",
         "key = None",
         "lost",
         seed=143,
     ),
     "no-inbox-row": Bug(
-        "consumer/deduplication.py",
+        "consumer/attempts/deduplication.py",
         "if self._options.handlers.uses_inbox(message):",
         "if False:",
         "repeated",
         seed=12,
     ),
     "acknowledge-in-an-outage": Bug(
-        "consumer/ack.py", "delivery.release()", "delivery.ack()", "lost", seed=12
+        "consumer/receiving/ack.py", "delivery.release()", "delivery.ack()", "lost", seed=12
     ),
     "no-suspects-after-a-takeover": Bug(
-        "consumer/takeovers.py", "seq <= takeover.last_seq", "False", "stuck", seed=5
+        "consumer/stored/takeovers.py", "seq <= takeover.last_seq", "False", "stuck", seed=5
     ),
     "no-check-before-the-handler": Bug(
-        "consumer/admission.py",
+        "consumer/attempts/admission.py",
         "if not self.is_open():",
         "if False:",
         "started in a pause",

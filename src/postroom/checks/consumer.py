@@ -16,17 +16,16 @@ from postroom.checks.finding import Finding, from_driver
 from postroom.checks.store import old_dead
 from postroom.connections.outages import disk_full, outage
 from postroom.consumer import Consumer
-from postroom.consumer.checks import (
+from postroom.consumer.failures import reason_without_sql
+from postroom.consumer.receiving.checks import split_keys, split_keys_in_outbox
+from postroom.consumer.transactions.checks import (
     MISMATCH,
     MISMATCH_FIX,
     has_recent_activity,
-    split_keys,
-    split_keys_in_outbox,
     uses_other_database,
 )
-from postroom.consumer.commit_check import CommitCheck
-from postroom.consumer.executor import executor_for
-from postroom.consumer.failures import reason_without_sql
+from postroom.consumer.transactions.commit_check import CommitCheck
+from postroom.consumer.transactions.executor import executor_for
 from postroom.diagnostics import SubscriptionChecker
 from postroom.errors import (
     NoTransaction,

@@ -1,8 +1,8 @@
 """Consumers: receive messages, handle each in a transaction, and acknowledge it.
 
-A delivery passes through `subscription`, `identity`, `ordering`, `delivery`, `attempt` and
-`deduplication`, whose transaction `executor` runs, and ends in `ack`. A stored message comes from
-`backlog` and joins that path at `attempt`. `calls` runs the handlers without a transaction.
+A message comes from a broker through `receiving`, or from the database through `stored`. Both pass
+it to `attempts`, which runs its handler in one of `transactions`. The modules beside these four
+packages define what users declare.
 """
 
 from postroom.consumer.consumer import Consumer

@@ -8,19 +8,19 @@ from postroom import events
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.broker import Delivery, Subscriber
-from postroom.consumer.ack import Acknowledger
-from postroom.consumer.admission import Admission
-from postroom.consumer.attempt import AttemptRunner
-from postroom.consumer.backlog import Backlog, wait_for_stored_messages
-from postroom.consumer.catch_up import CatchUp
-from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.delivery import DeliveryProcessor
+from postroom.consumer.attempts.active import ActiveTasks
+from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.attempt import AttemptRunner
 from postroom.consumer.failures import reason_of
-from postroom.consumer.identity import IdResolver
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.receiving.ack import Acknowledger
+from postroom.consumer.receiving.catch_up import CatchUp
+from postroom.consumer.receiving.delivery import DeliveryProcessor
+from postroom.consumer.receiving.identity import IdResolver
+from postroom.consumer.receiving.subscription import Subscription
 from postroom.consumer.result import Result
-from postroom.consumer.subscription import Subscription
+from postroom.consumer.stored.messages import Backlog, wait_for_stored_messages
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.versions import VersionTracker
 from postroom.tracing import tracer
 

@@ -14,8 +14,8 @@ from postroom.broker import Delivery
 from postroom.codecs import encode
 from postroom.connections.at_once import at_once
 from postroom.consumer import Consumer, IgnoreStale, ParkGaps, Result
-from postroom.consumer.executor import _Executor
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.transactions.executor import _Executor
 from postroom.errors import NoTransaction, SettingsError
 from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed, Warned
 from postroom.message import Message

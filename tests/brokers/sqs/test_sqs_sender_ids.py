@@ -11,7 +11,7 @@ import pytest
 from postroom import Consumer, Message, events, ids
 from postroom.connections import sqlite3_transactions
 from postroom.connections.transaction import join
-from postroom.consumer.identity import IdResolver
+from postroom.consumer.receiving.identity import IdResolver
 from postroom.message import State
 from postroom.outcome import Dead
 from postroom.store import Kept, Query

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Literal
 
 from postroom.broker import QueueStatus
-from postroom.consumer.backlog import STILL_RUNNING
+from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.message import Entry, State
 from postroom.operations.changes.model import Action, Outcome
 from postroom.operations.changes.refs import Pin, make_ref

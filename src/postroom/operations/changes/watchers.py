@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from postroom.consumer.backlog import STILL_RUNNING
+from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.changes.refs import MessageRef, make_ref

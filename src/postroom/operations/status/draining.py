@@ -7,7 +7,7 @@ from dataclasses import replace
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
-from postroom.consumer.backlog import STILL_RUNNING
+from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
 from postroom.message import State
 from postroom.operations.selection import ALL, pauses_of

@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary, finalize
 
-from postroom.consumer.calls import CallRunner
+from postroom.consumer.attempts.calls import CallRunner
 from postroom.statement import Statement
 from postroom.testing.effects.recorder import (
     Scope,
@@ -133,7 +133,7 @@ def _patch_handlers(undo: ExitStack) -> None:
         with running(*args), scoped(Scope(is_durable=True)):
             yield
 
-    surround(undo, "postroom.consumer.deduplication:Deduplicator._call", with_transaction)
+    surround(undo, "postroom.consumer.attempts.deduplication:Deduplicator._call", with_transaction)
     undo.enter_context(patch.object(CallRunner, "_running", without_transaction))
 
 

@@ -2,28 +2,17 @@
 
 from collections import defaultdict
 from collections.abc import Iterator
-from datetime import timedelta
 from itertools import combinations
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.broker import Subscriber
-from postroom.connections import outage
-from postroom.connections.outages import caused_by_server
-from postroom.consumer.executor import (
-    HandlerExecutor,
-    HandlerTransaction,
-    executor_for,
-    run_and_roll_back,
-)
-from postroom.consumer.failures import inbox_error, reason_of, warning
+from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.diagnostics import Problem, SubscriptionChecker
-from postroom.errors import StoreUnavailable
 from postroom.message import Message
 from postroom.route import Routes
-from postroom.statement import Statement
-from postroom.store import Local, Located, Query, SnapshotCheck, Store, driver_of
+from postroom.store import Query, Store
 
 _SAMPLE = 200
 _ONE_TOPIC_FIX = (
@@ -116,71 +105,3 @@ def _out_of_order(what: str, topics: set[str]) -> Problem:
 
 def _orders_across_topics(broker: object) -> bool:
     return getattr(getattr(broker, "features", None), "ordered_across_topics", True)
-
-
-async def stale_reads(options: ConsumerOptions, executor: HandlerExecutor) -> Problem | None:
-    """Return a problem if a handler that locks a row may read data from before the lock."""
-    if not isinstance(options.store, SnapshotCheck):
-        return None
-    batched = options.batch > 1
-    check = options.store.early_snapshot(batched=batched)
-    try:
-        if not await run_and_roll_back(executor, lambda tx: tx.joined.run(check)):
-            return None
-    except Exception:  # a proxy may not support the check
-        return None
-    cause = "a batch shares one snapshot" if batched else "`begin` uses a table before the handler"
-    return Problem(
-        problem=f"at REPEATABLE READ, a query after SELECT ... FOR UPDATE can miss what the lock's "
-        f"previous holder committed, because {cause}",
-        fix='set the connections to READ COMMITTED, as with isolation_level="READ COMMITTED" in '
-        "SQLAlchemy",
-    )
-
-
-MISMATCH = "it commits to a different database than its store, so failed messages are never retried"
-MISMATCH_FIX = "point the consumer's `begin` and `store` at the same database"
-
-
-async def has_recent_activity(store: Store, consumer: str, *, within: timedelta) -> bool:
-    """Return whether this database shows that the consumer handled a message recently.
-
-    Older rows prove nothing, because the consumer may have moved to another database.
-    """
-    since = await store.now() - within
-    known = await store.inboxes(window=within)
-    return any(one.consumer == consumer and one.last_at >= since for one in known)
-
-
-async def location_query(store: object) -> Statement | None:
-    """Return a statement that affects a row only in the store's database, if it has one."""
-    if isinstance(store, Local):
-        return store.here()
-    return await store.located() if isinstance(store, Located) else None
-
-
-async def uses_other_database(options: ConsumerOptions) -> bool:
-    """Return whether the consumer's transactions certainly use another database than its store.
-
-    The store must be open. If no transaction can be started, raises StoreUnavailable for an outage,
-    and otherwise SettingsError or SchemaMismatch.
-    """
-    store = options.store
-    if (here := await location_query(store)) is None:
-        return False
-    executor = executor_for(options)
-
-    async def work(transaction: HandlerTransaction) -> int:
-        await transaction.joined.require(driver_of(store))
-        return await transaction.joined.run(here)
-
-    try:
-        return await executor.run(work) == 0
-    except Exception as error:
-        if (reason := outage(error)) is not None:
-            raise StoreUnavailable(reason) from error
-        if caused_by_server(error):
-            raise StoreUnavailable(reason_of(error)) from error
-        raise inbox_error(options.name, error) from error
-    finally:
-        executor.close()

@@ -15,15 +15,15 @@ from postroom import events
 from postroom._internal.load import LOAD_AWARE_DRIVERS
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import task_group
-from postroom.consumer.attempt import AttemptRunner
-from postroom.consumer.catch_up import CatchUp
-from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.gaps import GapScheduler
-from postroom.consumer.inbox_worker import InboxWorker
+from postroom.consumer.attempts.active import ActiveTasks
+from postroom.consumer.attempts.attempt import AttemptRunner
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.pause import ConsumerPause
-from postroom.consumer.stored_attempts import StoredAttempts
+from postroom.consumer.receiving.catch_up import CatchUp
+from postroom.consumer.stored.attempts import StoredAttempts
+from postroom.consumer.stored.gaps import GapScheduler
+from postroom.consumer.stored.worker import InboxWorker
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.versions import (
     VersionTracker,
 )

@@ -1,39 +1,31 @@
 """Keep a subscription alive through outages of the broker and of the consumer's database."""
 
 import asyncio
-import time
-from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
-from functools import partial
 
 from postroom import events
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, unless_stopped
-from postroom.broker import Delivery, GroupPreparer, Subscriber
-from postroom.consumer.ack import Acknowledger
-from postroom.consumer.catch_up import CatchUp
-from postroom.consumer.checks import SubscriptionChecks
-from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.delivery import DeliveryProcessor, StoreFirstWriter, stored_event, stored_row
-from postroom.consumer.failures import warning
-from postroom.consumer.former_ids import known_by_former_id
-from postroom.consumer.identity import IdResolver
+from postroom.broker import GroupPreparer, Subscriber
+from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.ordering import ActiveTasks, Job, KeyScheduler, slot_of
 from postroom.consumer.pause import ConsumerPause
+from postroom.consumer.receiving.ack import Acknowledger
+from postroom.consumer.receiving.catch_up import CatchUp
+from postroom.consumer.receiving.checks import SubscriptionChecks
+from postroom.consumer.receiving.delivery import (
+    DeliveryProcessor,
+    StoreFirstWriter,
+)
+from postroom.consumer.receiving.identity import IdResolver
+from postroom.consumer.receiving.ordering import KeyScheduler
+from postroom.consumer.receiving.stalls import StallMonitor
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import BrokerUnavailable, StoreError, StoreUnavailable
 from postroom.message import State
-from postroom.store import Query, Store, driver_of, inbox_route
+from postroom.store import Query, Store, inbox_route
 
-_GROWTH = 4
-_MAX_PREFETCH = 4096
-_MAX_BYTES = 64 * 2**20
-_SHRINK_AFTER = 60.0
-"""Seconds without a stall after which the window returns to its normal size."""
-_NEXT_CHECK = 0.005
-"""Seconds until the next check after messages were moved; doubles while there are none."""
-_FIX = "set `timeout` on the handler if it can hang"
 _BY_OPERATOR = "an operator paused the consumer"
 
 
@@ -273,108 +265,3 @@ class Subscription:
             error, failures = reason, failures + 1
             longest = self._options.lease / 3  # a working consumer renews that often anyway
         return failures
-
-
-class StallMonitor:
-    """Keeps other keys moving while messages queue up behind a slow or hung handler.
-
-    Those messages are unacknowledged, so in the end they fill the prefetch window and nothing else
-    arrives. The mode `direct` moves them to the inbox. The mode `broker` stores nothing, so it
-    subscribes again with a larger window.
-    """
-
-    def __init__(
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        acks: Acknowledger,
-        active: ActiveTasks,
-    ) -> None:
-        self._options = options
-        self._database = database
-        self._acks = acks
-        self._active = active
-        self._normal = options.prefetch or options.concurrency * max(8, options.batch * 2)
-        self.prefetch = self._normal
-        """The window of the next subscription."""
-        self._last_stall = 0.0
-        self._reported: set[Job] = set()
-
-    async def watch(self, work: KeyScheduler) -> None:
-        """Watch the deliveries of one subscription until cancelled."""
-        threshold = self._options.stalled_after
-        delay = threshold / 4
-        while True:
-            await asyncio.sleep(delay)
-            delay = min(delay * 2, threshold / 4)
-            now = time.monotonic()
-            stalled = {
-                job for job in self._active.jobs if job.postponed or now - job.started > threshold
-            }
-            self._reported &= stalled
-            if stalled:
-                self._last_stall = now
-                if await self._relieve(work, stalled):
-                    delay = _NEXT_CHECK
-            elif self.prefetch > self._normal and now - self._last_stall > _SHRINK_AFTER:
-                self._resize(self._normal)
-
-    async def _relieve(self, work: KeyScheduler, stalled: set[Job]) -> bool:
-        """Act if half of the window waits for these jobs; return whether messages were moved."""
-        waiting = [one for job in stalled for slot in job.slots for one in work.waiting(slot)]
-        if len(waiting) < max(1, self.prefetch // 2):
-            return False
-        for job in stalled - self._reported:
-            if not job.postponed:
-                self._report(job)
-        if driver_of(self._options.store) == "sqlite":
-            return False  # the handler holds the only write lock
-        if self._options.mode == "broker":
-            self._widen(waiting)
-            return False
-        moved = False
-        for job in stalled:
-            for slot in tuple(job.slots):
-                if job in self._active.jobs:
-                    moved |= await work.offload(slot, partial(self._store, job))
-        return moved
-
-    async def _store(self, job: Job, waiting: Sequence[Delivery]) -> bool:
-        """Store and acknowledge what waits for one key; return False if that failed."""
-        # The running messages go first, so that the order holds if they fail or the process dies.
-        running = [one for one in job.deliveries if slot_of(one) == slot_of(waiting[0])]
-        for one in running:
-            self._active.note_stored(one.message.id, job.task)
-        rows = [stored_row(self._options, one) for one in (*running, *waiting)]
-        try:
-            if await known_by_former_id(self._options, self._database, [*running, *waiting]):
-                return False  # stored under the sender's id, it would take effect again
-            await self._database.write(self._options.store.keep(rows))
-        except Exception:
-            return False  # they keep waiting; the inbox worker reports an outage
-        for one in waiting:
-            self._acks.observers.emit(stored_event(self._options.name, one))
-            await self._acks.ack(one)
-        return True
-
-    def _widen(self, waiting: Sequence[Delivery]) -> None:
-        size = sum(len(one.message.payload) for one in waiting) // len(waiting) + 1
-        wider = min(self.prefetch * _GROWTH, _MAX_PREFETCH)
-        if self._options.prefetch is None and self.prefetch < wider <= _MAX_BYTES // size:
-            self._resize(wider)
-
-    def _resize(self, prefetch: int) -> None:
-        if not self._acks.subscription.ended.done():
-            self.prefetch = prefetch
-            self._acks.subscription.end(f"subscribing again with a prefetch of {prefetch}")
-
-    def _report(self, job: Job) -> None:
-        self._reported.add(job)
-        message = job.deliveries[0].message
-        name, _ = self._options.handlers.name_and_timeout(message)
-        problem = (
-            f"handler {name} has been running for "
-            f"{time.monotonic() - job.started:.0f} s on message {message.id}, and later messages "
-            "of its key are waiting"
-        )
-        self._acks.observers.emit(warning(self._options.name, problem, _FIX))

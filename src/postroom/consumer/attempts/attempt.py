@@ -13,11 +13,11 @@ from postroom.connections.outages import (
     caused_by_server,
     conflict,
 )
-from postroom.consumer.admission import NOT_ADMITTED, Admission, Claim, NotAdmittedError
-from postroom.consumer.calls import CallFailedError, CallRunner
-from postroom.consumer.crash_loops import CrashLoopGuard
-from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.deduplication import (
+from postroom.consumer.attempts.active import ActiveTasks
+from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, Claim, NotAdmittedError
+from postroom.consumer.attempts.calls import CallFailedError, CallRunner
+from postroom.consumer.attempts.crash_loops import CrashLoopGuard
+from postroom.consumer.attempts.deduplication import (
     BatchFailedError,
     Call,
     Deduplicator,
@@ -32,10 +32,10 @@ from postroom.consumer.failures import (
     reason_without_sql,
     requested_retry,
 )
-from postroom.consumer.locks import LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
+from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import SettingsError, printable
 from postroom.message import Message

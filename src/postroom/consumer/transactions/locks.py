@@ -11,7 +11,7 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.threads import Timeout
+from postroom.consumer.transactions.threads import Timeout
 from postroom.errors import HandlerTimeout
 from postroom.message import Message
 from postroom.store import driver_of

@@ -18,8 +18,8 @@ from postroom._internal.observers import Observers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import CallScope, call_sessions_of
-from postroom.consumer.admission import Admission, Claim
-from postroom.consumer.deduplication import Deduplicator
+from postroom.consumer.attempts.admission import Admission, Claim
+from postroom.consumer.attempts.deduplication import Deduplicator
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
     AsyncCallContext,
@@ -34,8 +34,8 @@ from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
-from postroom.consumer.shared_steps import SharedStep
-from postroom.consumer.threads import ThreadPool, Timeout
+from postroom.consumer.transactions.shared_steps import SharedStep
+from postroom.consumer.transactions.threads import ThreadPool, Timeout
 from postroom.errors import StoreError, StoreUnavailable, printable
 from postroom.message import Message
 from postroom.outbox import SyncOutbox

@@ -9,8 +9,8 @@ from datetime import datetime, timedelta
 from postroom import events
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import cancel_until_done, task_group
-from postroom.consumer.catch_up import CatchUp
-from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.receiving.catch_up import CatchUp
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.versions import (
     FIRST_GAP_RETRY,
     GapWait,

@@ -18,16 +18,17 @@ from postroom import events
 from postroom._internal.failover import CommitsLostError, OtherServerError
 from postroom._internal.load import Load
 from postroom._internal.observers import Observers
-from postroom.consumer.admission import NOT_ADMITTED, Admission, Claim, StoredAdmission
-from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.attempts.active import ActiveTasks
+from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, Claim
 from postroom.consumer.failures import LeaseLostError, reason_of, warning
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
-from postroom.consumer.read_ahead import ReadAhead, Row
 from postroom.consumer.result import Unavailable
-from postroom.consumer.stored_attempts import HANDLED, StoredAttempts
-from postroom.consumer.takeovers import Takeovers
+from postroom.consumer.stored.admission import StoredAdmission
+from postroom.consumer.stored.attempts import HANDLED, StoredAttempts
+from postroom.consumer.stored.read_ahead import ReadAhead, Row
+from postroom.consumer.stored.takeovers import Takeovers
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import printable
 from postroom.lane import LANES, Lane
 from postroom.message import Entry

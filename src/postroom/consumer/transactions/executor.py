@@ -47,7 +47,7 @@ from postroom.consumer.scope import (
     ScopedSyncOutbox,
     connections_in_use,
 )
-from postroom.consumer.threads import ThreadJob, ThreadPool, Timeout
+from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeout
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox

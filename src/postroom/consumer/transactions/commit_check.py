@@ -10,9 +10,14 @@ from secrets import token_hex
 from typing import TypeVar
 
 from postroom.connections.suppression import SUPPRESSED
-from postroom.consumer.checks import MISMATCH, MISMATCH_FIX, location_query
-from postroom.consumer.executor import HandlerExecutor, HandlerTransaction, Work, run_and_roll_back
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.transactions.checks import MISMATCH, MISMATCH_FIX, location_query
+from postroom.consumer.transactions.executor import (
+    HandlerExecutor,
+    HandlerTransaction,
+    Work,
+    run_and_roll_back,
+)
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Message

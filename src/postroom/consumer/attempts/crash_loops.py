@@ -15,12 +15,12 @@ from contextlib import suppress
 from typing import TypeVar
 
 from postroom._internal.cache import BoundedCache
-from postroom.consumer.admission import Admission
-from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.turns import Turn, Turns, process_turns
 from postroom.consumer.failures import pause_reason
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import AttemptOutcome, Failed, Result, Unavailable
-from postroom.consumer.turns import Turn, Turns, process_turns
+from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import HandlerNeverEnded
 
 T = TypeVar("T")

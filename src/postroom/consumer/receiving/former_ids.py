@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 
 from postroom.broker import Delivery
-from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.executor import HandlerTransaction, run_and_roll_back
 from postroom.consumer.failures import reason_without_sql
-from postroom.consumer.identity import IdentifiedDelivery
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.receiving.identity import IdentifiedDelivery
+from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.transactions.executor import HandlerTransaction, run_and_roll_back
 from postroom.errors import StoreUnavailable
 from postroom.message import Message
 

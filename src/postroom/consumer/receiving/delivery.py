@@ -11,10 +11,9 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.connections import outage
-from postroom.consumer.ack import Acknowledger
-from postroom.consumer.admission import Admission
-from postroom.consumer.attempt import AttemptRunner
-from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.attempts.active import ActiveTasks
+from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.attempt import AttemptRunner
 from postroom.consumer.failures import (
     AmbiguousError,
     dead_event,
@@ -23,12 +22,13 @@ from postroom.consumer.failures import (
     retry_event,
     warning,
 )
-from postroom.consumer.former_ids import known_by_former_id
-from postroom.consumer.identity import id_error, stable_name, with_position
-from postroom.consumer.locks import LOCKED, LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.receiving.ack import Acknowledger
+from postroom.consumer.receiving.former_ids import known_by_former_id
+from postroom.consumer.receiving.identity import id_error, stable_name, with_position
 from postroom.consumer.result import Failed, Locked, Result, Unavailable
+from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import BrokerError, DeliveryLost, NoTransaction, StoreUnavailable, printable
 from postroom.outcome import Dead, Retry

@@ -4,15 +4,15 @@ from collections.abc import Sequence
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
-from postroom.consumer.admission import Admission, Claim
-from postroom.consumer.attempt import AttemptRunner
-from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.attempts.admission import Admission, Claim
+from postroom.consumer.attempts.attempt import AttemptRunner
 from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
-from postroom.consumer.gaps import GapScheduler
-from postroom.consumer.locks import LOCKED, LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.read_ahead import Key, Row
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
+from postroom.consumer.stored.gaps import GapScheduler
+from postroom.consumer.stored.read_ahead import Key, Row
+from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.lane import Lane
 from postroom.message import Entry

@@ -4,7 +4,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from postroom.consumer.read_ahead import Row
+from postroom.consumer.stored.read_ahead import Row
 from postroom.lane import Lane
 
 

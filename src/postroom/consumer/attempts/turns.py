@@ -15,7 +15,7 @@ from functools import partial
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
-from postroom.consumer.admission import Admission
+from postroom.consumer.attempts.admission import Admission
 
 T = TypeVar("T")
 

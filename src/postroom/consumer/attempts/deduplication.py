@@ -23,16 +23,16 @@ from postroom.connections.commit_guard import (
     commits_blocked,
 )
 from postroom.connections.transaction import JoinedTransaction
-from postroom.consumer.admission import Admission, Claim
-from postroom.consumer.database import ConsumerDatabase, checks_of
-from postroom.consumer.executor import HandlerTransaction, Work
+from postroom.consumer.attempts.admission import Admission, Claim
 from postroom.consumer.failures import LeaseLostError, reason_of, warning
 from postroom.consumer.handlers import BatchHandler, Handler
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
-from postroom.consumer.threads import Timeout
+from postroom.consumer.transactions.database import ConsumerDatabase, checks_of
+from postroom.consumer.transactions.executor import HandlerTransaction, Work
+from postroom.consumer.transactions.threads import Timeout
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
 from postroom.events import Handled, Handling, RolledBack

@@ -17,15 +17,25 @@ from postroom.connections.outages import (
     failed_statement,
     wrong_server,
 )
-from postroom.consumer.checks import stale_reads
-from postroom.consumer.commit_check import NOT_VISIBLE, OTHER_DATABASE, CommitCheck, probe_id
-from postroom.consumer.executor import HandlerTransaction, Work, executor_for, run_and_roll_back
 from postroom.consumer.failures import inbox_error, pause_reason, reason_without_sql, warning
-from postroom.consumer.locks import LockWaits
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
-from postroom.consumer.retention import record_retention
-from postroom.consumer.server_fence import ServerFence
+from postroom.consumer.transactions.checks import stale_reads
+from postroom.consumer.transactions.commit_check import (
+    NOT_VISIBLE,
+    OTHER_DATABASE,
+    CommitCheck,
+    probe_id,
+)
+from postroom.consumer.transactions.executor import (
+    HandlerTransaction,
+    Work,
+    executor_for,
+    run_and_roll_back,
+)
+from postroom.consumer.transactions.locks import LockWaits
+from postroom.consumer.transactions.retention import record_retention
+from postroom.consumer.transactions.server_fence import ServerFence
 from postroom.errors import SettingsError, StoreError, StoreUnavailable, printable
 from postroom.inbox import Inbox
 from postroom.lane import Lane

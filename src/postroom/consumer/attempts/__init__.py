@@ -1,0 +1,1 @@
+"""Make one attempt at a message, wherever it came from."""

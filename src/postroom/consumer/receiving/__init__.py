@@ -1,0 +1,1 @@
+"""Receive deliveries from a broker, keep each key's order, and report their results."""

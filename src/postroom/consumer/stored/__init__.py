@@ -1,0 +1,1 @@
+"""Handle the messages that wait in the consumer's database."""

@@ -1,0 +1,1 @@
+"""Run and check the transactions of the user's `begin`."""
