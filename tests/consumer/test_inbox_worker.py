@@ -11,7 +11,7 @@ import pytest
 from postroom import events
 from postroom.connections import run
 from postroom.consumer import Consumer
-from postroom.consumer.stored import worker as inbox_worker
+from postroom.consumer.stored import reading
 from postroom.errors import StoreUnavailable
 from postroom.lane import lane_of
 from postroom.store import Addressed, inbox_route
@@ -157,7 +157,7 @@ async def test_after_a_crash_only_older_rows_are_suspects(billing, batch):
 @pytest.mark.soak_cases("held")
 @pytest.mark.parametrize("max_rows", [4096, 128], ids=["read past", "held"])
 async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeypatch):
-    monkeypatch.setattr(inbox_worker, "_MAX_ROWS", max_rows)
+    monkeypatch.setattr(reading, "_MAX_ROWS", max_rows)
     placed = [*orders(150, keys=1), OrderPlaced(NEIGHBOUR, 150)]
     gate = Gate(billing, 0)
     store(billing, placed)
@@ -175,7 +175,7 @@ async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeyp
 
 @pytest.mark.soak
 async def test_a_key_with_a_large_backlog_does_not_hide_the_rest_of_its_lane(billing, monkeypatch):
-    monkeypatch.setattr(inbox_worker, "_MAX_ROWS", 128)
+    monkeypatch.setattr(reading, "_MAX_ROWS", 128)
     # As with the defaults, one release is smaller than the lane's share.
     monkeypatch.setattr(settling, "CHUNK", 15)
     placed, passed = [*orders(400, keys=1), OrderPlaced(NEIGHBOUR, 400)], []

@@ -12,6 +12,7 @@ from postroom.broker import Delivery
 from postroom.brokers.memory import MemoryBroker
 from postroom.consumer.receiving.identity import IdentifiedDelivery
 from postroom.consumer.receiving.ordering import KeyScheduler
+from postroom.consumer.result import BatchOutcome, Result, Split
 from postroom.message import Message
 
 KEYS = [None, "", "a", "b"]
@@ -43,14 +44,14 @@ class Desk:
             await self._take([delivery])
         return True
 
-    async def together(self, deliveries: Sequence[Delivery]) -> int | None:
+    async def together(self, deliveries: Sequence[Delivery]) -> BatchOutcome:
         """Work on all, or say which one to take out."""
         bad = self.failing | self.poison
         places = [n for n, one in enumerate(deliveries) if one.message.id in bad]
         if places:
-            return places[0] if self.knows else len(deliveries) // 2
+            return Split(places[0] if self.knows else len(deliveries) // 2)
         await self._take(deliveries)
-        return None
+        return Result.DONE
 
     async def _take(self, deliveries: Sequence[Delivery]) -> None:
         keys = {one.message.key for one in deliveries if one.message.key is not None}

@@ -44,7 +44,7 @@ async def test_a_relay_rests_until_something_is_due(stage: Stage, ahead: timedel
     stage.commit(later)
 
     await relay.step()
-    (dispatch,) = relay._dispatchers
+    (dispatch,) = relay._workers
     rest = dispatch.next_in
     assert 0 < rest <= 0.5
     for each in (stage.clock, clock):

@@ -77,7 +77,7 @@ async def test_what_is_read_during_a_renewal_is_not_sent_by_two(
     lease, read, was_read = stage.store.lease, stage.store.read, asyncio.Event()
 
     async def slow_lease(*arguments: Any, **options: Any) -> Sequence[Lane]:
-        rounds.append(asyncio.ensure_future(one._dispatchers[0].step()))
+        rounds.append(asyncio.ensure_future(one._workers[0].step()))
         await was_read.wait()
         for _ in range(10):
             await asyncio.sleep(0)
@@ -228,5 +228,5 @@ async def test_a_relay_without_lanes_rests(stage: Stage) -> None:
 
     await relays[1].step()
 
-    assert relays[1]._dispatchers[0].next_in == math.inf
-    assert relays[0]._dispatchers[0].next_in <= stage.options.sweep.total_seconds()
+    assert relays[1]._workers[0].next_in == math.inf
+    assert relays[0]._workers[0].next_in <= stage.options.sweep.total_seconds()

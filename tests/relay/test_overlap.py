@@ -64,7 +64,7 @@ async def warmed(stage: Stage, *, pipelined: bool = False, batch: int = 20) -> R
     relay = stage.relay()
     await relay.step()
     stage.broker = turnstile = BlockingBroker(stage)
-    relay._dispatchers[0]._publisher._carrier = carrier_of(turnstile, stage.route)
+    relay._workers[0]._publisher._carrier = carrier_of(turnstile, stage.route)
     return relay
 
 
@@ -105,7 +105,7 @@ async def test_a_backlog_found_after_a_rest_is_shared_at_once(stage: Stage) -> N
     stage.options = replace(stage.options, batch=20)
     relay = stage.relay()
     stage.broker = broker = BlockingBroker(stage)
-    relay._dispatchers[0]._publisher._carrier = carrier_of(broker, stage.route)
+    relay._workers[0]._publisher._carrier = carrier_of(broker, stage.route)
 
     first, second = await keys_of_two_rounds(relay, broker)
 
@@ -267,7 +267,7 @@ async def test_two_rounds_that_meet_one_outage_pause_once(stage: Stage) -> None:
     stage.commit(*(message for key in range(20) for message in notes(10, f"k{key}")))
     relay = await warmed(stage)
     broker = Cut(stage)
-    relay._dispatchers[0]._publisher._carrier = carrier_of(broker, stage.route)
+    relay._workers[0]._publisher._carrier = carrier_of(broker, stage.route)
 
     step = asyncio.ensure_future(relay.step())
     await until(lambda: len(broker.inside) == 2)

@@ -5,12 +5,10 @@ from contextlib import nullcontext
 from dataclasses import replace
 
 from postroom import events
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.broker import Delivery, Subscriber
-from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import Admission
-from postroom.consumer.attempts.attempt import AttemptRunner
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import reason_of
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
@@ -19,9 +17,7 @@ from postroom.consumer.receiving.delivery import DeliveryProcessor
 from postroom.consumer.receiving.identity import IdResolver
 from postroom.consumer.receiving.subscription import Subscription
 from postroom.consumer.result import Result
-from postroom.consumer.stored.messages import Backlog, wait_for_stored_messages
-from postroom.consumer.transactions.database import ConsumerDatabase
-from postroom.consumer.versions import VersionTracker
+from postroom.consumer.stored.messages import StoredMessages, wait_for_stored_messages
 from postroom.tracing import tracer
 
 
@@ -88,35 +84,16 @@ class _Runtime:
             options = replace(options, handlers=handlers)
         self._options = options
         self._stop = stop
-        self._observers = Observers(options.observers)
-        self._capacity = asyncio.Semaphore(options.concurrency)
-        self._active = ActiveTasks()
+        self._parts = parts = SharedParts(options, driver, stepping=stepping)
+        self._database = parts.database
         self._identify = IdResolver(options.ids)
-        self._acks = Acknowledger(options.name, self._observers)
-        self._versions = VersionTracker(options.store, options.name, options.versions)
-        self._database = ConsumerDatabase(options, self._observers, stepping=stepping)
+        self._acks = Acknowledger(options.name, parts.observers)
         self._catch_up = CatchUp(options)
-        self._pause = self._database.pause
-        self._attempts = AttemptRunner(
-            options,
-            self._database,
-            self._versions,
-            active=self._active,
-            observers=self._observers,
-            driver=driver,
-        )
-        self._processor = DeliveryProcessor(
-            options,
-            self._database,
-            self._attempts,
-            self._versions,
-            acks=self._acks,
-            active=self._active,
-            admission=Admission() if stepping else Admission(self._may_start, self._capacity),
-        )
+        admission = Admission() if stepping else Admission(self._may_start, parts.slots)
+        self._processor = DeliveryProcessor(parts, self._acks, admission)
 
     def _may_start(self) -> bool:
-        return not self._database.stopping and self._pause.current is None
+        return not self._database.stopping and self._database.pause.current is None
 
     async def step(self, delivery: Delivery) -> Result:
         """Handle one delivery, and report the result to the broker."""
@@ -130,7 +107,7 @@ class _Runtime:
             await asyncio.wait((running,))
         except asyncio.CancelledError:
             self._database.stopping = True
-            self._active.cancel()
+            self._parts.active.cancel()
             try:
                 if self._stop.is_set():
                     await asyncio.wait((running,), timeout=_STOP_TIMEOUT)
@@ -141,12 +118,12 @@ class _Runtime:
         running.result()
 
     async def _run(self, broker: Subscriber | None) -> None:
-        options, emit = self._options, self._observers.emit
+        options, emit = self._options, self._parts.observers.emit
         emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
         ended_by: str | None = None
         try:
             async with task_group() as group:
-                group.create_task(self._run_backlog())
+                group.create_task(self._run_stored_messages())
                 if broker is None:
                     emit(events.Subscribed(consumer=options.name))
                 else:
@@ -166,8 +143,8 @@ class _Runtime:
             raise
         finally:
             try:
-                await self._active.wait()
-                await self._attempts.close()
+                await self._parts.active.wait()
+                await self._parts.attempts.close()
                 # A thread may still be waiting for a connection; do not block the event loop.
                 await asyncio.to_thread(self.close)
             finally:
@@ -176,41 +153,23 @@ class _Runtime:
     def close(self) -> None:
         """Stop the threads that run sync handlers."""
         self._database.executor.close()
-        self._attempts.calls.close()
+        self._parts.attempts.calls.close()
 
     async def _watch_database(self, *, subscribes: bool) -> None:
         if not subscribes:  # the inbox worker would only pause for a wrong `begin`
             await self._database.verify_begin()
         await self._database.locks.watch()
 
-    async def _run_backlog(self) -> None:
-        """Process stored messages; in the mode `broker`, only once there are some."""
-        if self._options.mode != "broker" or await self._wait_for_stored_messages():
-            await Backlog(
-                self._options,
-                self._database,
-                self._attempts,
-                self._versions,
-                capacity=self._capacity,
-                active=self._active,
-                catch_up=self._catch_up,
-                pause=self._pause,
-                observers=self._observers,
-            ).run(self._stop)
-
-    async def _wait_for_stored_messages(self) -> bool:
-        async with self._pause.polling():
-            return await wait_for_stored_messages(self._options, self._stop)
+    async def _run_stored_messages(self) -> None:
+        if self._options.mode == "broker":
+            # This mode stores nothing itself, so it needs no lease until a row appears.
+            async with self._database.pause.polling():
+                if not await wait_for_stored_messages(self._options, self._stop):
+                    return
+        await StoredMessages(self._parts, self._catch_up).run(self._stop)
 
     async def _run_subscription(self, broker: Subscriber) -> None:
-        await Subscription(
-            self._options,
-            self._database,
-            self._processor,
-            self._identify,
-            acks=self._acks,
-            capacity=self._capacity,
-            active=self._active,
-            catch_up=self._catch_up,
-            pause=self._pause,
-        ).run(broker, self._stop)
+        subscription = Subscription(
+            self._parts, self._processor, self._identify, acks=self._acks, catch_up=self._catch_up
+        )
+        await subscription.run(broker, self._stop)

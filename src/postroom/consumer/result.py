@@ -3,6 +3,9 @@
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
+from typing import Literal, TypeVar
+
+T = TypeVar("T")
 
 
 class Result(StrEnum):
@@ -45,4 +48,16 @@ class Locked:
     delay: timedelta
 
 
+@dataclass(frozen=True, slots=True)
+class Split:
+    """Nothing in the batch has taken effect, and the message at `index` must be attempted alone."""
+
+    index: int
+
+    def of(self, batch: list[T]) -> tuple[list[T], list[T], list[T]]:
+        """Return the messages before that one, that one, and those after it."""
+        return batch[: self.index], [batch[self.index]], batch[self.index + 1 :]
+
+
 AttemptOutcome = Result | Failed | Unavailable | Locked
+BatchOutcome = Literal[Result.DONE] | Split

@@ -66,7 +66,7 @@ class Dispatcher(RouteWorker):
         super().__init__(route, store, leases, options=options, clock=clock, observers=observers)
         self._suspects = SuspectTracker(options.suspect_after)
         self._classifier = ResultClassifier(
-            route, self._suspects, self._outage, observers, self.sweeper.store_clock
+            route, self._suspects, self.outage, observers, self.sweeper.store_clock
         )
         self._publisher = BatchPublisher(
             carrier_of(broker, route),
@@ -88,7 +88,7 @@ class Dispatcher(RouteWorker):
 
     async def step(self) -> Step:
         """Run `overlap` rounds concurrently, to completion. Never sleeps."""
-        rounds = (self.round() for _ in range(self._options.overlap))
+        rounds = (self.round() for _ in range(self.options.overlap))
         total, failure = Step(), None
         for done in await asyncio.gather(*rounds, return_exceptions=True):
             if isinstance(done, Step):
@@ -122,11 +122,11 @@ class Dispatcher(RouteWorker):
     async def _begin(self) -> _Round | Step:
         """Read a batch and hold blocked rows; return the round, or a Step if nothing was read."""
         await self._retry_settles()
-        if self._outage.active:
+        if self.outage.active:
             await self._in_flight.wait_idle()
             if not await self._probe():
                 return Step()
-        lanes = self._leases.lanes(self.route.name)
+        lanes = self.leases.lanes(self.route.name)
         if not lanes:
             return Step()
         done = Step(ready=await self.sweeper.sweep(lanes))
@@ -137,7 +137,7 @@ class Dispatcher(RouteWorker):
             return done
         self.sweeper.soon()
         try:
-            self._observers.emit(events.Read(route=self.route.name, entries=batch.entries))
+            self.observers.emit(events.Read(route=self.route.name, entries=batch.entries))
             return await self._plan_round(batch, done)
         except BaseException:
             self._release(batch)
@@ -145,7 +145,7 @@ class Dispatcher(RouteWorker):
 
     async def _retry_settles(self) -> None:
         for pending in tuple(self._unsettled):
-            await self._settle(pending.batch, pending.settled)
+            await self._settle_batch(pending.batch, pending.settled)
             self._unsettled.remove(pending)
             self._release(pending.batch)
 
@@ -157,7 +157,7 @@ class Dispatcher(RouteWorker):
         entries = await self._read_lanes(share)
         # The per-lane limit is rounded down, so a batch from a backlog may not be full, but it is
         # rarely less than half full. If it is, the next round just starts a little later.
-        full = 2 * len(entries) > self._options.batch
+        full = 2 * len(entries) > self.options.batch
         if was_idle and full:
             entries = self._in_flight.part(entries)
             self.wakeup.set()
@@ -170,12 +170,12 @@ class Dispatcher(RouteWorker):
     async def _read_lanes(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
         if not lanes:
             return ()
-        limit = self._size.current + min(len(self._suspects), self._options.batch)
-        entries = await self._store.read(
+        limit = self._size.current + min(len(self._suspects), self.options.batch)
+        entries = await self.store.read(
             lanes,
             limit=limit,
             per_lane=max(1, limit // self._in_flight.busy(lanes)),
-            max_bytes=self._options.max_batch_bytes,
+            max_bytes=self.options.max_batch_bytes,
             skip=self._in_flight.rows(),
         )
         self._in_flight.record_read(lanes, entries)
@@ -184,7 +184,7 @@ class Dispatcher(RouteWorker):
     async def _claim(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Batch:
         """Mark these entries as in flight, dropping those whose lane is no longer owned."""
         found = {entry.lane for entry in entries}
-        kept = await self._leases.occupy([lane for lane in lanes if lane.number in found])
+        kept = await self.leases.occupy([lane for lane in lanes if lane.number in found])
         owned = {lane.number: lane for lane in sorted(kept)}
         batch = Batch(tuple(entry for entry in entries if entry.lane in owned), owned)
         self._in_flight.add(batch)
@@ -198,11 +198,8 @@ class Dispatcher(RouteWorker):
             park=self.route.on_dead == "park",
         )
         for entry, expected in todo.misplaced:
-            self._observers.emit(events.LaneMismatch(entry=entry, expected=expected))
-        held = 0
-        if todo.hold:
-            held = await self._store.hold(tuple(batch.lanes.values()), todo.hold)
-            self._observers.emit(events.Held(route=self.route.name, count=held))
+            self.observers.emit(events.LaneMismatch(entry=entry, expected=expected))
+        held = await self.hold(tuple(batch.lanes.values()), todo.hold)
         # A message that may have broken the connection runs in isolation, so that it neither fails
         # other messages nor is blamed for them. A key that is spread over two lanes stays in order
         # only if rounds run one at a time.
@@ -223,7 +220,7 @@ class Dispatcher(RouteWorker):
                     return started.done + await self._delete_and_send(batch, todo)
                 done = await self._send_and_settle(batch, todo)
                 for entry in sorted(todo.alone, key=lambda entry: self._suspects.turn(entry.seq)):
-                    if self._outage.active:
+                    if self.outage.active:
                         break
                     done += await self._send_alone(batch, entry)
             return started.done + done
@@ -233,7 +230,7 @@ class Dispatcher(RouteWorker):
 
     def _release(self, batch: Batch) -> None:
         self._in_flight.remove(batch)
-        self._leases.vacate(batch.lanes.values())
+        self.leases.vacate(batch.lanes.values())
 
     async def _send_and_settle(self, batch: Batch, todo: Plan) -> Step:
         began = self._clock.elapsed()
@@ -260,7 +257,7 @@ class Dispatcher(RouteWorker):
         if not entries or self._publisher.lease_expired:
             return done
         deleted = [Settled(entry=entry, outcome=Sent()) for entry in entries]
-        ours = await self._write(batch.lanes.values(), deleted, keep=False)
+        ours = await self.settle(batch.lanes.values(), deleted, keep=False)
         answers = await self._publisher.send(
             [entry for entry in entries if entry.seq in ours], batch.lanes
         )
@@ -275,9 +272,9 @@ class Dispatcher(RouteWorker):
             if (error := errors.get(entry.seq, unsent)) is None:
                 sent += 1
                 with self.sweeper.store_clock.as_current():
-                    self._observers.emit(events.Sent(entry=entry))
+                    self.observers.emit(events.Sent(entry=entry))
             else:
-                self._observers.emit(events.Dropped(entry=entry, error=error_of(error)))
+                self.observers.emit(events.Dropped(entry=entry, error=error_of(error)))
         return done + Step(sent=sent, refused=len(ours) - sent)
 
     async def _send_alone(self, batch: Batch, entry: Entry) -> Step:
@@ -298,31 +295,32 @@ class Dispatcher(RouteWorker):
         if not settled:
             return Step()
         try:
-            await self._settle(batch, settled)
+            await self._settle_batch(batch, settled)
         except Exception:
             rest = [row for row in settled if may_settle_again(row.outcome)]
             self._unsettled.append(_Unsettled(batch, rest))
             raise
         return counted(settled)
 
-    async def _settle(self, batch: Batch, settled: Sequence[Settled]) -> None:
+    async def _settle_batch(self, batch: Batch, settled: Sequence[Settled]) -> None:
         """Record the outcomes in the store and emit their events."""
-        done = await self._write(batch.lanes.values(), settled, keep=self._options.keep_sent)
+        done = await self.settle(batch.lanes.values(), settled, keep=self.options.keep_sent)
         ours = [one for one in settled if one.entry.seq in done]
         for kind, run in groupby(ours, key=lambda one: type(one.outcome)):
             if kind is Sent:
                 with self.sweeper.store_clock.as_current():  # for the latency metric
-                    self._observers.emit_each(lambda one: events.Sent(entry=one.entry), list(run))
+                    self.observers.emit_each(lambda one: events.Sent(entry=one.entry), list(run))
             else:
                 for one in run:
                     if kind is Dead:
                         self._suspects.clear(one.entry.seq)
-                    self._report_failure(one.entry, cast("Retry | Dead", one.outcome))
+                    self.report_failure(one.entry, cast("Retry | Dead", one.outcome))
 
-    async def _write(
+    async def settle(
         self, lanes: Iterable[Lane], settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
-        done = await super()._write(lanes, settled, keep=keep)
+        """Also forget the suspects after a lost lane, whose new owner counts them anew."""
+        done = await super().settle(lanes, settled, keep=keep)
         if len(done) < len(settled):
             self._suspects.forget()
         return done

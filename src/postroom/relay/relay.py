@@ -1,48 +1,27 @@
-"""The relay's main loops: lease lanes, read, publish and settle."""
+"""`Relay`: publish the messages of an outbox."""
 
 import asyncio
-import math
-import os
-import socket
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from secrets import token_hex
-from typing import TypeVar
+from collections.abc import Coroutine, Iterable, Mapping
 
-from postroom import events
 from postroom._internal.arguments import check_arguments
-from postroom._internal.clock import Clock, SystemClock
-from postroom._internal.observers import Observers
-from postroom._internal.tasks import cancel_until_done, task_group
-from postroom.errors import PostroomError, SettingsError, StoreError, printable
+from postroom._internal.clock import Clock
+from postroom.errors import SettingsError
 from postroom.events import Observer
 from postroom.message import State
 from postroom.relay.dispatcher import Dispatcher
-from postroom.relay.intervals import Intervals
-from postroom.relay.leases import LaneLeases
+from postroom.relay.lane_owner import LaneOwner
 from postroom.relay.options import RelayOptions
-from postroom.relay.outages import Outage, StoreOutageGuard
 from postroom.relay.publisher import Carrier, RelayBroker, carrier_of
 from postroom.relay.results import Step
-from postroom.relay.route_worker import RouteWorker
 from postroom.relay.server_watch import ServerWatch
 from postroom.route import DEFAULT_BROKER, Route, Routes
 from postroom.store import Query, Store
-from postroom.tracing import tracer
 
-T = TypeVar("T")
-
-_HEARTBEAT = 1.0
-"""Seconds between two heartbeat events of a loop."""
-_FINAL_SWEEP = 2.0
-"""Seconds by which the last sweep may delay a stop."""
 _DRAIN_POLL = 0.02
 """Seconds between two checks of `drain`."""
-_SLOW_FAILURE = 0.5
-"""Seconds after which a database call that failed at shutdown is not followed by another."""
 
 
-class Relay:
+class Relay(LaneOwner):
     """Publishes the messages in the outbox: at least once, in order per key.
 
     Any number of relays can run at once. They share the lanes, and only the owner of a lane
@@ -87,46 +66,13 @@ class Relay:
             name=name,
             outbox=outbox,
         )
-        self._set_up(store, options, observers, clock, name)
-        every = {DEFAULT_BROKER: broker, **(brokers or {})}
-        self._dispatchers: Sequence[RouteWorker] = [
-            self._dispatcher(route, carrier_of(_broker_of(route, every), route, outbox))
+        super().__init__(store, options, observers, clock, name)
+        by_name = {DEFAULT_BROKER: broker, **(brokers or {})}
+        self._workers = [
+            self._dispatcher(route, carrier_of(_broker_of(route, by_name), route, outbox))
             for route in (Routes() if routes is None else routes)
             if route.uses_broker
         ]
-
-    def _set_up(
-        self,
-        store: Store,
-        options: RelayOptions | None,
-        observers: Iterable[Observer],
-        clock: Clock | None,
-        name: str | None = None,
-    ) -> None:
-        """Create everything except the dispatchers."""
-        self.name = name or f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
-        self._pid = os.getpid()
-        self._name_prefix = name or socket.gethostname()
-        self._store = store
-        self._options = options or RelayOptions()
-        self._intervals = Intervals(store, self._options)
-        self._clock = clock or SystemClock()
-        self._observers = Observers(observers)
-        self._leases = LaneLeases(
-            store,
-            self.name,
-            options=self._options,
-            clock=self._clock,
-            observers=self._observers,
-            reachable=self._reachable,
-        )
-        outage = Outage(self._options.probe, self._clock)
-        self._store_outage = StoreOutageGuard(
-            self.name, self._renew, outage, self._observers, self._options.renewal
-        )
-        self._stopping = asyncio.Event()
-        self._route_idle = asyncio.Event()
-        self._loop: asyncio.AbstractEventLoop | None = None
 
     async def step(self) -> Step:
         """Do the work that is ready in every route, and return the counts. Never sleeps.
@@ -138,55 +84,9 @@ class Relay:
         if self._leases.due:
             await self._leases.renew()
         total = Step()
-        for dispatcher in self._dispatchers:
+        for dispatcher in self._workers:
             total += await dispatcher.step()
         return total
-
-    async def run(self, stop: asyncio.Event) -> None:
-        """Run until `stop` is set; then finish the batches in flight and give up the lanes.
-
-        Outages of the broker and of the database are waited out. Other database errors, such as
-        SchemaMismatch, are raised until the first lease is granted, and waited out after that.
-        """
-        self._rename_if_forked()
-        with tracer().detached():  # the caller's span, such as a web app's startup, is unrelated
-            await self._run(stop)
-
-    async def _run(self, stop: asyncio.Event) -> None:
-        self._loop = asyncio.get_running_loop()
-        self._stopping = asyncio.Event()
-        self._observers.emit(events.RelayStarted(relay=self.name, routes=tuple(self._reachable())))
-        failure: str | None = None
-        store_hangs = False
-        try:
-            async with task_group() as group:
-                background = [
-                    group.create_task(self._renew_loop()),
-                    group.create_task(self._listen()),
-                    group.create_task(self._watch_server()),
-                ]
-                loops = [
-                    group.create_task(self._serve(dispatcher, number))
-                    for dispatcher in self._dispatchers
-                    for number in range(self._options.overlap)
-                ]
-                await stop.wait()
-                self._stopping.set()
-                self._wake_all()
-                store_hangs = await self._shut_down()
-                if loops:
-                    await asyncio.wait(loops)
-                for task in background:
-                    cancel_until_done(task)
-        except Exception as error:
-            failure = error.reason if isinstance(error, PostroomError) else printable(repr(error))
-            raise
-        finally:
-            self._loop = None
-            try:
-                await self._leave(silently=store_hangs)
-            finally:
-                self._observers.emit(events.RelayStopped(relay=self.name, error=failure))
 
     async def drain(self) -> bool:
         """While `run` runs, wait until any relay has settled the messages that are ready now.
@@ -195,7 +95,7 @@ class Relay:
         """
         began, drained = await self._store.now(), True
         self._wake_all()
-        for dispatcher in self._dispatchers:
+        for dispatcher in self._workers:
             ready = Query(states=(State.READY,), route=dispatcher.route.name)
             while oldest := await self._store.find(ready, limit=1):
                 if (oldest[0].created_at or began) > began:
@@ -211,24 +111,9 @@ class Relay:
         self._rename_if_forked()
         await self._leases.leave()
 
-    def wake(self, *, due: bool = False) -> None:
-        """Poll the outbox now. Call it after a commit in the same process, from any thread.
-
-        With `due`, also sweep for waiting rows that the commit made due. Does nothing if the relay
-        is not running.
-        """
-        loop = self._loop
-        if loop is not None:
-            # The loop may have closed; that must not make the caller's commit look failed.
-            with suppress(RuntimeError):
-                loop.call_soon_threadsafe(self._sweep_now if due else self._wake_all)
-
-    def _rename_if_forked(self) -> None:
-        """Take a new name in a forked process: relays with one name would own the same lanes."""
-        if self._pid != os.getpid():
-            self._pid = os.getpid()
-            self.name = self._store_outage.relay = f"{self._name_prefix}-{self._pid}-{token_hex(4)}"
-            self._leases.rename(self.name)
+    def _background_loops(self) -> list[Coroutine[None, None, None]]:
+        watch = ServerWatch(self._store, self._observers, lease=self._options.lease)
+        return [*super()._background_loops(), watch.run()]
 
     def _dispatcher(self, route: Route, broker: RelayBroker | Carrier) -> Dispatcher:
         return Dispatcher(
@@ -239,116 +124,6 @@ class Relay:
             options=self._options,
             clock=self._clock,
             observers=self._observers,
-        )
-
-    def _reachable(self) -> Mapping[str, bool]:
-        return {dispatcher.route.name: dispatcher.reachable for dispatcher in self._dispatchers}
-
-    def _sweep_now(self) -> None:
-        for dispatcher in self._dispatchers:
-            dispatcher.sweeper.immediately()
-        self._wake_all()
-
-    def _wake_all(self) -> None:
-        for dispatcher in self._dispatchers:
-            dispatcher.wakeup.set()
-
-    async def _serve(self, dispatcher: RouteWorker, number: int) -> None:
-        """Run rounds until stopped; the first loop of a route also probes its broker."""
-        last_heartbeat = last_probe = -math.inf
-        while not self._stopping.is_set():
-            now = self._clock.elapsed()
-            if number == 0 and now - last_probe >= self._options.probe.maximum.total_seconds():
-                await dispatcher.check_broker()
-                last_probe = now
-            if now - last_heartbeat >= _HEARTBEAT:
-                self._emit_heartbeat(f"{dispatcher.route.name}-{number}")
-                last_heartbeat = now
-            step = await self._store_outage.guard(
-                dispatcher.round, self._stopping, dispatcher.route.name, dispatcher.can_sweep
-            )
-            if step is None:
-                continue
-            self._store_outage.succeeded()
-            if step.idle and not self._stopping.is_set():
-                await self._wait_for_work(dispatcher)
-
-    def _emit_heartbeat(self, loop: str) -> None:
-        """Emit the loop's heartbeat, with the deadline for the next one.
-
-        The deadline allows for a round (less than a lease to publish, plus the settle), for idle
-        loops that wait in turn, and for the backoff during a database outage.
-        """
-        options, poll = self._options, self._intervals.poll
-        within = 2 * options.lease + options.probe.maximum + (1 + options.overlap) * poll
-        self._observers.emit(events.Turned(relay=self.name, loop=loop, within=within))
-
-    async def _wait_for_work(self, dispatcher: RouteWorker) -> None:
-        # `next_in` is infinite while the route has no lanes here.
-        if dispatcher.wants_commits and math.isfinite(dispatcher.next_in):
-            self._route_idle.set()
-        await dispatcher.wait_for_work(self._intervals.poll)
-
-    async def _renew_loop(self) -> None:
-        while True:
-            self._emit_heartbeat("lease")
-            if self._leases.due:
-                await self._guarded(self._renew)
-            await asyncio.sleep(max(self._leases.due_in, 0.01))
-
-    async def _renew(self) -> None:
-        if await self._leases.renew():
-            self._wake_all()
-        self._store_outage.started = True
-
-    async def _watch_server(self) -> None:
-        await ServerWatch(self._store, self._observers, lease=self._options.lease).run()
-
-    async def _listen(self) -> None:
-        """Wait for commits, but only while a route is idle; a busy route polls anyway."""
-        while True:
-            await self._route_idle.wait()
-            await self._guarded(lambda: self._store.wait(self._intervals.wait))
-            self._route_idle.clear()
-            for dispatcher in self._dispatchers:
-                dispatcher.sweeper.soon()  # the commit may have scheduled a message
-            self._wake_all()
-
-    async def _guarded(self, work: Callable[[], Awaitable[T]]) -> T | None:
-        return await self._store_outage.guard(work, self._stopping)
-
-    async def _shut_down(self) -> bool:
-        """Give up idle lanes, and retry the settles that failed during an outage.
-
-        Returns True if a database call failed after a long wait.
-        """
-        with suppress(StoreError, TimeoutError):  # the next owner of the lanes sweeps too
-            async with asyncio.timeout(_FINAL_SWEEP):
-                for dispatcher in self._dispatchers:
-                    await dispatcher.prepare_stop()
-        began = self._clock.elapsed()
-        try:
-            await self._leases.give_up_idle()
-            for dispatcher in self._dispatchers:
-                await dispatcher.flush()
-        except StoreError as error:
-            self._report_shutdown_error(error)
-            return self._clock.elapsed() - began >= _SLOW_FAILURE
-        return False
-
-    async def _leave(self, *, silently: bool) -> None:
-        """Give up the lanes; `silently` skips the database, where a call has just failed slowly."""
-        try:
-            await self._leases.leave(silently=silently)
-        except StoreError as error:
-            self._report_shutdown_error(error)
-
-    def _report_shutdown_error(self, error: StoreError) -> None:
-        if not self._store_outage.tolerates(error):
-            raise error
-        # Harmless: other relays take the lanes when the lease expires.
-        self._observers.emit(
-            events.StoreLost(relay=self.name, error=error.reason, delay=self._options.lease)
         )
 
 

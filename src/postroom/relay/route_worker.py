@@ -42,12 +42,12 @@ class RouteWorker(ABC):
         self.wakeup = asyncio.Event()
         """Set when the outbox may have changed, or when there is work for another round."""
         self.sweeper = Sweeper(store, options=options, clock=clock, observers=observers)
-        self._store = store
-        self._leases = leases
-        self._options = options
+        self.store = store
+        self.leases = leases
+        self.options = options
         self._clock = clock
-        self._observers = observers
-        self._outage = Outage(options.probe, clock)
+        self.observers = observers
+        self.outage = Outage(options.probe, clock)
         self._longest_probe_delay = timedelta.max
         self._waiting = asyncio.Lock()
         self._timer: asyncio.Timeout | None = None
@@ -84,20 +84,20 @@ class RouteWorker(ABC):
     @property
     def reachable(self) -> bool:
         """Whether the broker is reachable, judging by the last call."""
-        return not self._outage.active
+        return not self.outage.active
 
     @property
     def next_in(self) -> float:
         """Seconds until the next probe or sweep is due; may be negative."""
-        if self._outage.active:
-            return self._outage.next_in
-        if not self._leases.lanes(self.route.name):
+        if self.outage.active:
+            return self.outage.next_in
+        if not self.leases.lanes(self.route.name):
             return math.inf
         return self.sweeper.next_in
 
     def can_sweep(self) -> bool:
         """Return False while the sweeps of its lanes fail, although rounds between them succeed."""
-        return not (self.sweeper.failing and self._leases.lanes(self.route.name))
+        return not (self.sweeper.failing and self.leases.lanes(self.route.name))
 
     async def wait_for_work(self, longest: timedelta) -> None:
         """Wait for a wake-up or until something is due; only one waiter wakes at a time."""
@@ -122,54 +122,64 @@ class RouteWorker(ABC):
 
         Does nothing while messages are in flight or during a known outage.
         """
-        if not self.idle or self._outage.active:
+        if not self.idle or self.outage.active:
             return
         error = await self._ping()
         if error is None:
-            self._observers.emit(events.Reached(route=self.route.name))
-        elif not self._outage.active:
-            self._pause(error)
+            self.observers.emit(events.Reached(route=self.route.name))
+        elif not self.outage.active:
+            self.pause(error)
 
     async def _probe(self) -> bool:
-        if self._outage.next_in > 0:
+        if self.outage.next_in > 0:
             return False
         error = await self._ping()
         if error is not None:
-            self._pause(error, at_most=self._longest_probe_delay)
+            self.pause(error, at_most=self._longest_probe_delay)
             return False
-        after = self._outage.end()
-        self._observers.emit(events.Resumed(route=self.route.name, after=after))
+        after = self.outage.end()
+        self.observers.emit(events.Resumed(route=self.route.name, after=after))
         return True
 
-    async def _write(
+    async def settle(
         self, lanes: Iterable[Lane], settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
         """Settle in the store; return the seqs that this relay still owned.
 
         Shielded from cancellation, which would cause duplicates of confirmed messages.
         """
-        done = await to_its_end(self._store.settle(tuple(lanes), settled, keep=keep))
+        done = await to_its_end(self.store.settle(tuple(lanes), settled, keep=keep))
         if len(done) < len(settled):
             refused = tuple(one.entry for one in settled if one.entry.seq not in done)
-            self._observers.emit(events.SettleRefused(route=self.route.name, entries=refused))
-            self._leases.invalidate()
+            self.observers.emit(events.SettleRefused(route=self.route.name, entries=refused))
+            self.leases.invalidate()
         return done
 
-    def _report_failure(self, entry: Entry, outcome: Retry | Dead) -> None:
+    async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
+        """Hold the rows behind their keys' heads, so that reads skip them; return how many."""
+        if not entries:
+            return 0
+        held = await self.store.hold(lanes, entries)
+        self.observers.emit(events.Held(route=self.route.name, count=held))
+        return held
+
+    def report_failure(self, entry: Entry, outcome: Retry | Dead) -> None:
+        """Emit the event of a settled failure, and schedule the sweep for its retry."""
         if outcome.attempted:
             entry = replace(entry, attempts=entry.attempts + 1)
         match outcome:
             case Retry(delay=delay, error=error):
                 self.sweeper.within(delay)
-                self._observers.emit(events.Retried(entry=entry, delay=delay, error=error))
+                self.observers.emit(events.Retried(entry=entry, delay=delay, error=error))
             case Dead(error=error, blocks=blocks):
-                self._observers.emit(events.Dead(entry=entry, error=error, blocks=blocks))
+                self.observers.emit(events.Dead(entry=entry, error=error, blocks=blocks))
             case _:
                 assert_never(outcome)
 
-    def _pause(self, error: str, at_most: timedelta = timedelta.max) -> None:
-        delay = self._outage.fail(immediately=False, at_most=at_most)
-        self._observers.emit(events.Paused(route=self.route.name, error=error, delay=delay))
+    def pause(self, error: str, at_most: timedelta = timedelta.max) -> None:
+        """Stop the route until a probe succeeds, after a backoff."""
+        delay = self.outage.fail(immediately=False, at_most=at_most)
+        self.observers.emit(events.Paused(route=self.route.name, error=error, delay=delay))
 
 
 def may_settle_again(outcome: Outcome) -> bool:

@@ -33,7 +33,15 @@ from postroom.consumer.failures import (
     requested_retry,
 )
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
+from postroom.consumer.result import (
+    AttemptOutcome,
+    BatchOutcome,
+    Failed,
+    Locked,
+    Result,
+    Split,
+    Unavailable,
+)
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError, VersionTracker
@@ -152,28 +160,27 @@ class AttemptRunner:
         *,
         admission: Admission,
         is_head: bool,
-    ) -> int | None:
-        """Apply all the messages in one transaction, as their first attempt, and return None.
+    ) -> BatchOutcome:
+        """Apply all the messages in one transaction, as their first attempt.
 
-        Otherwise nothing has taken effect, and the result is the index of a message to attempt
-        alone. None in `messages` stands for one that the caller wants attempted alone. `suspects`
-        maps indexes to the ids of messages that may have crashed a process. Raises LockTimeoutError
-        if another transaction has locked one of the inbox rows.
+        None in `messages` stands for one that the caller wants attempted alone. `suspects` maps
+        indexes to the ids of messages that may have crashed a process. Raises LockTimeoutError if
+        another transaction has locked one of the inbox rows.
         """
         began = self._clock.elapsed()
         calls: dict[str, Call] = {}
         for index, message in enumerate(messages):
             call = None if message is None else self._batch_call(message)
             if call is None or call.message.id in calls:
-                return index
+                return Split(index)
             calls[call.message.id] = call
         work = partial(self._apply_batch, [*calls.values()], is_head, bool(suspects), admission)
         guard = self._crash_loops
         if suspects:
-            alone = await guard.run_batch(suspects, work, admission)
+            outcome = await guard.run_batch(suspects, work, admission)
         else:
-            alone = await guard.run_uncounted(work)
-        if alone is None:
+            outcome = await guard.run_uncounted(work)
+        if outcome is Result.DONE:
             seconds, consumer = self._clock.elapsed() - began, self._consumer
             done = [call.message for call in calls.values()]
             for message in done:
@@ -182,7 +189,7 @@ class AttemptRunner:
             self._observers.emit_each(
                 lambda one: events.Committed(consumer=consumer, message=one, seconds=seconds), done
             )
-        return alone
+        return outcome
 
     def may_share_batch(self, message: Message) -> bool:
         """Return False if the message's version is checked, or its handler has no transaction."""
@@ -317,7 +324,7 @@ class AttemptRunner:
 
     async def _apply_batch(
         self, calls: Sequence[Call], is_head: bool, suspect: bool, admission: Admission
-    ) -> int | None:
+    ) -> BatchOutcome:
         messages = [call.message for call in calls]
         span, spans = tracer().process_batch(messages, self._consumer, self._driver)
         is_retry = False
@@ -338,7 +345,7 @@ class AttemptRunner:
         try:
             if await persistently_async(work, self._clock):
                 ended = Result.DONE.value
-                return None
+                return Result.DONE
             ended = "divided"
             reason = "one message is a duplicate, or must wait for a stored message of its key"
             index = len(calls) // 2
@@ -355,7 +362,7 @@ class AttemptRunner:
         self._observers.emit(
             events.BatchDivided(consumer=self._consumer, count=len(calls), error=reason)
         )
-        return index
+        return Split(index)
 
     def _committed(self, result: Result, message: Message, seconds: float) -> None:
         """Record that the message's transaction committed, and emit its event."""

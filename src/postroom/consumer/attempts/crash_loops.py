@@ -19,7 +19,14 @@ from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.turns import Turn, Turns, process_turns
 from postroom.consumer.failures import pause_reason
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.result import AttemptOutcome, Failed, Result, Unavailable
+from postroom.consumer.result import (
+    AttemptOutcome,
+    BatchOutcome,
+    Failed,
+    Result,
+    Split,
+    Unavailable,
+)
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import HandlerNeverEnded
 
@@ -59,21 +66,21 @@ class CrashLoopGuard:
     async def run_batch(
         self,
         names: Mapping[int, str],
-        work: Callable[[], Awaitable[int | None]],
+        work: Callable[[], Awaitable[BatchOutcome]],
         admission: Admission,
-    ) -> int | None:
+    ) -> BatchOutcome:
         """Count the first start of these messages, then run `work` on them as one batch.
 
         `names` maps their indexes in the batch to their names. If one of them was started before,
-        `work` does not run and that index is returned, because the message must be tried alone.
-        Otherwise the result is that of `work`: None if the batch is done.
+        `work` does not run, because that message must be tried alone.
         """
+        first_alone = Split(next(iter(names)))
         if self._max_starts == 1:
             # A single crash would dead-letter all of them.
-            return next(iter(names))
+            return first_alone
         async with self._turns.hold(Turn.SHARED, admission):
             if not admission.is_open():
-                return next(iter(names))
+                return first_alone
             fresh = {index: name for index, name in names.items() if name not in self._started}
             starts = (
                 self._store.start(self._consumer, name, _FIRST_ATTEMPT, most=1)
@@ -83,15 +90,15 @@ class CrashLoopGuard:
                 started = await self._database.write_each(starts) if fresh else 0
             except Exception:
                 self._ended.update(fresh.values())
-                return next(iter(names))  # the single-message path reports the error
+                return first_alone  # the single-message path reports the error
             self._started.update(dict.fromkeys(list(fresh.values())[:started]))
             if started < len(fresh):
-                return list(fresh)[started]
-            index = await work()
-            if index is None:
+                return Split(list(fresh)[started])
+            outcome = await work()
+            if outcome is Result.DONE:
                 for name in names.values():
                     self._started.pop(name, None)
-            return index
+            return outcome
 
     async def run(
         self,

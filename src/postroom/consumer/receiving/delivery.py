@@ -13,7 +13,7 @@ from postroom.broker import Delivery
 from postroom.connections import outage
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import Admission
-from postroom.consumer.attempts.attempt import AttemptRunner
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import (
     AmbiguousError,
     dead_event,
@@ -26,10 +26,10 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.former_ids import known_by_former_id
 from postroom.consumer.receiving.identity import id_error, stable_name, with_position
-from postroom.consumer.result import Failed, Locked, Result, Unavailable
+from postroom.consumer.result import BatchOutcome, Failed, Locked, Result, Split, Unavailable
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
-from postroom.consumer.versions import VersionGapError, VersionTracker
+from postroom.consumer.versions import VersionGapError
 from postroom.errors import BrokerError, DeliveryLost, NoTransaction, StoreUnavailable, printable
 from postroom.outcome import Dead, Retry
 from postroom.retry import RetryAfter
@@ -42,28 +42,18 @@ _MAX_STORED = 500
 class DeliveryProcessor:
     """Attempts deliveries, and acknowledges them or applies the failure policy."""
 
-    def __init__(
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        attempts: AttemptRunner,
-        versions: VersionTracker,
-        *,
-        acks: Acknowledger,
-        active: ActiveTasks,
-        admission: Admission,
-    ) -> None:
-        self._options = options
-        self._consumer = options.name
-        self._failures = options.failures
-        self._broker_retries = options.mode == "broker"
+    def __init__(self, parts: SharedParts, acks: Acknowledger, admission: Admission) -> None:
+        self._options = parts.options
+        self._consumer = parts.options.name
+        self._failures = parts.options.failures
+        self._broker_retries = parts.options.mode == "broker"
         """Nothing is stored in this mode, so no stored message can be ahead of a delivery."""
-        self._is_copy = options.broker_copy_check()
-        self._database = database
-        self._attempts = attempts
-        self._versions = versions
+        self._is_copy = parts.options.broker_copy_check()
+        self._database = parts.database
+        self._attempts = parts.attempts
+        self._versions = parts.versions
         self._acks = acks
-        self._active = active
+        self._active = parts.active
         self._admission = admission
         self._emit = acks.observers.emit
         self._failed_attempts = BoundedCache[str, int]()
@@ -80,29 +70,29 @@ class DeliveryProcessor:
             return result.delay
         return result not in (Result.FAILED, Result.RETURNED)
 
-    async def batch_work(self, deliveries: Sequence[Delivery]) -> int | None:
-        """Handle the deliveries in one transaction, acknowledge them, and return None.
-
-        If the batch fails, nothing has taken effect, and the result is the index of the delivery
-        that must be handled alone.
-        """
-        messages = [one.message if self._may_share_batch(one) else None for one in deliveries]
+    async def batch_work(self, deliveries: Sequence[Delivery]) -> BatchOutcome:
+        """Handle the deliveries in one transaction, and acknowledge them."""
         try:
-            for index in await known_by_former_id(self._options, self._database, deliveries):
-                messages[index] = None
+            known = await known_by_former_id(self._options, self._database, deliveries)
         except StoreUnavailable:
-            return 0  # the single-message path reports the error
-        suspects = {i: one.message.id for i, one in enumerate(deliveries) if one.redelivered}
+            return Split(0)  # the single-message path reports the error
+        messages = []
+        suspects = {}
+        for index, delivery in enumerate(deliveries):
+            may_share = index not in known and self._may_share_batch(delivery)
+            messages.append(delivery.message if may_share else None)
+            if delivery.redelivered:
+                suspects[index] = delivery.message.id
         with self._acks.subscription.ending_on_error():
             try:
-                alone = await self._attempts.attempt_batch(
+                outcome = await self._attempts.attempt_batch(
                     messages, suspects, admission=self._admission, is_head=self._broker_retries
                 )
             except LockTimeoutError:
-                alone = None if await self._store_batch(deliveries) else 0
-            if alone is None:
+                outcome = Result.DONE if await self._store_batch(deliveries) else Split(0)
+            if outcome is Result.DONE:
                 await self._acks.ack_all(deliveries)
-        return alone
+        return outcome
 
     async def process(self, delivery: Delivery) -> Result:
         """Handle the delivery, report the result to the broker, and return it."""

@@ -11,6 +11,7 @@ from typing import Any, cast
 from postroom.broker import Delivery
 from postroom.consumer.attempts.active import ActiveTasks, Job
 from postroom.consumer.failures import reason_of
+from postroom.consumer.result import BatchOutcome, Split
 from postroom.errors import BrokerUnavailable, DeliveryLost
 
 
@@ -20,7 +21,7 @@ def slot_of(delivery: Delivery) -> Hashable:
     return (message.id,) if message.key is None else message.key
 
 
-BatchWork = Callable[[Sequence[Delivery]], Awaitable[int | None]]
+BatchWork = Callable[[Sequence[Delivery]], Awaitable[BatchOutcome]]
 
 
 class KeyScheduler:
@@ -46,8 +47,7 @@ class KeyScheduler:
         If it returns a delay, the key waits for that long and the delivery is passed again.
         `capacity` limits the concurrency. `end_subscription` is called with the reason after an
         error, or a release that did not reach the broker. Up to `batch` deliveries go to
-        `batch_work` first. It returns None if they are done; otherwise nothing has taken effect,
-        and it returns the index of the delivery to take out.
+        `batch_work` first.
         """
         self._work = work
         self._capacity = capacity
@@ -176,21 +176,31 @@ class KeyScheduler:
         while parts and not self._stopping:
             part = parts.popleft()
             if len(part) > 1 and self._batch_work is not None:
-                index = await self._batch_work(part)
-                if index is not None:
-                    parts.extendleft((part[index + 1 :], [part[index]], part[:index]))
-            elif part and (result := await self._work(part[0])) is not True:
-                slot, key = slot_of(part[0]), part[0].message.key
-                if key is None and not isinstance(result, timedelta):
-                    continue
-                await self._offloaded(keys)
-                keys.remove(slot)
-                left = [one for part in parts for one in part if slot_of(one) == slot]
-                parts = deque([one for one in part if slot_of(one) != slot] for part in parts)
-                if isinstance(result, timedelta):
-                    self._postpone([*part, *left], result)
-                elif key is not None:
-                    await self._block(key, left)
+                outcome = await self._batch_work(part)
+                if isinstance(outcome, Split):
+                    parts.extendleft(reversed(outcome.of(part)))
+            elif part:
+                await self._run_alone(part[0], parts, keys)
+
+    async def _run_alone(
+        self, delivery: Delivery, later_parts: deque[list[Delivery]], keys: set[Hashable]
+    ) -> None:
+        """Handle one delivery; if its key must wait, take that key out of the rest of the batch."""
+        result = await self._work(delivery)
+        key = delivery.message.key
+        if result is True or (result is False and key is None):
+            return
+        await self._offloaded(keys)
+        slot = slot_of(delivery)
+        keys.remove(slot)
+        successors = []
+        for part in later_parts:
+            successors += [later for later in part if slot_of(later) == slot]
+            part[:] = [later for later in part if slot_of(later) != slot]
+        if isinstance(result, timedelta):
+            self._postpone([delivery, *successors], result)
+        elif key is not None:
+            await self._block(key, successors)
 
     def _postpone(self, deliveries: list[Delivery], delay: timedelta) -> None:
         """Keep the slot of these deliveries busy for the delay, without using capacity."""

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from functools import partial
 
 from postroom.broker import Delivery
-from postroom.consumer.attempts.active import ActiveTasks, Job
+from postroom.consumer.attempts.active import Job
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import warning
-from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.delivery import (
     stored_event,
@@ -16,7 +16,6 @@ from postroom.consumer.receiving.delivery import (
 )
 from postroom.consumer.receiving.former_ids import known_by_former_id
 from postroom.consumer.receiving.ordering import KeyScheduler, slot_of
-from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.store import driver_of
 
 _GROWTH = 4
@@ -37,18 +36,14 @@ class StallMonitor:
     subscribes again with a larger window.
     """
 
-    def __init__(
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        acks: Acknowledger,
-        active: ActiveTasks,
-    ) -> None:
-        self._options = options
-        self._database = database
+    def __init__(self, parts: SharedParts, acks: Acknowledger) -> None:
+        self._options = parts.options
+        self._database = parts.database
         self._acks = acks
-        self._active = active
-        self._normal = options.prefetch or options.concurrency * max(8, options.batch * 2)
+        self._active = parts.active
+        self._normal = parts.options.prefetch or parts.options.concurrency * max(
+            8, parts.options.batch * 2
+        )
         self.prefetch = self._normal
         """The window of the next subscription."""
         self._last_stall = 0.0

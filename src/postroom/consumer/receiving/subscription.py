@@ -8,9 +8,7 @@ from postroom import events
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, unless_stopped
 from postroom.broker import GroupPreparer, Subscriber
-from postroom.consumer.attempts.active import ActiveTasks
-from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.pause import ConsumerPause
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.receiving.checks import SubscriptionChecks
@@ -21,7 +19,6 @@ from postroom.consumer.receiving.delivery import (
 from postroom.consumer.receiving.identity import IdResolver
 from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.consumer.receiving.stalls import StallMonitor
-from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import BrokerUnavailable, StoreError, StoreUnavailable
 from postroom.message import State
 from postroom.store import Query, Store, inbox_route
@@ -34,34 +31,29 @@ class Subscription:
 
     def __init__(
         self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
+        parts: SharedParts,
         processor: DeliveryProcessor,
         identify: IdResolver,
         *,
         acks: Acknowledger,
-        capacity: asyncio.Semaphore,
-        active: ActiveTasks,
         catch_up: CatchUp,
-        pause: ConsumerPause,
     ) -> None:
-        """Limit concurrent handlers with the semaphore `capacity`."""
-        self._options = options
-        self._consumer = options.name
-        self._database = database
+        self._options = parts.options
+        self._consumer = parts.options.name
+        self._database = parts.database
         self._processor = processor
         self._identify = identify
         self._acks = acks
-        self._capacity = capacity
-        self._active = active
+        self._capacity = parts.slots
+        self._active = parts.active
         self._state = acks.subscription
         self._observers = acks.observers
-        self._stalls = StallMonitor(options, database, acks, active)
+        self._stalls = StallMonitor(parts, acks)
         self._catch_up = catch_up
-        self._operator_pause = pause
-        self._clock = StoreClock(options.clock)
+        self._operator_pause = parts.database.pause
+        self._clock = StoreClock(parts.options.clock)
         self._has_subscribed = False
-        self._may_follow_repair = options.on_failover == "pause"
+        self._may_follow_repair = parts.options.on_failover == "pause"
         self._paused = False
         self._ending = False
         """Whether the subscription has stopped receiving, and waits for its handlers."""

@@ -3,15 +3,12 @@
 from collections.abc import Sequence
 
 from postroom._internal.cache import BoundedCache
-from postroom._internal.observers import Observers
 from postroom.consumer.attempts.admission import Admission, Claim
-from postroom.consumer.attempts.attempt import AttemptRunner
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
-from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
+from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Split, Unavailable
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.read_ahead import Key, Row
-from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.lane import Lane
@@ -24,22 +21,15 @@ HANDLED = Sent()
 class StoredAttempts:
     """Applies the failure policy to stored messages."""
 
-    def __init__(
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        attempts: AttemptRunner,
-        gaps: GapScheduler,
-        observers: Observers,
-    ) -> None:
-        self._consumer = options.name
-        self._failures = options.failures
-        self._database = database
-        self._attempts = attempts
+    def __init__(self, parts: SharedParts, gaps: GapScheduler) -> None:
+        self._consumer = parts.options.name
+        self._failures = parts.options.failures
+        self._database = parts.database
+        self._attempts = parts.attempts
         self._gaps = gaps
-        self._observers = observers
-        self._batch = options.batch
-        self._handlers = options.handlers
+        self._observers = parts.observers
+        self._batch = parts.options.batch
+        self._handlers = parts.options.handlers
         self._applied = BoundedCache[tuple[Lane, Key], int]()
         """How many suspects of each key this process has applied since it took the lane over."""
 
@@ -79,22 +69,22 @@ class StoredAttempts:
 
     async def attempt_batch(
         self, rows: Sequence[Row], admission: Admission
-    ) -> Outcome | Unavailable | int:
-        """Return the outcome of all rows, or else the index of a row to attempt alone."""
+    ) -> Outcome | Unavailable | Split:
+        """Return the outcome of all rows, unless one must be attempted alone."""
         if (reason := await self._database.verify_begin()) is not None:
             return Unavailable(reason)
         messages = [row.entry.message for row in rows]
         suspects = {i: row.entry.message.id for i, row in enumerate(rows) if self._is_suspect(row)}
         try:
-            alone = await self._attempts.attempt_batch(
+            outcome = await self._attempts.attempt_batch(
                 messages, suspects, admission=admission, is_head=True
             )
         except LockTimeoutError:
             # Splitting the batch would cost a lock timeout for each part.
             delay = self._database.locks.postpone(messages[0])
             return Retry(delay=delay, error=LOCKED, attempted=False)
-        if alone is not None:
-            return alone
+        if isinstance(outcome, Split):
+            return outcome
         for index in suspects:
             self._note_applied(rows[index])
         return HANDLED

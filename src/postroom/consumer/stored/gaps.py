@@ -7,15 +7,13 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 
 from postroom import events
-from postroom._internal.observers import Observers
 from postroom._internal.tasks import cancel_until_done, task_group
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.catch_up import CatchUp
-from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.versions import (
     FIRST_GAP_RETRY,
     GapWait,
     VersionGapError,
-    VersionTracker,
     waits_for_version,
 )
 from postroom.message import Entry, Message, State
@@ -37,26 +35,17 @@ class GapScheduler:
     Each row is also retried on a timer: soon at first, then after as long as it has already waited.
     """
 
-    def __init__(
-        self,
-        consumer: str,
-        store: Store,
-        database: ConsumerDatabase,
-        versions: VersionTracker,
-        *,
-        catch_up: CatchUp,
-        observers: Observers,
-    ) -> None:
+    def __init__(self, parts: SharedParts, store: Store, catch_up: CatchUp) -> None:
         """Read from `store`, and write through the consumer's own transactions."""
-        self._consumer = consumer
+        self._consumer = parts.options.name
         self._store = store
-        self._versions = versions
+        self._versions = parts.versions
         self._catch_up = catch_up
         self._first_check: datetime | None = None
-        self._database = database
-        self._observers = observers
+        self._database = parts.database
+        self._observers = parts.observers
         self._stored: asyncio.Queue[Message] = asyncio.Queue()
-        versions.on_stored = self._stored.put_nowait
+        parts.versions.on_stored = self._stored.put_nowait
 
     def observe(self, event: events.Event) -> None:
         """Queue a check for each row that the relay has set to wait for a version again."""

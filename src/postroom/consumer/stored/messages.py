@@ -1,7 +1,7 @@
 """Process the messages that a consumer has stored in its inbox.
 
-The rows are in the outbox table. The relay's loops lease their lanes and wait out outages of the
-store, and an `InboxWorker` takes the place of the dispatcher.
+The rows are in the outbox table. They have lanes and leases like a relay's rows, and an
+`InboxWorker` handles them where a relay would publish them.
 """
 
 import asyncio
@@ -15,18 +15,12 @@ from postroom import events
 from postroom._internal.load import LOAD_AWARE_DRIVERS
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import task_group
-from postroom.consumer.attempts.active import ActiveTasks
-from postroom.consumer.attempts.attempt import AttemptRunner
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.stored.attempts import StoredAttempts
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.worker import InboxWorker
-from postroom.consumer.transactions.database import ConsumerDatabase
-from postroom.consumer.versions import (
-    VersionTracker,
-)
 from postroom.errors import (
     SettingsError,
     StoreError,
@@ -35,7 +29,8 @@ from postroom.errors import (
 from postroom.events import Event, Observer
 from postroom.message import State
 from postroom.outcome import Retry
-from postroom.relay import Relay, RelayOptions
+from postroom.relay import RelayOptions
+from postroom.relay.lane_owner import LaneOwner
 from postroom.store import Query, Store, driver_of, inbox_route
 
 _CANCEL_SECONDS = 0.1
@@ -45,50 +40,30 @@ STILL_RUNNING = Retry(
 """What a consumer of release 0.2 records for a slow handler's row."""
 
 
-class Backlog(Relay):
+class StoredMessages(LaneOwner):
     """Handles the stored messages, concurrently with new deliveries."""
 
-    def __init__(
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        attempts: AttemptRunner,
-        versions: VersionTracker,
-        *,
-        capacity: asyncio.Semaphore,
-        active: ActiveTasks,
-        catch_up: CatchUp,
-        pause: ConsumerPause,
-        observers: Observers,
-    ) -> None:
-        """Handle stored messages like deliveries, sharing the concurrency limit `capacity`."""
-        name, store = options.name, options.store
+    def __init__(self, parts: SharedParts, catch_up: CatchUp) -> None:
+        options = parts.options
+        name = options.name
+        store = options.store
         if not isinstance(store, Store):
             raise SettingsError(
                 f"consumer {name} cannot process its stored messages through a "
                 f"{type(store).__name__}; pass the store itself, or use mode='broker'"
             )
-        self._gaps = GapScheduler(
-            name, store, database, versions, catch_up=catch_up, observers=observers
-        )
-        listeners = [_event_translator(name, observers), self._gaps.observe]
-        self._set_up(store, _relay_options(options), listeners, options.clock)
-        self._leases.pauses[inbox_route(name)] = pause
-        handlers = StoredAttempts(options, database, attempts, self._gaps, observers)
+        self._gaps = GapScheduler(parts, store, catch_up)
+        listeners = [_event_translator(name, parts.observers), self._gaps.observe]
+        super().__init__(store, _relay_options(options), listeners, options.clock)
+        # Each renewal reads the pauses anyway, so it updates the subscription's too.
+        self._leases.pauses[inbox_route(name)] = parts.database.pause
+        attempts = StoredAttempts(parts, self._gaps)
         self._worker = InboxWorker(
-            options,
-            store,
-            self._leases,
-            database,
-            handlers,
-            capacity=capacity,
-            active=active,
-            options=self._options,
-            observers=self._observers,
+            parts, store, self._leases, attempts, options=self._options, observers=self._observers
         )
-        self._dispatchers = [self._worker]
-        self._calls = attempts.calls if options.handlers.has_calls else None
-        versions.wake = lambda: self.wake(due=True)
+        self._workers = [self._worker]
+        self._calls = parts.attempts.calls if options.handlers.has_calls else None
+        parts.versions.wake = lambda: self.wake(due=True)
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set; slow handlers may still be running afterwards."""
@@ -103,14 +78,11 @@ class Backlog(Relay):
             await self._worker.finish_calls()
             calls_ended.set()
 
-    async def _watch_server(self) -> None:
-        """Do nothing: the consumer watches in every mode."""
-
     def _reachable(self) -> Mapping[str, bool]:
         """Also report the load, so that waiting lanes move to a process with a free slot."""
         worker = self._worker
         if worker.reachable and driver_of(self._store) in LOAD_AWARE_DRIVERS:
-            return {worker.route.name: cast("bool", worker.load)}
+            return {worker.route.name: cast("bool", worker.runners.load)}
         return super()._reachable()
 
     async def _leave(self, *, silently: bool) -> None:

@@ -157,6 +157,10 @@ class ReadAhead:
         self._queues.clear()
         self.queued = 0
 
+    def running_lanes(self) -> set[Lane]:
+        """Return the lanes of the rows that were taken."""
+        return {rows[0].lane for _, rows in self.running.values()}
+
     def stalled(self, seconds: float) -> Iterator[Row]:
         """Yield the first row of each key that has been running for longer than this."""
         before = time.monotonic() - seconds

@@ -1,0 +1,32 @@
+"""What the deliveries and the stored messages of one running consumer share."""
+
+import asyncio
+
+from postroom._internal.observers import Observers
+from postroom.consumer.attempts.active import ActiveTasks
+from postroom.consumer.attempts.attempt import AttemptRunner
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.versions import VersionTracker
+
+
+class SharedParts:
+    """Built anew for each run of a consumer."""
+
+    def __init__(self, options: ConsumerOptions, driver: str, *, stepping: bool) -> None:
+        """`driver` is the name of the broker's driver, for spans."""
+        self.options = options
+        self.observers = Observers(options.observers)
+        self.slots = asyncio.Semaphore(options.concurrency)
+        """Each running handler holds one."""
+        self.active = ActiveTasks()
+        self.versions = VersionTracker(options.store, options.name, options.versions)
+        self.database = ConsumerDatabase(options, self.observers, stepping=stepping)
+        self.attempts = AttemptRunner(
+            options,
+            self.database,
+            self.versions,
+            active=self.active,
+            observers=self.observers,
+            driver=driver,
+        )
