@@ -20,9 +20,9 @@ from postroom.connections import (
 )
 from postroom.connections.at_once import AtOnce, Awaited, at_once
 from postroom.connections.await_check import must_await
+from postroom.connections.commit_errors import SUPPRESSED, raises_commit_errors
 from postroom.connections.commit_guard import CommitGuard, guard_transaction, mark_and_guard
 from postroom.connections.interrupts import discard_if_wrong_server
-from postroom.connections.suppression import SUPPRESSED, CommitInspector, inspector_for
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import StoreUnavailable
 from postroom.message import Message
@@ -103,9 +103,7 @@ class Inbox:
             check_run(effect(connection), "effect", "pass a plain function, or use `apply_async`")
 
         def transaction() -> bool:
-            return at_once(
-                self._apply(lambda: Awaited(begin()), join, message_id, call, inspector_for(begin))
-            )
+            return at_once(self._apply(lambda: Awaited(begin()), join, message_id, call))
 
         return persistently(transaction)
 
@@ -121,7 +119,7 @@ class Inbox:
             check_run(await effect(connection), "effect", "add the missing `await` in it")
 
         return await persistently_async(
-            lambda: self._apply(begin, join_async, message_id, call, inspector_for(begin)),
+            lambda: self._apply(begin, join_async, message_id, call),
             SystemClock(),
         )
 
@@ -131,12 +129,13 @@ class Inbox:
         join: Callable[[C], JoinedTransaction],
         message_id: str,
         effect: Callable[[C], Awaitable[object]],
-        inspector: CommitInspector,
     ) -> bool:
         guard: CommitGuard | None = None
         failure: BaseException | None = None
+        block = begin()
+        is_trusted = raises_commit_errors(block.block if isinstance(block, Awaited) else block)
         try:
-            async with inspector.wrap(begin()) as connection:
+            async with block as connection:
                 try:
                     guard = await self.mark(join(connection), message_id)
                     if guard is None:
@@ -159,7 +158,7 @@ class Inbox:
                     async with begin() as connection:
                         await join(connection).run(self._store.unmark(guard.mark))
             raise
-        if inspector.suppressed_by:
+        if not is_trusted:
             await self._require_marked(begin, join, message_id)
         return True
 

@@ -1,26 +1,19 @@
 """A commit error is noticed wherever `begin` catches it."""
 
-import asyncio
-import cProfile
 import sqlite3
-import sys
 from contextlib import (
     AsyncExitStack,
-    ExitStack,
-    asynccontextmanager,
     closing,
     contextmanager,
-    suppress,
 )
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
-from opentelemetry.sdk.trace import TracerProvider
-from sqlalchemy.util import greenlet_spawn
 
 from postroom import Inbox, events
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
-from postroom.connections.at_once import Awaited
+from postroom.connections.commit_errors import raises_commit_errors
 from postroom.errors import StoreUnavailable
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS
@@ -35,78 +28,9 @@ def in_a_function(connection):
         connection.rollback()
 
 
-def save(connection):
-    connection.commit()
-
-
-def two_calls_away(connection):
-    with suppress(sqlite3.IntegrityError):
-        save(connection)
-
-
-def as_a_statement(connection):
-    with suppress(sqlite3.IntegrityError):
-        connection.execute("COMMIT")
-
-
-def only_some_errors(connection):
-    try:
-        connection.commit()
-    except sqlite3.Error as error:
-        if "FOREIGN KEY" in str(error):
-            return
-        raise
-
-
-class IgnoreConflicts:
-    def __enter__(self):
-        pass
-
-    def __exit__(self, kind, *_):
-        return kind is sqlite3.IntegrityError
-
-
-def in_a_context_manager(connection):
-    with IgnoreConflicts():
-        connection.commit()
-
-
-def in_an_exit_stack(connection):
-    with ExitStack() as stack:
-        stack.enter_context(suppress(sqlite3.IntegrityError))
-        connection.commit()
-
-
-def without_source(connection):
-    code = in_a_function.__code__.replace(co_filename="<compiled>", co_name="compiled")
-    type(save)(code, globals())(connection)
-
-
-QUIET = suppress(sqlite3.IntegrityError)
-
-
-def in_a_shared_suppress(connection):
-    with QUIET:
-        connection.commit()
-
-
-def only_for_messages(connection):
-    if connection.execute("select 1 from sqlite_master where name = 'part'").fetchall():
-        in_a_function(connection)
-    else:
-        connection.commit()
-
-
 def without_any_error(connection):
     if not connection.execute("pragma foreign_key_check").fetchall():
         connection.commit()
-
-
-COMMITS = [
-    *(in_a_shared_suppress, only_for_messages),
-    *(in_a_function, two_calls_away, as_a_statement, only_some_errors),
-    *(in_a_context_manager, in_an_exit_stack, without_source),
-]
 
 
 def transactions(path, commit):
@@ -128,10 +52,9 @@ def fail_at_commit(connection):
     connection.execute("insert into part values (1, 2)")
 
 
-@pytest.mark.parametrize(
-    ("commit", "confirm"), [*((commit, None) for commit in COMMITS), (without_any_error, True)]
-)
-async def test_a_consumer_retries_the_message(simple, commit, confirm):
+@pytest.mark.parametrize("commit", [in_a_function, without_any_error])
+@pytest.mark.parametrize("mode", ["direct", "store-first"])
+async def test_a_consumer_retries_the_message_before_the_next_of_its_key(simple, commit, mode):
     runs = []
 
     def fail_once(order, context):
@@ -140,19 +63,16 @@ async def test_a_consumer_retries_the_message(simple, commit, confirm):
         runs.append(order)
 
     simple.invoke = fail_once
-    await simple.publish(OrderPlaced("ann", 1))
-    consumer = replace(
-        simple.consumer(**QUICK), confirm_commits=confirm, begin=transactions(simple.path, commit)
-    )
+    await simple.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2))
+    consumer = replace(simple.consumer(mode=mode, **QUICK), begin=transactions(simple.path, commit))
 
-    await simple.consume(consumer, until=lambda: simple.count(events.Committed))
+    await simple.consume(consumer, until=lambda: simple.count(events.Committed) == 2)
 
-    assert (len(runs), simple.effects()) == (2, [("ann", 1)])
+    assert (len(runs), simple.effects()) == (3, [("ann", 1), ("ann", 2)])
 
 
 def test_inbox_apply_raises_and_can_be_retried(simple):
     inbox, begin = Inbox(simple.store, "billing"), transactions(simple.path, in_a_function)
-    assert inbox.apply(transactions(simple.path, save), "0", lambda _: None)  # shares its code
 
     with pytest.raises(StoreUnavailable, match="suppressed the error"):
         inbox.apply(begin, "1", fail_at_commit)
@@ -160,61 +80,33 @@ def test_inbox_apply_raises_and_can_be_retried(simple):
     assert [inbox.apply(begin, "1", lambda _: None) for _ in range(2)] == [True, False]
 
 
-async def may_hide_errors(begin):
-    from postroom.connections.suppression import CommitInspector  # noqa: PLC0415
-
-    inspector, block = CommitInspector(), begin()
-    async with inspector.wrap(block if hasattr(block, "__aenter__") else Awaited(block)):
-        pass
-    return inspector.suppressed_by
-
-
-async def test_the_detection_can_be_turned_off(simple):
-    begin = transactions(simple.path, in_a_function)
+@pytest.mark.parametrize(
+    ("is_own", "confirm", "lookups"),
+    [(True, None, 1), (True, False, 0), (False, None, 0), (False, True, 1)],
+)
+async def test_the_option_overrides_the_origin_of_begin(
+    simple, monkeypatch, is_own, confirm, lookups
+):
+    own = transactions(simple.path, in_a_function)
+    begin = own if is_own else sqlite3_transactions(simple.path)
+    count_marked = AsyncMock(wraps=simple.store.count_marked)
+    monkeypatch.setattr(simple.store, "count_marked", count_marked)
     await simple.publish(OrderPlaced("ann", 1))
 
-    consumer = replace(simple.consumer(), begin=begin, confirm_commits=False)
+    consumer = replace(simple.consumer(), begin=begin, confirm_commits=confirm)
     await simple.consume(consumer, until=simple.done(1))
 
-    assert simple.count(events.Warned) == 0
-
-
-async def test_concurrent_traces_follow_their_own_tasks_and_greenlets(simple):
-    def committing_with(commit):
-        @asynccontextmanager
-        async def begin():
-            with closing(sqlite3.connect(simple.path)) as connection:
-                yield connection
-                await asyncio.shield(greenlet_spawn(commit, connection))
-
-        return may_hide_errors(begin)
-
-    correct, hiding = await asyncio.gather(committing_with(save), committing_with(in_a_function))
-
-    assert correct is None
-    assert hiding.startswith(f"in_a_function ({__file__}:")
-    assert sys.getprofile() is None
-
-
-async def test_a_running_profiler_is_left_in_place(simple):
-    with cProfile.Profile():
-        profiler = sys.getprofile()
-        await may_hide_errors(transactions(simple.path, save))
-        assert sys.getprofile() is profiler
+    assert sum(call.args[1] != ["postroom-probe"] for call in count_marked.mock_calls) == lookups
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_the_usual_begins_need_no_second_transaction(server, simple):
-    def with_span_and_cleanup(connection):
-        with TracerProvider().get_tracer("shop").start_as_current_span("commit"):
-            save(connection)
-        with suppress(sqlite3.Error):
-            connection.close()
-
-    begins = [sqlite3_transactions(simple.path), aiosqlite_transactions(simple.path)]
-    begins.append(transactions(simple.path, with_span_and_cleanup))
+async def test_the_usual_begins_are_trusted(server, simple):
+    begins = {
+        "sqlite3": sqlite3_transactions(simple.path),
+        "aiosqlite": aiosqlite_transactions(simple.path),
+    }
     with sandbox(server.url) as place:
         async with AsyncExitStack() as stack:
-            begins += [await make(place, stack) for make in KINDS.values()]
+            begins |= {name: await make(place, stack) for name, make in KINDS.items()}
 
-            assert [begin for begin in begins if await may_hide_errors(begin)] == []
+            assert [name for name in begins if not raises_commit_errors(begins[name]())] == []

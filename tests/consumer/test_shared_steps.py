@@ -33,7 +33,7 @@ async def test_each_call_is_made_and_recorded_once(billing, monkeypatch, obstacl
             lost = replace(claim.lane, epoch=claim.lane.epoch - 1)
             calls = [*calls[:-1], (message, claim._replace(lane=lost))]
         outcomes.append(await record_calls(deduplicator, store, calls))
-        recorded.append(await store.any_marked(consumer.name, ["unknown", message.id]))
+        recorded.append(await store.count_marked(consumer.name, ["unknown", message.id]))
         return outcomes[-1]
 
     async def call(_order, context):

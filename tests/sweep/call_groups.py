@@ -10,7 +10,7 @@ from tests.sweep.regressions import consumer, play, put
 from tests.sweep.run import run_repeatably
 
 _COUNT = 18
-_STEPS = ("store.any_marked", "begin", "sql.mark-many", "sql.has-epoch", "commit")
+_STEPS = ("store.count_marked", "begin", "sql.mark-many", "sql.has-epoch", "commit")
 _FAULTS = (
     ("outage", "while"),
     ("outage", "after"),

@@ -26,7 +26,17 @@ _STORE_ERRORS = {
     "timeout": partial(StoreUnavailable, "injected timeout"),
     "refusal": partial(StoreError, "injected refusal"),
 }
-_READS = {"read", "find", "now", "inboxes", "located", "started", "handled", "any_marked", "server"}
+_READS = {
+    "read",
+    "find",
+    "now",
+    "inboxes",
+    "located",
+    "started",
+    "handled",
+    "count_marked",
+    "server",
+}
 _WAKING = {"replay", "give", "leave"}
 
 

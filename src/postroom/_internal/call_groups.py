@@ -11,8 +11,8 @@ from postroom.statement import Statement
 class CallGroups(Protocol):
     """Optional: without it, each call has its own lookup and its own transaction."""
 
-    async def any_marked(self, consumer: str, message_ids: Sequence[str]) -> bool:
-        """Return whether the consumer's inbox has one of the ids."""
+    async def count_marked(self, consumer: str, message_ids: Sequence[str]) -> int:
+        """Return how many of the distinct ids the consumer's inbox has."""
         ...
 
     def owned_many(self, lanes: Collection[Lane]) -> Statement:

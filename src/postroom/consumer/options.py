@@ -148,8 +148,8 @@ class ConsumerOptions:
     handlers: Handlers = field(default_factory=Handlers)
     """Filled by `on` and `on_batch`; pass another consumer's to share its handlers."""
     confirm_commits: bool | None = None
-    """Whether a second transaction confirms each commit, for a `begin` that catches errors. By
-    default, the consumer decides from the source of `begin`."""
+    """Whether each commit is looked up in the database, for a `begin` that may catch errors. By
+    default it is, unless `begin` comes from SQLAlchemy, Django, a database client or Postroom."""
     rate_limit: RateLimit | str | None = None
     """How many handlers all its processes together may start, such as `"50/s"`."""
     derive_ids: bool = False

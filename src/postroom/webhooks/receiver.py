@@ -11,8 +11,8 @@ from uuid import uuid4
 from postroom._internal.host import Host, bound_consumer
 from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
+from postroom.connections.commit_errors import SUPPRESSED, raises_commit_errors
 from postroom.connections.outages import caused_by_setup
-from postroom.connections.suppression import SUPPRESSED, inspector_for
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
@@ -110,12 +110,15 @@ class WebhookReceiver:
 
     async def _store(self, message: Message, *, awaited: bool) -> Reply:
         consumer = bound_consumer(self._app, self.consumer)
-        inspector = inspector_for(consumer.begin)
+        must_confirm = consumer.confirm_commits
         deduplication = Deduplication(by_body=not getattr(self._verifier, "unique_ids", True))
 
         async def transact() -> int | None:
+            nonlocal must_confirm
             block: Any = consumer.begin()
-            async with inspector.wrap(block if awaited else Awaited(block)) as connection:
+            if must_confirm is None:
+                must_confirm = not raises_commit_errors(block)
+            async with block if awaited else Awaited(block) as connection:
                 transaction = join_async(connection) if awaited else join(connection)
                 await transaction.require(driver_of(consumer.store))
                 return await self._keep(consumer, transaction, message, deduplication)
@@ -132,7 +135,7 @@ class WebhookReceiver:
         try:
             added, reason = await keep(), SUPPRESSED
             # If `begin` may hide a failed commit, only a duplicate proves that the row is there.
-            is_doubtful = added and (inspector.suppressed_by or consumer.confirm_commits)
+            is_doubtful = added and must_confirm
             if added is not None and (not is_doubtful or await keep() == 0):
                 if deduplication.is_denied:
                     warn_of_missing_grant(consumer, message, is_duplicate=not added)

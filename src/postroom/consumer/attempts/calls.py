@@ -143,7 +143,7 @@ class CallRunner:
         try:
             async with self._lookups:
                 if self._groups is not None:
-                    return not await self._groups.any_marked(self._options.name, ids)
+                    return not await self._groups.count_marked(self._options.name, ids)
                 (message_id,) = ids
                 return self._options.name not in await inbox.handled(message_id)
         except StoreError as error:

@@ -146,6 +146,17 @@ class _Progress:
     handled: bool = False
     """Only the commit is left."""
 
+    @property
+    def has_exposed_rows(self) -> bool:
+        """Whether a handler may have committed its inbox row by itself."""
+        return any(guard is not None and guard.exposed for guard, _ in self.started)
+
+    def uncommitted_messages(self) -> list[Message]:
+        """Return the handled messages, unless their inbox rows prove nothing about the commit."""
+        if self.has_exposed_rows:
+            return []
+        return [message for _, messages in self.started for message in messages]
+
     def fail(self, error: Exception) -> NoReturn:
         """Raise the error in the form that tells whose fault it is."""
         if self.handled and isinstance(error, OSError):
@@ -277,7 +288,9 @@ class Deduplicator:
 
         try:
             async with self._database.own_connection:
-                return await self._database.run(work, message, span)
+                return await self._database.run(
+                    work, message, span, lambda: [message] if progress.handled else []
+                )
         except _MayRun:
             return Result.DONE
         except Exception as error:
@@ -302,7 +315,7 @@ class Deduplicator:
 
         try:
             async with self._database.own_connection:
-                await self._database.run(work)
+                await self._database.run(work, handled=lambda: messages)
         except Exception:
             return False
         return True
@@ -469,7 +482,7 @@ class Deduplicator:
     ) -> T:
         """Run the transaction; on failure, record inbox rows that handlers may have committed."""
         try:
-            result = await self._database.run(work, cause, span)
+            result = await self._database.run(work, cause, span, progress.uncommitted_messages)
         except BaseException as error:
             exposed: list[Message] = []
             is_interrupted = isinstance(error, HandlerTimeout | asyncio.CancelledError)
@@ -484,7 +497,7 @@ class Deduplicator:
             if exposed and (self._database.stopping or is_cancelled()):
                 await to_its_end(self._unmark_before_exit(exposed))
             raise
-        if not self._warned_of_commit and any(one and one.exposed for one, _ in progress.started):
+        if not self._warned_of_commit and progress.has_exposed_rows:
             self._warned_of_commit = True
             self._warn(
                 "a handler commits by itself; a crash after that commit loses the rest of its work",

@@ -2,6 +2,7 @@
 
 from datetime import timedelta
 
+from postroom._internal.call_groups import CallGroups
 from postroom.connections import outage
 from postroom.connections.outages import caused_by_server
 from postroom.consumer.failures import inbox_error, reason_of
@@ -13,7 +14,7 @@ from postroom.consumer.transactions.executor import (
     run_and_roll_back,
 )
 from postroom.diagnostics import Problem
-from postroom.errors import StoreUnavailable
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.statement import Statement
 from postroom.store import Local, Located, SnapshotCheck, Store, driver_of
 
@@ -50,6 +51,19 @@ async def has_recent_activity(store: Store, consumer: str, *, within: timedelta)
     since = await store.now() - within
     known = await store.inboxes(window=within)
     return any(one.consumer == consumer and one.last_at >= since for one in known)
+
+
+async def can_read_inbox(options: ConsumerOptions) -> bool:
+    """Return whether the store can count inbox rows; raises StoreUnavailable during an outage."""
+    if not isinstance(options.store, CallGroups):
+        return False
+    try:
+        await options.store.count_marked(options.name, ["postroom-probe"])
+    except StoreUnavailable:
+        raise
+    except StoreError:
+        return False  # the grant is optional for the store's role
+    return True
 
 
 async def location_query(store: object) -> Statement | None:

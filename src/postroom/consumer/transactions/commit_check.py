@@ -4,20 +4,29 @@ The test rows are handler starts of ids that no message has; `prune` deletes the
 """
 
 import asyncio
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from secrets import token_hex
-from typing import TypeVar
+from typing import TypeVar, cast
 
-from postroom.connections.suppression import SUPPRESSED
+from postroom._internal.call_groups import CallGroups
+from postroom.connections.commit_errors import SUPPRESSED
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.transactions.checks import MISMATCH, MISMATCH_FIX, location_query
+from postroom.consumer.transactions.checks import (
+    MISMATCH,
+    MISMATCH_FIX,
+    can_read_inbox,
+    location_query,
+)
 from postroom.consumer.transactions.executor import (
     HandlerExecutor,
     HandlerTransaction,
     Work,
     run_and_roll_back,
 )
+from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Message
@@ -26,6 +35,8 @@ from postroom.store import StartLookup
 from postroom.tracing import ProcessSpan
 
 T = TypeVar("T")
+HandledMessages = Callable[[], Sequence[Message]]
+"""Returns, just before the commit, the messages whose inbox rows commit with all other work."""
 
 _FIX = (
     "pass a `begin` that commits when its block ends and rolls back on an error, such as "
@@ -56,6 +67,9 @@ class CommitCheck:
         self._executor = executor
         self._free_ids: list[str] = []
         self._numbers = count(1)
+        self._options = options
+        self._store_sees_inbox = False
+        self._lookup = SharedStep(self._are_marked)
 
     async def problem(self, *, wait_for_store: bool) -> Problem | None:
         """Commit one row and roll back another; return what is wrong with the result.
@@ -68,6 +82,8 @@ class CommitCheck:
         if visible is False and wait_for_store:
             await asyncio.sleep(_REPLICA_LAG)
             visible = await self._in_store(committed, wait_for_store)
+        if visible and wait_for_store and self._executor.must_confirm:
+            self._store_sees_inbox = await can_read_inbox(self._options)
         if visible is not False:
             return await self._check_through_begin(committed, undone, in_store=bool(visible))
         # A transaction that was left open may block or fail these writes.
@@ -79,27 +95,48 @@ class CommitCheck:
                 )
         return NO_COMMIT
 
-    async def run_confirmed(self, work: Work[T], cause: Message | None, span: ProcessSpan) -> T:
-        """Run a transaction, and raise unless it committed; for a `begin` that hides errors."""
-        row_id = self._free_ids.pop() if self._free_ids else probe_id()
-        row = self._start(row_id, next(self._numbers) % 2**31)
+    async def run_confirmed(
+        self, work: Work[T], cause: Message | None, span: ProcessSpan, handled: HandledMessages
+    ) -> T:
+        """Run a transaction, and raise unless it committed; for a `begin` that may hide errors.
 
-        async def with_row(transaction: HandlerTransaction) -> T:
+        The proof is its inbox rows or, if it has none that the store can see, a test row.
+        """
+        row_id = self._free_ids.pop() if self._free_ids else probe_id()
+        inbox_ids: list[str] = []
+        test_row: Statement | None = None
+
+        async def with_proof(transaction: HandlerTransaction) -> T:
+            nonlocal test_row
             result = await work(transaction)
-            await transaction.joined.run(row)
+            messages = handled() if self._store_sees_inbox else ()
+            if messages and all(map(self._options.handlers.uses_inbox, messages)):
+                inbox_ids.extend(message.id for message in messages)
+            else:
+                test_row = self._start(row_id, next(self._numbers) % 2**31)
+                await transaction.joined.run(test_row)
             return result
 
         try:
-            result = await self._executor.run(with_row, cause, span)
-            try:
-                missing = await self._dry_run(row)
-            except Exception as error:
-                raise StoreUnavailable("the commit could not be confirmed") from error
+            result = await self._executor.run(with_proof, cause, span)
+            if not await self._is_committed(inbox_ids, test_row):
+                raise StoreUnavailable(SUPPRESSED)
         finally:
             self._free_ids.append(row_id)
-        if missing:
-            raise StoreUnavailable(SUPPRESSED)
         return result
+
+    async def _is_committed(self, inbox_ids: list[str], test_row: Statement | None) -> bool:
+        try:
+            if test_row is not None:
+                return not await self._dry_run(test_row)
+            alone = partial(self._are_marked, [inbox_ids])
+            return await self._lookup.run(inbox_ids, success=True, alone=alone)
+        except Exception as error:
+            raise StoreUnavailable("the commit could not be confirmed") from error
+
+    async def _are_marked(self, ids_by_transaction: Sequence[list[str]]) -> bool:
+        ids = list({message_id for ids in ids_by_transaction for message_id in ids})
+        return await cast("CallGroups", self._store).count_marked(self._consumer, ids) == len(ids)
 
     async def _check_through_begin(
         self, committed: str, undone: str, *, in_store: bool

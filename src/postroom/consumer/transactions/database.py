@@ -25,6 +25,7 @@ from postroom.consumer.transactions.commit_check import (
     NOT_VISIBLE,
     OTHER_DATABASE,
     CommitCheck,
+    HandledMessages,
     probe_id,
 )
 from postroom.consumer.transactions.executor import (
@@ -124,11 +125,15 @@ class ConsumerDatabase:
         """The statements that have failed since the last successful probe, and when."""
 
     def run(
-        self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
+        self,
+        work: Work[T],
+        cause: Message | None = None,
+        span: ProcessSpan = NO_SPAN,
+        handled: HandledMessages = tuple,
     ) -> Awaitable[T]:
         """Run `work` in a new transaction, and raise unless it commits."""
-        if self._options.confirm_commits or self.executor.commits.suppressed_by:
-            return self._commits.run_confirmed(work, cause, span)
+        if self.executor.must_confirm:
+            return self._commits.run_confirmed(work, cause, span, handled)
         return self.executor.run(work, cause, span)
 
     def note_failure(self, error: BaseException) -> bool:
@@ -253,11 +258,6 @@ class ConsumerDatabase:
         name, needs_store = self._options.name, self._options.mode != "broker"
         problem = await self._commits.problem(wait_for_store=not self._stepping)
         if problem is None:
-            function = self.executor.commits.suppressed_by
-            if function and not self._options.confirm_commits:
-                slow = f"{function} may suppress errors, so each commit needs a second transaction"
-                fix = "let it raise the errors of a commit, or set `confirm_commits`"
-                self._observers.emit(warning(name, slow, fix))
             if stale := await stale_reads(self._options, self.executor):
                 self._observers.emit(warning(name, stale.problem, stale.fix))
             return

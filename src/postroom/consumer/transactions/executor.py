@@ -22,6 +22,7 @@ from typing import Any, Protocol, TypeVar, cast
 from postroom._internal.derived_ids import without_cause
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
+from postroom.connections.commit_errors import raises_commit_errors
 from postroom.connections.interrupts import (
     closed_sessions,
     discard_if_wrong_server,
@@ -30,7 +31,6 @@ from postroom.connections.interrupts import (
     mysql_connections,
 )
 from postroom.connections.outages import tag_commit_error
-from postroom.connections.suppression import CommitInspector
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer.handlers import (
     AsyncContext,
@@ -96,7 +96,10 @@ Work = Callable[[HandlerTransaction], Awaitable[T]]
 class HandlerExecutor(Protocol):
     """Runs the transactions of one consumer."""
 
-    commits: CommitInspector
+    @property
+    def must_confirm(self) -> bool:
+        """Whether `begin` may hide a failed commit; known after the first transaction."""
+        ...
 
     async def run(
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
@@ -128,27 +131,35 @@ def executor_for(options: ConsumerOptions) -> HandlerExecutor:
 
 
 class _AdaptiveExecutor:
-    """Follows the kind of `begin`, for a consumer none of whose handlers runs in it."""
+    """Follows the kind of `begin`, for a consumer none of whose handlers runs in it.
+
+    The handlers' kind is only the first guess: an async call may have a sync `begin`.
+    """
 
     def __init__(self, options: ConsumerOptions) -> None:
-        self._threads, tasks = _ThreadExecutor(options), _TaskExecutor(options)
-        self.commits = tasks.commits = self._threads.commits
-        self._candidates: list[HandlerExecutor] = [self._threads, tasks]
-        if any(map(is_async, options.handlers)):
-            self._candidates.reverse()
+        self._threads = _ThreadExecutor(options)
+        tasks = _TaskExecutor(options)
+        has_async_handlers = any(map(is_async, options.handlers))
+        self._guess: HandlerExecutor = tasks if has_async_handlers else self._threads
+        self._other: HandlerExecutor = self._threads if has_async_handlers else tasks
+        self._chosen: HandlerExecutor | None = None
+
+    @property
+    def must_confirm(self) -> bool:
+        return self._guess.must_confirm or self._other.must_confirm
 
     async def run(
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
     ) -> T:
-        if len(self._candidates) > 1:
+        if self._chosen is None:
             try:
-                result = await self._candidates[0].run(work, cause, span)
+                result = await self._guess.run(work, cause, span)
             except SettingsError:  # `begin` is of the other kind
-                del self._candidates[:-1]
+                self._chosen = self._other
             else:
-                del self._candidates[1:]
+                self._chosen = self._guess
                 return result
-        return await self._candidates[0].run(work, cause, span)
+        return await self._chosen.run(work, cause, span)
 
     def close(self) -> None:
         self._threads.close()
@@ -176,7 +187,13 @@ class _Executor:
 
     def __init__(self, options: ConsumerOptions) -> None:
         self._options = options
-        self.commits = CommitInspector(enabled=options.confirm_commits is None)
+        self.must_confirm = options.confirm_commits is True
+
+    def _new_block(self) -> Any:
+        block = self._options.begin()
+        if self._options.confirm_commits is None and not raises_commit_errors(block):
+            self.must_confirm = True
+        return block
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         raise NotImplementedError
@@ -197,7 +214,7 @@ class _Executor:
         hook_check = HookAwaitCheck()
         try:
             with as_cause, span.current(), hook_check:
-                async with self.commits.wrap(self._begin()) as connection:
+                async with self._begin() as connection:
                     try:
                         transaction = wrap(connection, scope)
                         hook_check.connection = connection
@@ -223,7 +240,7 @@ class _Executor:
         finally:
             scope.owner = None
         # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
-        self.commits.suppressed_by = self.commits.suppressed_by or "its `begin`"
+        self.must_confirm = True
         raise failure
 
 
@@ -290,7 +307,7 @@ class _TaskExecutor(_Executor):
             return None, error
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block: Any = self._options.begin()
+        block = self._new_block()
         if not hasattr(block, "__aenter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
@@ -447,7 +464,7 @@ class _ThreadExecutor(_Executor):
         self._pool.close()
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block: Any = self._options.begin()
+        block = self._new_block()
         if not hasattr(block, "__enter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "

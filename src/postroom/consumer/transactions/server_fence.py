@@ -9,7 +9,6 @@ import math
 import time
 from collections.abc import Callable
 
-from postroom._internal.call_groups import CallGroups
 from postroom._internal.failover import (
     PAUSE_ACTOR,
     PAUSE_REASON,
@@ -22,7 +21,8 @@ from postroom.connections.interrupts import connection_ids
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
-from postroom.errors import StoreError, StoreUnavailable
+from postroom.consumer.transactions.checks import can_read_inbox
+from postroom.errors import StoreUnavailable
 from postroom.message import Entry
 from postroom.outcome import Settled, sent
 from postroom.relay.server_watch import ServerWatch
@@ -64,15 +64,7 @@ class ServerFence(ServerWatch):
         if self._has_started or self._store is None:
             return
         await self.check()
-        if isinstance(self._store, CallGroups):
-            try:
-                await self._store.any_marked(self._consumer, ["postroom-probe"])
-            except StoreUnavailable:
-                raise
-            except StoreError:
-                pass  # the grant on the inbox is optional for the store's role
-            else:
-                self._can_read_inbox = True
+        self._can_read_inbox = await can_read_inbox(self._options)
         self._has_started = True
 
     async def check(self, *, max_age: float = math.inf) -> None:

@@ -1,4 +1,4 @@
-"""Let concurrent calls share a database round trip."""
+"""Let concurrent messages share a database round trip."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence

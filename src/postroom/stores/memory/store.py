@@ -263,9 +263,9 @@ class MemoryStore(MemoryWriter):
             marks = self._tables.inbox.items()
             return {consumer: at for (consumer, marked), at in marks if marked == message_id}
 
-    async def any_marked(self, consumer: str, message_ids: Sequence[str]) -> bool:
-        """Return whether the consumer's inbox has one of the ids."""
-        return await self.unmarked(consumer, message_ids) != set(message_ids)
+    async def count_marked(self, consumer: str, message_ids: Sequence[str]) -> int:
+        """Return how many of the distinct ids the consumer's inbox has."""
+        return len(set(message_ids) - await self.unmarked(consumer, message_ids))
 
     async def sent_seqs(self, since: datetime | None) -> range:
         """Return a range with the seqs of all rows."""

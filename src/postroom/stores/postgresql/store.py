@@ -437,12 +437,12 @@ class PostgresqlStore(ServerStore):
             lambda tx: sweeping.look(tx, lanes, self._progress, orphans=orphans)
         )
 
-    async def any_marked(self, consumer: str, message_ids: Sequence[str]) -> bool:
-        """Return whether the consumer's inbox has one of the ids."""
-        keys = [digest(message_id) for message_id in message_ids]
+    async def count_marked(self, consumer: str, message_ids: Sequence[str]) -> int:
+        """Return how many of the distinct ids the consumer's inbox has."""
+        keys = [digest(message_id) for message_id in set(message_ids)]
         reader = self._reader or self._database
         marked = await reader.read(lambda tx: tx.rows("marked-among", consumer=consumer, keys=keys))
-        return bool(marked)
+        return len(marked)
 
     async def wait(self, timeout: timedelta) -> None:
         """Wait for the timeout, or until another connection commits messages.

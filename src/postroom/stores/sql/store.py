@@ -235,10 +235,10 @@ class SqlStore(SqlWriter):
         """Return when each consumer marked the message."""
         return await self._dialect.read(lambda tx: history.handled(tx, message_id))
 
-    async def any_marked(self, consumer: str, message_ids: Sequence[str]) -> bool:
-        """Return whether the consumer's inbox has one of the ids."""
+    async def count_marked(self, consumer: str, message_ids: Sequence[str]) -> int:
+        """Return how many of the distinct ids the consumer's inbox has."""
         read = partial(reconciling.unmarked, consumer=consumer, message_ids=message_ids)
-        return await self._dialect.read(read) != set(message_ids)
+        return len(set(message_ids) - await self._dialect.read(read))
 
     async def started(self, consumer: str, message_id: str) -> bool:
         """Return whether a `start` of this message is committed."""
