@@ -118,7 +118,8 @@ class _Runtime:
         running.result()
 
     async def _run(self, broker: Subscriber | None) -> None:
-        options, emit = self._options, self._parts.observers.emit
+        options = self._options
+        emit = self._parts.observers.emit
         emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
         ended_by: str | None = None
         try:

@@ -286,12 +286,12 @@ class Handlers:
 
         A topic given at registration takes precedence over the topic of the type's route.
         """
-        found: dict[str, None] = {}
+        topics: dict[str, None] = {}
         for topic, names in self._topics:
             for name in names:
                 route = routes.of_type(name)
-                found[self._prefix + (topic or (route and route.topic) or name)] = None
-        return tuple(found)
+                topics[self._prefix + (topic or (route and route.topic) or name)] = None
+        return tuple(topics)
 
     def keyed(self, routes: Routes) -> Iterator[KeyedType]:
         """Yield the types that declare a key."""
@@ -403,7 +403,7 @@ def _no_type(message: Message) -> str:
 
 def require_types(types: Sequence[object]) -> None:
     """Reject `@consumer.on` without parentheses, which would register nothing."""
-    if not types or any(inspect.isroutine(one) for one in types):
+    if not types or any(inspect.isroutine(event_type) for event_type in types):
         raise SettingsError("name the event types to handle: @consumer.on(OrderPlaced)")
 
 

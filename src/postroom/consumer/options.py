@@ -241,7 +241,7 @@ class ConsumerOptions:
 
     def _check_routes(self) -> None:
         """Reject options with which a broker's copy of a local message could be handled too."""
-        route = next((one for one in self.routes or () if one.reaches_twice(self.name)), None)
+        route = next((route for route in self.routes or () if route.reaches_twice(self.name)), None)
         if route is None or self.broker is None:
             return
         if self.mode == "broker" or self.ids not in (own, native):
@@ -262,9 +262,14 @@ class ConsumerOptions:
     def broker_copy_check(self) -> Callable[[Message], bool]:
         """Return a function that tells whether `put` also writes a message's type to this inbox."""
         routes = self.routes
-        if routes is None or not any(one.reaches_twice(self.name) for one in routes):
+        if routes is None or not any(route.reaches_twice(self.name) for route in routes):
             return lambda _: False
-        return lambda one: (route := routes.of(one)) is not None and route.reaches_twice(self.name)
+
+        def is_copy(message: Message) -> bool:
+            route = routes.of(message)
+            return route is not None and route.reaches_twice(self.name)
+
+        return is_copy
 
     @property
     def stalled_after(self) -> float:
@@ -404,7 +409,7 @@ class ConsumerOptions:
 
         `routes` and `limits` apply only if the consumer has none of its own.
         """
-        others = (one for one in observers if one not in self.observers)
+        others = (observer for observer in observers if observer not in self.observers)
         return replace(
             self,
             routes=self.routes or routes,

@@ -30,13 +30,18 @@ class ConsumerPause(PauseState):
     def update(self, pauses: Iterable[Pause]) -> bool:
         """Also set one of `paused` and `resumed`."""
         changed = super().update(pauses)
-        (self.paused if self.current else self.resumed).set()
-        (self.resumed if self.current else self.paused).clear()
+        if self.current is None:
+            self.resumed.set()
+            self.paused.clear()
+        else:
+            self.paused.set()
+            self.resumed.clear()
         return changed
 
     async def read(self) -> str | None:
         """Read the pause now; return the reason if the store is unavailable."""
-        if not isinstance(store := self._options.store, Pausable):
+        store = self._options.store
+        if not isinstance(store, Pausable):
             return None
         try:
             async with self._reading:  # a slow, older result must not replace a newer one
@@ -62,7 +67,8 @@ class ConsumerPause(PauseState):
         task = asyncio.current_task()
         while task and not task.cancelling():  # a driver may swallow a cancellation
             await asyncio.sleep(self._options.lease.total_seconds() / 5)
-            if (reason := await self.read()) is not None:
+            reason = await self.read()
+            if reason is not None:
                 self._warn(reason, "it tries again by itself")
 
     def _warn(self, reason: str, fix: str) -> None:

@@ -55,7 +55,8 @@ class RateLimit:
     def parse(cls, text: str) -> Self:
         """Read `50/s`, `100 per minute` or `10/5m`; raise SettingsError for anything else."""
         problem = f'rate_limit: {text[:40]!r} is not a rate such as "50/s", "100/min" or "10/5m"'
-        if (match := _RATE.fullmatch(text)) is None:
+        match = _RATE.fullmatch(text)
+        if match is None:
             raise SettingsError(problem)
         count, digit, rest = match.groups()
         try:

@@ -68,7 +68,8 @@ def guard_connection(cls: Any, scope_of: Callable[[Any], ContextScope | None]) -
 
     def read(context: object) -> object:
         connection = slot.__get__(context)
-        if (scope := scope_of(context)) is not None and scope.is_over():
+        scope = scope_of(context)
+        if scope is not None and scope.is_over():
             if id(connection) in connections_in_use:
                 raise NoTransaction(_ENDED)
             _log.warning("context.connection was used too late: %s", _ENDED)

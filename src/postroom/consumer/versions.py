@@ -90,7 +90,8 @@ class VersionGapError(Exception):
         """Return the wait so far, if the row's error records it."""
         if error is None or not self.is_recorded_in(error):
             return None
-        if (match := _WAIT.fullmatch(error, len(self.reason))) is None:
+        match = _WAIT.fullmatch(error, len(self.reason))
+        if match is None:
             return None
         since, used, until = match.groups()
         try:
@@ -136,10 +137,14 @@ class VersionTracker:
 
         Raises VersionGapError if it must wait for an earlier version.
         """
-        key, version, rule = message.key, message.version, self._rule
+        key = message.key
+        version = message.version
+        rule = self._rule
         if rule is None or key is None or version is None:
             return True
-        run, advance, passed = transaction.run, self._store.advance, self._store.passed
+        run = transaction.run
+        advance = self._store.advance
+        passed = self._store.passed
         if message.id in self._unmarked:
             newer = isinstance(rule, IgnoreStale) and version < _HIGHEST
             return not (newer and await run(passed(self._consumer, key, version + 1)))
@@ -159,7 +164,8 @@ class VersionTracker:
 
     async def wake_successor(self, transaction: JoinedTransaction, message: Message) -> None:
         """Make the next version due if it is waiting; call this after the effect is written."""
-        key, version = message.key, message.version
+        key = message.key
+        version = message.version
         if not isinstance(self._rule, ParkGaps) or key is None or version is None:
             return
         up_to = min(version + 1, _HIGHEST)

@@ -89,7 +89,8 @@ class Dispatcher(RouteWorker):
     async def step(self) -> Step:
         """Run `overlap` rounds concurrently, to completion. Never sleeps."""
         rounds = (self.round() for _ in range(self.options.overlap))
-        total, failure = Step(), None
+        total = Step()
+        failure = None
         for done in await asyncio.gather(*rounds, return_exceptions=True):
             if isinstance(done, Step):
                 total += done
@@ -183,8 +184,8 @@ class Dispatcher(RouteWorker):
 
     async def _claim(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Batch:
         """Mark these entries as in flight, dropping those whose lane is no longer owned."""
-        found = {entry.lane for entry in entries}
-        kept = await self.leases.occupy([lane for lane in lanes if lane.number in found])
+        lanes_with_rows = {entry.lane for entry in entries}
+        kept = await self.leases.occupy([lane for lane in lanes if lane.number in lanes_with_rows])
         owned = {lane.number: lane for lane in sorted(kept)}
         batch = Batch(tuple(entry for entry in entries if entry.lane in owned), owned)
         self._in_flight.add(batch)
@@ -211,7 +212,8 @@ class Dispatcher(RouteWorker):
 
     async def _finish(self, started: _Round) -> Step:
         """Publish and settle what was read."""
-        batch, todo = started.batch, started.todo
+        batch = started.batch
+        todo = started.todo
         try:
             if started.isolated:
                 await self._in_flight.wait_idle()
@@ -269,7 +271,8 @@ class Dispatcher(RouteWorker):
             self._suspects.clear(entry.seq)
             if entry.seq not in ours:
                 continue
-            if (error := errors.get(entry.seq, unsent)) is None:
+            error = errors.get(entry.seq, unsent)
+            if error is None:
                 sent += 1
                 with self.sweeper.store_clock.as_current():
                     self.observers.emit(events.Sent(entry=entry))
@@ -305,16 +308,16 @@ class Dispatcher(RouteWorker):
     async def _settle_batch(self, batch: Batch, settled: Sequence[Settled]) -> None:
         """Record the outcomes in the store and emit their events."""
         done = await self.settle(batch.lanes.values(), settled, keep=self.options.keep_sent)
-        ours = [one for one in settled if one.entry.seq in done]
-        for kind, run in groupby(ours, key=lambda one: type(one.outcome)):
+        ours = [row for row in settled if row.entry.seq in done]
+        for kind, run in groupby(ours, key=lambda row: type(row.outcome)):
             if kind is Sent:
                 with self.sweeper.store_clock.as_current():  # for the latency metric
-                    self.observers.emit_each(lambda one: events.Sent(entry=one.entry), list(run))
+                    self.observers.emit_each(lambda row: events.Sent(entry=row.entry), list(run))
             else:
-                for one in run:
+                for row in run:
                     if kind is Dead:
-                        self._suspects.clear(one.entry.seq)
-                    self.report_failure(one.entry, cast("Retry | Dead", one.outcome))
+                        self._suspects.clear(row.entry.seq)
+                    self.report_failure(row.entry, cast("Retry | Dead", row.outcome))
 
     async def settle(
         self, lanes: Iterable[Lane], settled: Sequence[Settled], *, keep: bool

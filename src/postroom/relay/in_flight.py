@@ -103,9 +103,9 @@ class InFlight:
     def record_read(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
         """Record which of these lanes had rows in a read."""
         self._reads += 1
-        found = {entry.lane for entry in entries}
+        lanes_with_rows = {entry.lane for entry in entries}
         for lane in lanes:
-            if lane.number in found:
+            if lane.number in lanes_with_rows:
                 self._busy[lane.number] = self._reads
             else:
                 self._busy.pop(lane.number, None)
@@ -126,7 +126,7 @@ class InFlight:
             return batch
         gone = {entry.seq for entry in held}
         self._rows -= gone
-        return Batch(tuple(one for one in batch.entries if one.seq not in gone), batch.lanes)
+        return Batch(tuple(entry for entry in batch.entries if entry.seq not in gone), batch.lanes)
 
     def remove(self, batch: Batch) -> None:
         """Stop tracking a batch that has nothing left to settle."""

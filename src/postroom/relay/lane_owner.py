@@ -176,7 +176,8 @@ class LaneOwner:
         The deadline allows for a round (less than a lease to publish, plus the settle), for idle
         loops that wait in turn, and for the backoff during a database outage.
         """
-        options, poll = self._options, self._intervals.poll
+        options = self._options
+        poll = self._intervals.poll
         within = 2 * options.lease + options.probe.maximum + (1 + options.overlap) * poll
         self._observers.emit(events.Turned(relay=self.name, loop=loop, within=within))
 

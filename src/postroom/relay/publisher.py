@@ -104,7 +104,9 @@ class BrokerCarrier:
         epochs = {number: str(lane.epoch) for number, lane in lanes.items()}
         messages = [_labelled(entry, epochs[entry.lane], self._labels) for entry in entries]
         if self._prefix:
-            messages = [replace(one, topic=self._prefix + one.topic) for one in messages]
+            messages = [
+                replace(message, topic=self._prefix + message.topic) for message in messages
+            ]
         if self._source is not None:
             messages = [event_of(message, self._source) for message in messages]
         return await self._publish(messages, timeout=timeout)
@@ -220,7 +222,8 @@ class BatchPublisher:
         if not ours or timeout <= 0:
             return []
         self._observers.emit(Publishing(route=self._route.name, entries=ours))
-        began, began_ns = self._clock.elapsed(), time.time_ns()
+        began = self._clock.elapsed()
+        began_ns = time.time_ns()
         answers = await self._carry(ours, lanes, timeout, guard=max(timeout, remaining))
         if self._route.allow_no_subscribers:
             answers = [None if _has_no_subscribers(answer) else answer for answer in answers]

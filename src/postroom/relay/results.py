@@ -52,8 +52,8 @@ class Step:
 def counted(settled: Iterable[Settled]) -> Step:
     """Count how many of these messages the broker confirmed and how many it refused."""
     sent = refused = 0
-    for one in settled:
-        outcome = one.outcome
+    for row in settled:
+        outcome = row.outcome
         if isinstance(outcome, Sent):
             sent += 1
         elif isinstance(outcome, Retry) or outcome.attempted:
@@ -205,8 +205,8 @@ class ResultClassifier:
                 case _:
                     failure = error
                     immediately = False
-        self._suspects.clear_all(one.entry.seq for one in settled)
-        if any(isinstance(one.outcome, Sent) for one in settled):
+        self._suspects.clear_all(row.entry.seq for row in settled)
+        if any(isinstance(row.outcome, Sent) for row in settled):
             self._outage.confirmed()
             self._suspects.confirmed()
         if failure is not None and not self._outage.active:
@@ -244,7 +244,8 @@ class ResultClassifier:
 
     def _postponed(self, entry: Entry, error: str) -> Settled:
         """Retry without an attempt. The delay grows with age, or a backlog would fill rounds."""
-        backoff, now = self._route.retry.backoff, self._clock.now()
+        backoff = self._route.retry.backoff
+        now = self._clock.now()
         age = now - (entry.created_at or now)
         delay = min(max(age, backoff.initial), backoff.maximum)
         retry = Retry(delay=delay, error=without_credentials(error), attempted=False)

@@ -107,7 +107,8 @@ class RouteWorker(ABC):
             return asyncio.get_running_loop().time() + seconds
 
         # This loop's round may have scheduled a retry or a probe after another began to wait.
-        if (timer := self._timer) is not None and not timer.expired():
+        timer = self._timer
+        if timer is not None and not timer.expired():
             timer.reschedule(min(timer.when() or math.inf, deadline()))
         async with self._waiting:
             try:
@@ -150,7 +151,7 @@ class RouteWorker(ABC):
         """
         done = await to_its_end(self.store.settle(tuple(lanes), settled, keep=keep))
         if len(done) < len(settled):
-            refused = tuple(one.entry for one in settled if one.entry.seq not in done)
+            refused = tuple(row.entry for row in settled if row.entry.seq not in done)
             self.observers.emit(events.SettleRefused(route=self.route.name, entries=refused))
             self.leases.invalidate()
         return done

@@ -115,7 +115,8 @@ class AttemptRunner:
         the inbox, in which case this one is stored behind it. `after_crash` means that a suspect's
         previous owner has died.
         """
-        if (reason := await self._database.verify_begin()) is not None:
+        reason = await self._database.verify_begin()
+        if reason is not None:
             return Unavailable(reason)
         span = tracer().process(message, attempt, self._consumer, self._driver)
         ended = "interrupted"
@@ -181,13 +182,17 @@ class AttemptRunner:
         else:
             outcome = await guard.run_uncounted(work)
         if outcome is Result.DONE:
-            seconds, consumer = self._clock.elapsed() - began, self._consumer
+            seconds = self._clock.elapsed() - began
+            consumer = self._consumer
             done = [call.message for call in calls.values()]
             for message in done:
                 self._outages.forget(message.id)
                 self._versions.committed(message)
             self._observers.emit_each(
-                lambda one: events.Committed(consumer=consumer, message=one, seconds=seconds), done
+                lambda message: events.Committed(
+                    consumer=consumer, message=message, seconds=seconds
+                ),
+                done,
             )
         return outcome
 
@@ -215,8 +220,10 @@ class AttemptRunner:
         suspect: bool,
         claim: Claim | None,
     ) -> AttemptOutcome:
-        if self.delayed and (request := self.delayed.pop(message.id, None)) is not None:
-            if (reason := await self._check(self._deduplicator.unmark(message))) is not None:
+        request = self.delayed.pop(message.id, None)
+        if request is not None:
+            reason = await self._check(self._deduplicator.unmark(message))
+            if reason is not None:
                 return Unavailable(reason)
             if message.id not in self._deduplicator.stopped:
                 return Failed(request)
@@ -297,7 +304,8 @@ class AttemptRunner:
             if not isinstance(error, VersionGapError):
                 cause = error.__cause__ if isinstance(error, NotBegunError) else None
                 span.fail(cause or error)
-            if (reason := await self._check(self._deduplicator.unmark(message))) is not None:
+            reason = await self._check(self._deduplicator.unmark(message))
+            if reason is not None:
                 return Unavailable(reason)
             return self._refused_retry(message, error) or await self._classify(message, error)
 
@@ -354,8 +362,11 @@ class AttemptRunner:
             span.fail(error)
             if is_cancelled() or isinstance(error, KeyboardInterrupt | LockTimeoutError):
                 raise error from None
-            ended, reason, index = "divided", reason_of(error), failure.index
-            if request := requested_retry(error):
+            ended = "divided"
+            reason = reason_of(error)
+            index = failure.index
+            request = requested_retry(error)
+            if request:
                 self.delayed.update((message.id, request) for message in failure.heads)
         finally:
             span.end(ended)
@@ -382,25 +393,27 @@ class AttemptRunner:
 
     async def _classify(self, message: Message, error: BaseException) -> AttemptOutcome:
         """Attribute the error to the message or to an outage, by `OutageClassifier`'s rules."""
-        if request := requested_retry(error):
+        request = requested_retry(error)
+        if request:
             return Failed(request)
-        suspected, counts_at_once = outage(error), self._failures.names(error)
+        suspected = outage(error)
+        counts_at_once = self._failures.names(error)
         is_own = self._database.note_failure(error)
         if isinstance(error, NotBegunError):
-            error, counts_at_once = error.__cause__ or error, False
+            error = error.__cause__ or error
+            counts_at_once = False
             if suspected is not None or not caused_by_data(error):
                 return await self._classify_before_handler(message, error, is_own)
             suspected = reason_without_sql(error)
         elif is_own:
             # Rejected data counts at once, unless a trigger or a limit rejects the probe's too.
-            suspected, counts_at_once = (
-                suspected or reason_without_sql(error),
-                caused_by_data(error),
-            )
+            suspected = suspected or reason_without_sql(error)
+            counts_at_once = caused_by_data(error)
         if suspected is not None:
             if not counts_at_once and self._outages.is_first(message.id):
                 return Unavailable(printable(suspected))
-            if (reason := await self._check(self._database.probe())) is not None:
+            reason = await self._check(self._database.probe())
+            if reason is not None:
                 self._outages.forget(message.id)
                 return Unavailable(reason)
             if not counts_at_once and self._outages.is_uncounted(message.id):
@@ -422,7 +435,8 @@ class AttemptRunner:
             database.locks.has_row_locks and (timed_out or isinstance(error, LockTimeoutError))
         ):
             return Unavailable(printable(outage(error) or reason_without_sql(error)))
-        if (reason := await self._check(database.probe())) is not None:
+        reason = await self._check(database.probe())
+        if reason is not None:
             return Unavailable(reason)
         return Locked(database.locks.postpone(message))
 

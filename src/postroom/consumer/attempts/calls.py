@@ -94,7 +94,8 @@ class CallRunner:
         span: ProcessSpan,
     ) -> Result:
         """Like `Deduplicator.apply`, but the handler's error is raised as a CallFailedError."""
-        options, result = self._options, None
+        options = self._options
+        result = None
         record = partial(
             self._deduplicator.record_call,
             message,
@@ -111,7 +112,8 @@ class CallRunner:
             handler, event = options.handlers.of(message, options.max_payload_bytes)
             if not (is_plain and await self._is_new(message)):
                 check = partial(record, None, is_head=is_head)
-                if (checked := await persistently_async(check, options.clock)) is not Result.DONE:
+                checked = await persistently_async(check, options.clock)
+                if checked is not Result.DONE:
                     return checked
             admission.start()
         try:
@@ -138,7 +140,8 @@ class CallRunner:
         return await self._shared_lookup.run(message.id, success=True, alone=alone)
 
     async def _are_new(self, ids: Sequence[str]) -> bool:
-        if (inbox := self._inbox) is None:
+        inbox = self._inbox
+        if inbox is None:
             return False
         try:
             async with self._lookups:
@@ -163,7 +166,8 @@ class CallRunner:
     ) -> Puts:
         if claim is not None and claim.remaining() <= 0:
             raise LeaseLostError
-        options, awaited = self._options, is_async(handler)
+        options = self._options
+        awaited = is_async(handler)
         name, limit = options.handlers.name_and_timeout(message)
         limit = limit or options.timeout
         timeout = Timeout(name, limit.total_seconds() if limit else math.inf)
@@ -245,7 +249,8 @@ class CallRunner:
             await asyncio.wait((task,))
             raise
         # A coroutine may have swallowed its cancellation, whereas a thread has done all its work.
-        if (error := (state.interruption if awaited else None) or task.result()) is not None:
+        error = (state.interruption if awaited else None) or task.result()
+        if error is not None:
             raise CallFailedError from error
 
     @contextmanager
@@ -269,9 +274,11 @@ async def _interruption(task: CallTask, timeout: Timeout, claim: Claim | None) -
     """Wait for the task; return the reason if it must be stopped first."""
     deadline = time.monotonic() + timeout.seconds
     while not task.done():
-        if (leased := claim.remaining() if claim else math.inf) <= 0:
+        leased = claim.remaining() if claim else math.inf
+        if leased <= 0:
             return LeaseLostError()
-        if (allowed := deadline - time.monotonic()) <= 0:
+        allowed = deadline - time.monotonic()
+        if allowed <= 0:
             return timeout.error()
         await asyncio.wait((task,), timeout=min(leased, allowed, _LEASE_CHECK))
     return None

@@ -137,7 +137,8 @@ class CrashLoopGuard:
 
     async def close(self) -> None:
         """Reset the counts that would make a clean stop look like a crash."""
-        if names := sorted({*self._ended, *self._started}):
+        names = sorted({*self._ended, *self._started})
+        if names:
             # `write_each` would stop at a count that has reached its limit.
             resets = (self._store.start(self._consumer, n, _RESET, most=2**31 - 1) for n in names)
             with suppress(Exception):  # those messages then take turns

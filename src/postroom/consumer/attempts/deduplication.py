@@ -265,12 +265,14 @@ class Deduplicator:
         Raises LeaseLostError unless the claim is still valid. That check needs no lock: it
         follows the inbox row, for which a new owner waits.
         """
-        progress, mark = _Progress(), partial(self._admit, message, is_head)
+        progress = _Progress()
+        mark = partial(self._admit, message, is_head)
         likely_locked = self._database.locks.is_likely_locked(message, suspect=suspect)
 
         async def work(transaction: HandlerTransaction) -> Result:
             joined = transaction.joined
-            if isinstance(result := await self._mark(transaction, mark, likely_locked), Result):
+            result = await self._mark(transaction, mark, likely_locked)
+            if isinstance(result, Result):
                 return result
             if puts is None:
                 self._require_running()
@@ -340,11 +342,13 @@ class Deduplicator:
         self, messages: Sequence[Message], is_head: bool, joined: JoinedTransaction
     ) -> CommitGuard | None:
         """Write the inbox rows; raise SeenBefore if any of the handlers must not run."""
-        handlers, guard = self._options.handlers, None
+        handlers = self._options.handlers
+        guard = None
         if handlers.skips_inbox:
             keys = (message.key for message in messages if not handlers.uses_inbox(message))
             for key in dict.fromkeys(None if is_head else key for key in keys):
-                if (guard := await self._unless_blocked(joined, key)) is None:
+                guard = await self._unless_blocked(joined, key)
+                if guard is None:
                     raise SeenBefore
             messages = list(filter(handlers.uses_inbox, messages))
         return await self._inbox.mark_many(joined, messages, in_turn=is_head) if messages else guard
@@ -431,7 +435,8 @@ class Deduplicator:
         Otherwise the message would count as handled, and the handler's remaining work would be
         lost. Raises during an outage; the next attempt then repeats this step first.
         """
-        if (exposed := self._exposed.get(message.id)) is None:
+        exposed = self._exposed.get(message.id)
+        if exposed is None:
             return
         try:
             if await self._database.write(self._options.store.unmark(exposed.mark)):
@@ -513,14 +518,15 @@ class Deduplicator:
         progress: _Progress,
     ) -> None:
         """Call the handler within its timeout, and check that it left the transaction open."""
-        options, messages = self._options, invocation.messages
+        options = self._options
+        messages = invocation.messages
         name, limit = options.handlers.name_and_timeout(messages[0])
         limit = limit or options.timeout
         timeout = None if limit is None else Timeout(name, limit.total_seconds())
         async with transaction.interruptible(timeout):
             progress.started.append((guard, messages))
-            for one in messages:
-                self._observers.emit(Handling(consumer=options.name, message=one, handler=name))
+            for message in messages:
+                self._observers.emit(Handling(consumer=options.name, message=message, handler=name))
             handler = self._middleware.around(invocation.handler)
             try:
                 with guard or nullcontext():

@@ -60,7 +60,11 @@ class Acknowledger:
     async def ack_all(self, deliveries: Sequence[Delivery]) -> None:
         """Acknowledge the deliveries; concurrently, unless `ack` never waits for the broker."""
         if getattr(deliveries[0], "acks_locally", False):
-            acknowledged = [one.message for one in deliveries if await self.send(one, one.ack())]
+            acknowledged = [
+                delivery.message
+                for delivery in deliveries
+                if await self.send(delivery, delivery.ack())
+            ]
             self.observers.emit_each(self._acknowledged, acknowledged)
             return
         async with asyncio.TaskGroup() as group:

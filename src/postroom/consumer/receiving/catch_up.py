@@ -65,7 +65,8 @@ class _Position:
 
     async def _backlog(self) -> tuple[int, datetime | None]:
         """Return the group's unfinished messages, and the publish time of the oldest if known."""
-        group, topics = self._options.group, self._options.topics
+        group = self._options.group
+        topics = self._options.topics
         with suppress(PostroomError, TimeoutError):  # the consumer may lack the permission
             async with asyncio.timeout(_QUERY_TIMEOUT):
                 if isinstance(self._broker, Keeper):
@@ -106,7 +107,8 @@ class CatchUp:
 
     async def period(self, waiting: Message, now: datetime, max_age: timedelta) -> Period | None:
         """Return a period in which no earlier version of the message can have been published."""
-        if (position := self._position) is None:
+        position = self._position
+        if position is None:
             return None
         period = await position.period(now, max_age)
         arrived = any(

@@ -26,19 +26,20 @@ def split_keys(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
     if _orders_across_topics(broker):
         return
     split: set[str] = set()
-    for one, other in combinations(options.handlers.keyed(options.routes or Routes()), 2):
+    for first, second in combinations(options.handlers.keyed(options.routes or Routes()), 2):
         # Explicit topics count as separate aggregates, unless they share a key field other than
         # `id`.
-        related = not (one.explicit and other.explicit) or one.key == other.key != "id"
-        if related and one.topic != other.topic:
-            split |= {one.topic, other.topic}
+        related = not (first.explicit and second.explicit) or first.key == second.key != "id"
+        if related and first.topic != second.topic:
+            split |= {first.topic, second.topic}
     if split:
         yield _out_of_order("keyed types arrive", split)
 
 
 async def split_keys_in_outbox(options: ConsumerOptions, broker: object) -> Problem | None:
     """Look for one key on two topics in a sample of the outbox, for keys that `put` was given."""
-    store, routes = options.store, options.routes or Routes()
+    store = options.store
+    routes = options.routes or Routes()
     if _orders_across_topics(broker) or len(options.topics) <= 1 or not isinstance(store, Store):
         return None
     topics_of: defaultdict[str, set[str]] = defaultdict(set)
@@ -70,15 +71,15 @@ class SubscriptionChecks:
     async def before_subscribing(self) -> tuple[str, ...]:
         """Add missing topics to the group if permitted; return why some may still be missing."""
         options = self._options
-        for one in split_keys(options, self._broker):
+        for issue in split_keys(options, self._broker):
             self._watching = False
-            self._warn(one)
+            self._warn(issue)
         if not isinstance(self._broker, SubscriptionChecker):
             return ()
-        found = await self._broker.check_subscription(options.group, options.topics, repair=True)
-        for one in found:
-            self._warn(one)
-        return tuple(f"{one.problem} ({one.fix})" for one in found)
+        issues = await self._broker.check_subscription(options.group, options.topics, repair=True)
+        for issue in issues:
+            self._warn(issue)
+        return tuple(f"{issue.problem} ({issue.fix})" for issue in issues)
 
     def received(self, message: Message) -> None:
         """Warn if a key arrives on two topics; keys passed to `put` are only visible here."""
@@ -89,10 +90,10 @@ class SubscriptionChecks:
                 self._watching = False
                 self._warn(_out_of_order("one key arrived", {earlier, message.topic}))
 
-    def _warn(self, found: Problem) -> None:
-        if found not in self._reported:
-            self._reported.add(found)
-            self._observers.emit(warning(self._options.name, found.problem, found.fix))
+    def _warn(self, issue: Problem) -> None:
+        if issue not in self._reported:
+            self._reported.add(issue)
+            self._observers.emit(warning(self._options.name, issue.problem, issue.fix))
 
 
 def _out_of_order(what: str, topics: set[str]) -> Problem:

@@ -96,7 +96,8 @@ class DeliveryProcessor:
 
     async def process(self, delivery: Delivery) -> Result:
         """Handle the delivery, report the result to the broker, and return it."""
-        if (reason := await self._database.verify_begin()) is not None:
+        reason = await self._database.verify_begin()
+        if reason is not None:
             return await self._requeue(delivery, reason)
         result = await self._process(delivery)
         if isinstance(result, Locked):
@@ -104,12 +105,15 @@ class DeliveryProcessor:
         return result
 
     async def _process(self, delivery: Delivery, *, may_wait: bool = False) -> Result | Locked:
-        message, attempt = delivery.message, delivery.attempt
+        message = delivery.message
+        attempt = delivery.attempt
         if attempt is None:
             attempt = self._failed_attempts.get(message.id, 0) + 1
-        if (missing_id := id_error(delivery)) is not None:
+        missing_id = id_error(delivery)
+        if missing_id is not None:
             return await self._failed(delivery, missing_id, attempt)
-        if (result := await self._skip_if_known(delivery)) is not None:
+        result = await self._skip_if_known(delivery)
+        if result is not None:
             return result
         if self._is_copy(message):
             # Handling it now would bypass its row's backoff, or revive it out of order if dead.
@@ -182,7 +186,8 @@ class DeliveryProcessor:
         try:
             stored = await self._database.store_messages([row])
         except Exception as failure:
-            if (reason := outage(failure)) is None:
+            reason = outage(failure)
+            if reason is None:
                 return await self._return_to_broker(delivery, failure, attempt)
             return await self._requeue(delivery, printable(reason))
         event = events.Stored if stored else events.Duplicate
@@ -225,13 +230,15 @@ class DeliveryProcessor:
         If a concurrent delivery of it took effect meanwhile, it counts as a duplicate. If the
         database rejects the row, the broker retries or dead-letters the message instead.
         """
-        consumer, message = self._consumer, delivery.message
+        consumer = self._consumer
+        message = delivery.message
         outcome = self._failures.store(error, attempt)
         row = Kept(consumer, with_position(delivery), outcome, attempt - 1 + outcome.attempted)
         try:
             stored = await self._database.store_messages([row])
         except Exception as failure:
-            if (reason := outage(failure)) is None:
+            reason = outage(failure)
+            if reason is None:
                 note = f" (the inbox cannot store it: {reason_without_sql(failure)})"
                 return await self._return_to_broker(delivery, error, attempt, note)
             return await self._requeue(delivery, printable(reason))
@@ -272,7 +279,8 @@ class DeliveryProcessor:
 
     async def _dead_letter(self, delivery: Delivery, reason: str, cause: BaseException) -> Result:
         """Dead-letter the message; if that fails, it stays unacknowledged and is redelivered."""
-        consumer, message = self._consumer, delivery.message
+        consumer = self._consumer
+        message = delivery.message
         try:
             await delivery.reject(reason)
         except DeliveryLost as error:
@@ -348,11 +356,13 @@ class StoreFirstWriter:
             self._task = None
 
     async def _store(self, deliveries: Sequence[Delivery]) -> None:
-        acks, first = self._acks, deliveries[0]
+        acks = self._acks
+        first = deliveries[0]
         known = await known_by_former_id(self._options, self._database, deliveries)
         new = [delivery for index, delivery in enumerate(deliveries) if index not in known]
         try:
-            if rows := [stored_row(self._options, delivery) for delivery in new]:
+            rows = [stored_row(self._options, delivery) for delivery in new]
+            if rows:
                 await self._database.store_messages(rows)
         except Exception as error:
             if outage(error) is not None:
@@ -378,6 +388,7 @@ def stored_row(options: ConsumerOptions, delivery: Delivery) -> Kept:
 
 def stored_event(consumer: str, delivery: Delivery) -> events.Event:
     """Return the event for a delivery that was stored with `stored_row`."""
-    if (error := id_error(delivery)) is not None:
+    error = id_error(delivery)
+    if error is not None:
         return dead_event(consumer, delivery.message, error)
     return events.Stored(consumer=consumer, message=delivery.message)

@@ -48,8 +48,8 @@ class IdResolver:
         # Only the default rule: the inbox holds the ids that a configured one has given so far.
         if not has_own_id and self._ids is own and (identified := _with_sender_id(delivery)):
             return identified
-        found, problem = self._id(delivery)
-        stored = fit_to_row(message, found)
+        message_id, problem = self._id(delivery)
+        stored = fit_to_row(message, message_id)
         if stored is message and problem is None and self._requeued is None:
             return delivery
         return IdentifiedDelivery(delivery, stored, problem=problem, requeued=self._requeued)
@@ -62,14 +62,16 @@ class IdResolver:
                 return assigned, None
         message = delivery.message
         try:
-            found: object = self._ids(delivery)
+            message_id: object = self._ids(delivery)
         except Exception as error:
             problem = f"its id could not be found: {error!r}"
         else:
-            if isinstance(found, str) and found:
-                return found, None
+            if isinstance(message_id, str) and message_id:
+                return message_id, None
             problem = (
-                f"its id is {found!r:.80}, which is not a string" if found else _missing(message)
+                f"its id is {message_id!r:.80}, which is not a string"
+                if message_id
+                else _missing(message)
             )
         # The dead letter still needs an id to be stored under.
         return delivery.native_id or str(new_id()), printable(problem)
@@ -217,7 +219,8 @@ def id_error(delivery: Delivery) -> Undecodable | None:
 
 def with_position(delivery: Delivery) -> Message:
     """Return the message to store, with its broker position in a header if there is one."""
-    message, position = delivery.message, _position(delivery)
+    message = delivery.message
+    position = _position(delivery)
     return message.with_headers({**message.headers, _POSITION: position}) if position else message
 
 

@@ -106,7 +106,8 @@ class KeyScheduler:
             return False
         self._offloading[slot] = asyncio.Event()
         try:
-            if taken := await take(waiting):
+            taken = await take(waiting)
+            if taken:
                 del self._queued.get(slot, [])[: len(waiting)]
             return taken
         finally:
@@ -145,7 +146,7 @@ class KeyScheduler:
         async with self._capacity:
             self._waiting -= 1
             taken = self._take()
-            keys = {slot_of(one) for one in taken}
+            keys = {slot_of(delivery) for delivery in taken}
             task = cast("asyncio.Task[None]", asyncio.current_task())
             job = Job(task, taken, keys, time.monotonic())
             self._active.jobs.add(job)
@@ -167,7 +168,11 @@ class KeyScheduler:
         taken: list[Delivery] = []
         while self._arrived and len(taken) < self._batch:
             delivery = self._arrived.popleft()
-            self._queued.get(slot_of(delivery), taken).append(delivery)
+            behind_running = self._queued.get(slot_of(delivery))
+            if behind_running is None:
+                taken.append(delivery)
+            else:
+                behind_running.append(delivery)
         return taken
 
     async def _run_batch(self, taken: list[Delivery], keys: set[Hashable]) -> None:
@@ -224,7 +229,8 @@ class KeyScheduler:
     async def _block(self, key: str, left: list[Delivery]) -> None:
         """Requeue the later deliveries of a key, so that its redelivered head runs first."""
         queue = left + self._queued.pop(key)
-        arrived, self._arrived = self._arrived, deque()
+        arrived = self._arrived
+        self._arrived = deque()
         for delivery in arrived:
             (queue if delivery.message.key == key else self._arrived).append(delivery)
         for delivery in () if self._stopping else queue:

@@ -41,9 +41,8 @@ class StallMonitor:
         self._database = parts.database
         self._acks = acks
         self._active = parts.active
-        self._normal = parts.options.prefetch or parts.options.concurrency * max(
-            8, parts.options.batch * 2
-        )
+        per_handler = max(8, parts.options.batch * 2)
+        self._normal = parts.options.prefetch or parts.options.concurrency * per_handler
         self.prefetch = self._normal
         """The window of the next subscription."""
         self._last_stall = 0.0
@@ -70,7 +69,9 @@ class StallMonitor:
 
     async def _relieve(self, work: KeyScheduler, stalled: set[Job]) -> bool:
         """Act if half of the window waits for these jobs; return whether messages were moved."""
-        waiting = [one for job in stalled for slot in job.slots for one in work.waiting(slot)]
+        waiting = [
+            delivery for job in stalled for slot in job.slots for delivery in work.waiting(slot)
+        ]
         if len(waiting) < max(1, self.prefetch // 2):
             return False
         for job in stalled - self._reported:
@@ -91,23 +92,25 @@ class StallMonitor:
     async def _store(self, job: Job, waiting: Sequence[Delivery]) -> bool:
         """Store and acknowledge what waits for one key; return False if that failed."""
         # The running messages go first, so that the order holds if they fail or the process dies.
-        running = [one for one in job.deliveries if slot_of(one) == slot_of(waiting[0])]
-        for one in running:
-            self._active.note_stored(one.message.id, job.task)
-        rows = [stored_row(self._options, one) for one in (*running, *waiting)]
+        running = [
+            delivery for delivery in job.deliveries if slot_of(delivery) == slot_of(waiting[0])
+        ]
+        for delivery in running:
+            self._active.note_stored(delivery.message.id, job.task)
+        rows = [stored_row(self._options, delivery) for delivery in (*running, *waiting)]
         try:
             if await known_by_former_id(self._options, self._database, [*running, *waiting]):
                 return False  # stored under the sender's id, it would take effect again
             await self._database.write(self._options.store.keep(rows))
         except Exception:
             return False  # they keep waiting; the inbox worker reports an outage
-        for one in waiting:
-            self._acks.observers.emit(stored_event(self._options.name, one))
-            await self._acks.ack(one)
+        for delivery in waiting:
+            self._acks.observers.emit(stored_event(self._options.name, delivery))
+            await self._acks.ack(delivery)
         return True
 
     def _widen(self, waiting: Sequence[Delivery]) -> None:
-        size = sum(len(one.message.payload) for one in waiting) // len(waiting) + 1
+        size = sum(len(delivery.message.payload) for delivery in waiting) // len(waiting) + 1
         wider = min(self.prefetch * _GROWTH, _MAX_PREFETCH)
         if self._options.prefetch is None and self.prefetch < wider <= _MAX_BYTES // size:
             self._resize(wider)

@@ -62,10 +62,12 @@ class Subscription:
         """Consume until `stop` is set; running handlers finish, and the rest is requeued."""
         failures = 0
         checks = SubscriptionChecks(self._options, broker, self._observers)
-        if (reason := await self._probe_until(stop)) is not None:
+        reason = await self._probe_until(stop)
+        if reason is not None:
             failures = await self._pause(reason, 1, stop)
         while not stop.is_set():
-            if (reason := await self._consume(broker, checks, stop)) is None:
+            reason = await self._consume(broker, checks, stop)
+            if reason is None:
                 break
             if reason == _BY_OPERATOR:
                 continue
@@ -93,7 +95,8 @@ class Subscription:
 
     async def _read_clock(self) -> str | None:
         """Read the store's clock, by which deliveries expire; return the reason for an outage."""
-        if not isinstance(store := self._options.store, Store):
+        store = self._options.store
+        if not isinstance(store, Store):
             return None
         try:
             await self._clock.synchronize(store.now)
@@ -181,7 +184,8 @@ class Subscription:
     async def _wait_for_resume(self, broker: Subscriber) -> None:
         if not self._has_subscribed:
             # Without its queue and bindings, the group would miss what is published meanwhile.
-            group, topics = self._options.group, self._options.topics
+            group = self._options.group
+            topics = self._options.topics
             if isinstance(broker, GroupPreparer):
                 await broker.prepare_group(topics, group=group)
             else:
@@ -254,6 +258,7 @@ class Subscription:
             reason = await self._probe_until(stop)
             if reason is None:
                 break
-            error, failures = reason, failures + 1
+            error = reason
+            failures = failures + 1
             longest = self._options.lease / 3  # a working consumer renews that often anyway
         return failures

@@ -42,7 +42,8 @@ class StoredAttempts:
         self, row: Row, admission: Admission, claim: Claim | None = None
     ) -> Outcome | Unavailable:
         """Handle the message in a transaction of its own."""
-        entry, suspect = row.entry, row.suspect and self._is_suspect(row)
+        entry = row.entry
+        suspect = row.suspect and self._is_suspect(row)
         result = await self._attempts.attempt(
             entry.message,
             entry.attempts + 1,
@@ -71,7 +72,8 @@ class StoredAttempts:
         self, rows: Sequence[Row], admission: Admission
     ) -> Outcome | Unavailable | Split:
         """Return the outcome of all rows, unless one must be attempted alone."""
-        if (reason := await self._database.verify_begin()) is not None:
+        reason = await self._database.verify_begin()
+        if reason is not None:
             return Unavailable(reason)
         messages = [row.entry.message for row in rows]
         suspects = {i: row.entry.message.id for i, row in enumerate(rows) if self._is_suspect(row)}
@@ -104,7 +106,8 @@ class StoredAttempts:
                 return await self._gaps.wait(entry, error)
             except Exception as failure:
                 return Unavailable(pause_reason(failure))
-        message, attempt = entry.message, entry.attempts + 1
+        message = entry.message
+        attempt = entry.attempts + 1
         outcome = self._failures.store(error, attempt)
         if isinstance(outcome, Dead):
             self._attempts.forget(message)

@@ -66,7 +66,8 @@ class GapScheduler:
                 await self._wake_if_due(message)
 
     async def _wake_if_due(self, message: Message) -> None:
-        key, version = message.key, message.version
+        key = message.key
+        version = message.version
         if key is None or version is None:
             return
         write = self._database.write
@@ -99,7 +100,8 @@ class GapScheduler:
     async def _skip_gap(self, entry: Entry) -> timedelta:
         """Skip the versions missing before the lowest stored one; return the next retry delay."""
         first = await self._lowest(entry)
-        key, version = first.message.key, first.message.version
+        key = first.message.key
+        version = first.message.version
         if key is None or version is None:
             return _MAX_DELAY
         write = self._database.write
@@ -115,16 +117,17 @@ class GapScheduler:
 
         Continuing with any other entry would make the lower versions stale.
         """
-        first, after = entry, 0
+        first = entry
+        after = 0
         states = (State.READY, State.WAITING, State.HELD, State.DEAD)
         while True:
             query = Query(route=entry.route, key=entry.message.key, states=states, after_seq=after)
-            found = await self._store.find(query, limit=_PAGE)
-            candidates = (one for one in found if one.blocks or one.state is not State.DEAD)
+            page = await self._store.find(query, limit=_PAGE)
+            candidates = (row for row in page if row.blocks or row.state is not State.DEAD)
             first = min((first, *candidates), key=_version)
-            if len(found) < _PAGE:
+            if len(page) < _PAGE:
                 return first
-            after = found[-1].seq
+            after = page[-1].seq
 
 
 def _version(entry: Entry) -> float:

@@ -98,7 +98,8 @@ async def wait_for_stored_messages(options: ConsumerOptions, stop: asyncio.Event
 
     Another mode may have left messages there, and a producer's route may write to it at any time.
     """
-    store, query = options.store, Query(route=inbox_route(options.name))
+    store = options.store
+    query = Query(route=inbox_route(options.name))
     if any(options.name in route.consumers for route in options.routes or ()):
         return True
     while isinstance(store, Store) and not stop.is_set():

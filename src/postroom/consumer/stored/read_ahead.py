@@ -67,7 +67,8 @@ class ReadAhead:
             return
         self.rows[row.entry.seq] = row
         self.queued += 1
-        if (queue := self._queues.get(key)) is None:
+        queue = self._queues.get(key)
+        if queue is None:
             queue = self._queues[key] = deque()
             if key not in self.running:
                 self.ready[key] = None

@@ -39,13 +39,16 @@ class Takeovers:
         if not self._lanes:
             return
         for row in rows:
-            if (takeover := self._lanes.get(row.lane)) is not None:
-                seq, created = row.entry.seq, row.entry.created_at
+            takeover = self._lanes.get(row.lane)
+            if takeover is not None:
+                seq = row.entry.seq
+                created = row.entry.created_at
                 # A time in the future proves nothing: a clock was set back.
                 is_new = created is not None and takeover.at < created <= now
                 if takeover.remaining > 0 and not is_new:
                     takeover.last_seq = max(takeover.last_seq, seq)
                 row.suspect = seq <= takeover.last_seq
         for lane in lanes:
-            if (takeover := self._lanes.get(lane)) is not None:
+            takeover = self._lanes.get(lane)
+            if takeover is not None:
                 takeover.remaining = takeover.remaining - len(rows) if rows else 0

@@ -50,7 +50,7 @@ async def has_recent_activity(store: Store, consumer: str, *, within: timedelta)
     """
     since = await store.now() - within
     known = await store.inboxes(window=within)
-    return any(one.consumer == consumer and one.last_at >= since for one in known)
+    return any(inbox.consumer == consumer and inbox.last_at >= since for inbox in known)
 
 
 async def can_read_inbox(options: ConsumerOptions) -> bool:
@@ -80,7 +80,8 @@ async def uses_other_database(options: ConsumerOptions) -> bool:
     and otherwise SettingsError or SchemaMismatch.
     """
     store = options.store
-    if (here := await location_query(store)) is None:
+    here = await location_query(store)
+    if here is None:
         return False
     executor = executor_for(options)
 
@@ -91,7 +92,8 @@ async def uses_other_database(options: ConsumerOptions) -> bool:
     try:
         return await executor.run(work) == 0
     except Exception as error:
-        if (reason := outage(error)) is not None:
+        reason = outage(error)
+        if reason is not None:
             raise StoreUnavailable(reason) from error
         if caused_by_server(error):
             raise StoreUnavailable(reason_of(error)) from error

@@ -76,7 +76,8 @@ class CommitCheck:
 
         Raises the errors of `begin`, and with `wait_for_store` also an outage of the store.
         """
-        committed, undone = probe_id(), probe_id()
+        committed = probe_id()
+        undone = probe_id()
         await self._executor.run(lambda tx: tx.joined.run(self._start(committed)))
         visible = await self._in_store(committed, wait_for_store)
         if visible is False and wait_for_store:

@@ -234,7 +234,8 @@ class ConsumerDatabase:
         except SettingsError:
             raise
         except Exception as error:
-            if (reason := outage(error)) is not None:
+            reason = outage(error)
+            if reason is not None:
                 return printable(reason)
             if isinstance(error, TimeoutError):
                 return explain_timeout(_TIMED_OUT)
@@ -255,10 +256,12 @@ class ConsumerDatabase:
             return explain_timeout(_TIMED_OUT)
 
     async def _require_commits(self) -> None:
-        name, needs_store = self._options.name, self._options.mode != "broker"
+        name = self._options.name
+        needs_store = self._options.mode != "broker"
         problem = await self._commits.problem(wait_for_store=not self._stepping)
         if problem is None:
-            if stale := await stale_reads(self._options, self.executor):
+            stale = await stale_reads(self._options, self.executor)
+            if stale:
                 self._observers.emit(warning(name, stale.problem, stale.fix))
             return
         # Tests call `step` inside a transaction that they roll back.
@@ -312,7 +315,8 @@ class ConsumerDatabase:
                 if not (wrong_server(error) and remaining and time.monotonic() < deadline):
                     raise
         if "commit" in failed:
-            store, name = self._options.store, self._options.name
+            store = self._options.store
+            name = self._options.name
             await self.write(store.start(name, self._probe_id, 0, most=2**31 - 1))
         self._failed = {name: at for name, at in self._failed.items() if at > began}
 

@@ -419,7 +419,8 @@ def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, 
         try:
             resume, value = steps.send, (yield waiting)
         except BaseException as error:
-            resume, value = steps.throw, error
+            resume = steps.throw
+            value = error
 
 
 # Sync handlers

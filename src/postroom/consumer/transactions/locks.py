@@ -83,7 +83,8 @@ class LockWaits:
         while self.has_row_locks:
             await asyncio.sleep(_STALLED / 2)
             now = time.monotonic()
-            if (waited := now - min(self._running.copy().values(), default=now)) > _STALLED:
+            waited = now - min(self._running.copy().values(), default=now)
+            if waited > _STALLED:
                 reason = f"has waited {waited:.0f} s for a lock to write to its inbox: {_FIX}"
                 self._report(reason, _STALLED, stalled=True)
 

@@ -30,7 +30,8 @@ class SharedStep(Generic[T]):
 
     async def run(self, item: T, *, success: R, alone: Callable[[], Awaitable[R]]) -> R:
         """Return `success` if the step succeeded for a whole group, or else call `alone`."""
-        if (group := self._waiting) is not None:
+        group = self._waiting
+        if group is not None:
             group.items.append(item)
             await group.ended.wait()
             return success if group.succeeded else await alone()

@@ -69,14 +69,16 @@ class ThreadJob:
             if self.aborted is not None:
                 guarded.close()
                 raise self.aborted
-            self._guarded, self.disconnected = guarded, guarded.disconnected
+            self._guarded = guarded
+            self.disconnected = guarded.disconnected
         if timeout is not None:
             _notify(self._loop, lambda: self._start_timer(guarded, timeout))
         try:
             yield
         finally:
             with self._interrupting, self._state:
-                self._guarded, aborted = None, self.aborted
+                self._guarded = None
+                aborted = self.aborted
             guarded.close()
             if aborted is not None:
                 guarded.restore()
@@ -136,7 +138,8 @@ class ThreadPool:
 
     async def run(self, work: Callable[[ThreadJob], T]) -> T:
         """Run the work in a thread and return its result; cancelling rolls back its handler."""
-        job, in_handler = ThreadJob(work), True
+        job = ThreadJob(work)
+        in_handler = True
         self._awaited += 1
         try:
             self._submit(job)
@@ -144,7 +147,8 @@ class ThreadPool:
             if job.aborted is not None:
                 await job.roll_back()
         except asyncio.CancelledError:
-            if in_handler := job.cancel():
+            in_handler = job.cancel()
+            if in_handler:
                 await job.roll_back()
             raise
         finally:
@@ -152,7 +156,8 @@ class ThreadPool:
             self._awaited -= 1
             if not job.done:
                 self._unfinished[job] = in_handler
-        if (error := job.aborted or job.error) is not None:
+        error = job.aborted or job.error
+        if error is not None:
             raise error
         value: T = job.value
         return value
@@ -167,7 +172,9 @@ class ThreadPool:
     def _submit(self, job: ThreadJob) -> None:
         if not self._stop.alive:
             raise RuntimeError("the consumer is closed")
-        left = self._unfinished = {one: v for one, v in self._unfinished.items() if not one.done}
+        left = self._unfinished = {
+            job: value for job, value in self._unfinished.items() if not job.done
+        }
         if len(self._threads) < min(self._awaited + len(left), self._size + sum(left.values())):
             name = f"{self._name}_{len(self._threads)}"
             thread = threading.Thread(target=_serve, args=(self._queue,), name=name, daemon=True)
