@@ -109,4 +109,7 @@ async def test_the_usual_begins_are_trusted(server, simple):
         async with AsyncExitStack() as stack:
             begins |= {name: await make(place, stack) for name, make in KINDS.items()}
 
-            assert [name for name in begins if not raises_commit_errors(begins[name]())] == []
+            untrusted = [name for name in begins if not raises_commit_errors(begins[name]())]
+
+    # The tests wrap scoped sessions in functions of their own.
+    assert untrusted == [name for name in begins if "scoped" in name]

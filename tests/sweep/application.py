@@ -17,6 +17,7 @@ from postroom.retry import Backoff, RetryAfter, RetryPolicy
 from postroom.route import Route
 from tests.sweep.checker import LEASE
 from tests.sweep.faults import process
+from tests.sweep.history import CONSUMER_OPTIONS
 from tests.sweep.journal import Run
 
 LEDGER = "ledger"
@@ -112,8 +113,9 @@ def _consumer(world, plan, routes, declare):
     options = dict(plan.options)
     options["versions"] = _VERSIONS.get(options["versions"])
     options["rate_limit"] = options["rate_limit"] and f"{options['rate_limit']}/s"
-    if options["on_failover"] == "continue":
-        del options["on_failover"]  # the simulation also runs on older releases
+    for name in ("on_failover", "derive_ids"):  # the simulation also runs on older releases
+        if options[name] == CONSUMER_OPTIONS[name][0]:
+            del options[name]
     handler_options = dict(plan.handler)
     if plan.handler["transaction"] and not (world.plan.is_async and world.in_memory):
         # Interrupting such a transaction needs a real thread, or closes the shared connection.
@@ -167,9 +169,7 @@ class _Handler:
         tenant.journal.runs.append(run)
         try:
             if self._plan.puts:
-                writing = context.put(Effect(context.consumer, order.label))
-                if world.plan.is_async:
-                    await writing
+                await self._put_effect(context, run, len(tenant.journal.runs))
             put = tenant.journal.puts.get(context.message.id)
             if world.plan.is_async:
                 await self._behave(tenant, put)
@@ -179,6 +179,17 @@ class _Handler:
                 tenant.calls.setdefault((context.consumer, context.message.id), order.label)
         finally:
             run.ended = min(run.ended, world.clock.elapsed())
+
+    async def _put_effect(self, context, run, number):
+        async def put(effect, **options):
+            writing = context.put(effect, **options)
+            return await writing if self._world.plan.is_async else writing
+
+        # With the key, a derived id differs in each run, and cannot hide a repeated effect.
+        await put(Effect(run.consumer, run.label), key=f"run-{number}")
+        if self._plan.options["derive_ids"]:
+            (follow_up,) = await put(Effect("next service", run.label))
+            run.follow_up_id = follow_up.id
 
     async def _behave(self, tenant, put):
         world = self._world

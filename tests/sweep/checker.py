@@ -30,6 +30,7 @@ def _problems_of_tenant(plan, journal, all_runs):
         yield from () if left else rules.losses()
         for rule in (rules.repeats, rules.order, rules.dead_letters, rules.starts, rules.pauses):
             yield from rule()
+        yield from rules.follow_ups()
         if consumer.options["rate_limit"]:
             yield from rules.rate_limit()
 
@@ -82,6 +83,15 @@ class _ConsumerRules:
                 yield f"never committed: {label} in {self._name}"
             elif count > allowed and has_inbox:
                 yield f"repeated: {label} in {self._name}"
+
+    def follow_ups(self):
+        labels = {run.follow_up_id: run.label for run in self._runs if run.follow_up_id}
+        for label, count in Counter(labels.values()).items():
+            if count > 1 + self._journal.reprocessed[self._name, label]:
+                yield f"follow-up with a new id: {label} in {self._name}"
+        for run in self._runs:
+            if run.follow_up_id and labels[run.follow_up_id] != run.label:
+                yield f"follow-up with another's id: {run.label} in {self._name}"
 
     def order(self):
         seen = set()

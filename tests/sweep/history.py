@@ -11,6 +11,7 @@ CONSUMER_OPTIONS = {
     "mode": ("direct", "store-first", "broker"),
     "timeout": (None, 9),
     "on_dead": ("continue", "park"),
+    "derive_ids": (False, True),
     "on_failover": ("continue", "pause"),
     "versions": (None, "ignore-stale", "park-gaps"),
     "concurrency": (8, 1, 2),

@@ -27,6 +27,7 @@ class Run:
     process: str
     began: float
     continues_batch: bool = False
+    follow_up_id: str | None = None
     ended: float = math.inf
 
 

@@ -65,6 +65,16 @@ BUGS = {
         "started in a pause",
         seed=31,
     ),
+    "memory-survives-a-failover": Bug(
+        "consumer/transactions/server_fence.py", "self.on_change()", "pass", "reordered", seed=1
+    ),
+    "transactions-pass-to-another-server": Bug(
+        "consumer/transactions/server_fence.py",
+        "if connection not in trusted:",
+        "if False:",
+        "reordered",
+        seed=1,
+    ),
     "repair-skips-a-message": Bug(
         "operations/reconcile/repair.py",
         "redeliver(consumer.name, messages,",

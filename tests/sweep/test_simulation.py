@@ -25,7 +25,6 @@ NOT_VARIED = {
     "tenant": "is set by TenantConsumer",
     "handlers": "is set by TenantConsumer",
     "ids": "needs the messages of another system",
-    "derive_ids": "would hide repeated effects, which the simulation records as puts",
     "idle_poll": "applies only to a shared pool",
     "limits": "is set by the application",
     "observers": "is set by the application",
