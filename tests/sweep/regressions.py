@@ -56,6 +56,12 @@ def first_start(journal, label):
 
 
 @case
+def a_failover_during_the_check_of_begin_does_not_end_the_consumer():
+    for milliseconds in range(5, 50, 5):
+        play([consumer()], [Step(0, "fail_over", {"seconds": milliseconds / 1000}), put(1)])
+
+
+@case
 def a_poison_message_is_found_behind_one_without_an_inbox_row():
     for options in ({}, {"transaction": True, "batch": 2}):
         steps = [put(1, 4, keys="a", behaviour=(2, "kills"))]

@@ -1,6 +1,7 @@
 """The consumer's own writes and outage probes, in transactions from the user's `begin`."""
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
@@ -258,12 +259,15 @@ class ConsumerDatabase:
     async def _require_commits(self) -> None:
         name = self._options.name
         needs_store = self._options.mode != "broker"
+        server = None if self._stepping else await self.fence.store_server(max_age=math.inf)
         problem = await self._commits.problem(wait_for_store=not self._stepping)
         if problem is None:
             stale = await stale_reads(self._options, self.executor)
             if stale:
                 self._observers.emit(warning(name, stale.problem, stale.fix))
             return
+        if server is not None and server != await self.fence.store_server(max_age=0):
+            raise StoreUnavailable("the database failed over during the check of `begin`")
         # Tests call `step` inside a transaction that they roll back.
         in_test = self._stepping and problem in (NOT_VISIBLE, OTHER_DATABASE)
         if not in_test and (needs_store or problem != OTHER_DATABASE):

@@ -72,6 +72,17 @@ class ServerFence(ServerWatch):
         async with self._checking:
             await super().check(max_age=max_age)
 
+    async def store_server(self, *, max_age: float) -> str | None:
+        """Return the store's server without accepting it; None if the store is not usable."""
+        if self._store is None:
+            return None
+        try:
+            return await self._store.server(max_age=max_age)
+        except StoreUnavailable:
+            raise
+        except StoreError:
+            return None
+
     async def _switch_to(self, server: str | None) -> None:
         if self._pauses:
             # No transaction may pass on the new server before this process knows of the pause.

@@ -172,9 +172,8 @@ class ThreadPool:
     def _submit(self, job: ThreadJob) -> None:
         if not self._stop.alive:
             raise RuntimeError("the consumer is closed")
-        left = self._unfinished = {
-            job: value for job, value in self._unfinished.items() if not job.done
-        }
+        left = {other: value for other, value in self._unfinished.items() if not other.done}
+        self._unfinished = left
         if len(self._threads) < min(self._awaited + len(left), self._size + sum(left.values())):
             name = f"{self._name}_{len(self._threads)}"
             thread = threading.Thread(target=_serve, args=(self._queue,), name=name, daemon=True)
