@@ -25,7 +25,7 @@ _NOT_AWAITED_BEFORE_COMMIT = (
     "%s() at %s:%d was not awaited before the commit, so nothing was committed; add `await`, or in "
     "a listener use app.put(session, ...), which needs none"
 )
-_FORWARDING_MODULES = frozenset({"postroom.app", "postroom.consumer.handlers"})
+_FORWARDING_MODULES = frozenset({"postroom.app.postroom", "postroom.consumer.handlers"})
 """Their callers are the ones that must await."""
 
 
