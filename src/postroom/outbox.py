@@ -59,7 +59,7 @@ class Capture(Protocol):
 
 
 captures: dict[int, Capture] = {}
-"""By the `id` of the store."""
+"""By the `id` of the store, to reach outboxes that were created on it outside the application."""
 
 
 def put_count(outbox: str | None) -> int:

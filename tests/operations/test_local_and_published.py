@@ -332,7 +332,7 @@ async def test_a_handler_without_an_inbox_is_not_taken_for_another_database(serv
         first_commits.append(first_commit)
         return mismatch_after_commit(consumer, first_commit)
 
-    monkeypatch.setattr("postroom.app.postroom.mismatch_after_commit", record)
+    monkeypatch.setattr("postroom.app.runner.mismatch_after_commit", record)
     consumer = Consumer("mail", begin=service.begin, store=service.store, broker=None, poll=0.02)
     consumer.on("order", inbox=False)(lambda _message: None)
     async with service.postroom() as postroom, postroom.running_consumer(consumer):

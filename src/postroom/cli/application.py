@@ -3,12 +3,13 @@
 import os
 import sys
 import tomllib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from postroom.app import Postroom, applications, driver_url
+from postroom.app.wiring import resources_of
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.loader import load_application
 from postroom.consumer import Consumer
@@ -16,7 +17,6 @@ from postroom.events import Observer
 from postroom.observe.logs import LogObserver
 from postroom.operations.members import AnyConsumer
 from postroom.outboxes import Outboxes
-from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings
 
 
@@ -63,9 +63,10 @@ def command_settings(app: Postroom | Outboxes) -> Settings:
             fix = 'name it in the settings: Discovery(callback="MODULE:FUNCTION")'
             raise CommandFailed(Exit.USAGE, "commands cannot use the function `discover`", fix=fix)
         return app.settings
+    resources = resources_of(app)
     drivers = {
-        "store": app._given_store,
-        "broker": app.broker if app._broker_given else None,
+        "store": resources.given_store,
+        "broker": app.broker if resources.broker_is_given else None,
     }
     urls: dict[str, Any] = {key: driver_url(given) for key, given in drivers.items() if given}
     if not app.settings.store_is_implicit:
@@ -88,25 +89,8 @@ def observers_of(app: Postroom | Outboxes | None) -> list[Observer]:
     """Return the application's own observers, except for logging, which the command does."""
     if app is None:
         return []
-    own: Sequence[Observer] = (
-        app._observers if isinstance(app, Outboxes) else (*app._given_observers, app._subscribers)
-    )
+    own = app._observers if isinstance(app, Outboxes) else resources_of(app).user_observers
     return [observer for observer in own if not isinstance(observer, LogObserver)]
-
-
-def copy_for_command(app: Postroom, observers: Iterable[Observer], *, patient: bool) -> Postroom:
-    """Return a copy with the same drivers, these observers, and no consumers."""
-    copy = Postroom(
-        command_settings(app),
-        store=app.store,
-        broker=app.brokers[DEFAULT_BROKER],
-        brokers=app.brokers,
-        observers=observers,
-        patient=patient,
-    )
-    copy._database, copy._broker_given = app._database, app._broker_given
-    applications.discard(copy)
-    return copy
 
 
 def _from_pyproject() -> str | None:

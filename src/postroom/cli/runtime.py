@@ -29,11 +29,11 @@ import typer
 from postroom._internal import signals
 from postroom._internal.tasks import unless_stopped
 from postroom.app import Postroom
+from postroom.app.wiring import application_on, resources_of, runner_of
 from postroom.checks.store import file_of
 from postroom.cli.application import (
     application_of,
     command_settings,
-    copy_for_command,
     named_application,
     observers_of,
 )
@@ -205,11 +205,14 @@ async def opened(
         app = global_options(context).app
         observers = [*observers, *observers_of(app)]
         if isinstance(app, Postroom) and not app.settings.has_many_outboxes:
-            application = copy_for_command(app, observers, patient=patient)
+            resources = resources_of(app).with_observers(
+                observers, command_settings(app), patient=patient
+            )
+            application = application_on(resources)
         else:
             brokers = None if app is None else app.brokers
             application = Postroom(settings, brokers=brokers, observers=observers, patient=patient)
-        application._command_consumers = [*map(sample_of, consumers)]  # noqa: SLF001
+        runner_of(application).undeclared_consumers = [*map(sample_of, consumers)]
         monitoring = (
             _monitoring(context, application, health, consumers) if service else nullcontext()
         )

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
+from functools import singledispatch
 from typing import TypeVar
 
 B = TypeVar("B")
@@ -27,4 +28,10 @@ def no_call_sessions(_awaited: bool) -> CallSessions:
 
 def call_sessions_of(begin: object) -> OpenCall | None:
     """Return the scope of `begin`, or of the application whose method it is."""
-    return getattr(getattr(begin, "__self__", begin), _ATTRIBUTE, None)
+    return scope_of(getattr(begin, "__self__", begin))
+
+
+@singledispatch
+def scope_of(owner: object) -> OpenCall | None:
+    """Return what `with_call_scope` has set; an application class registers its own lookup."""
+    return getattr(owner, _ATTRIBUTE, None)

@@ -2,14 +2,13 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from dataclasses import replace
-from types import TracebackType
 from typing import Self
 
 from postroom import events
-from postroom._internal.observers import Observers
 from postroom.app import Postroom, applications
+from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import Broker
 from postroom.checks.finding import Finding
 from postroom.checks.store import file_of
@@ -65,6 +64,7 @@ class Member(Postroom):
             observers=observers,
             actor=actor,
         )
+        resources_of(self).owns_brokers = False
         self.location = location_of(store)
         self.failures: dict[str, str] = {}
         """Why the relay or a consumer is waiting to be restarted."""
@@ -107,12 +107,7 @@ class Member(Postroom):
         await super().__aenter__()
         self._is_open = True
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         """Leave the store open, because a relay or consumer may be using it."""
 
     async def close(self) -> None:
@@ -127,6 +122,7 @@ class Member(Postroom):
     async def retire(self, *, replaced: bool = False) -> None:
         """Close the store as soon as nothing runs on it; `replaced` if its name has a new URL."""
         self._retired = True
+        runner_of(self).drains = False  # a removed tenant's tables may be dropped next
         self._replaced |= replaced  # a monitor calls this again
         await self._close_if_retired()
 
@@ -142,7 +138,7 @@ class Member(Postroom):
             async with asyncio.timeout(_UNSENT_CHECK_TIMEOUT):
                 if await self.store.find(Query(states=_UNFINISHED), limit=1):
                     self.is_abandoned = True
-                    self._report(ABANDONED)
+                    resources_of(self).warn(ABANDONED)
 
     async def needs_watching(self) -> bool:
         """Return whether a removed outbox is still stopping, or still has unfinished messages."""
@@ -182,11 +178,7 @@ class Member(Postroom):
                 await asyncio.sleep(_START_POLL)
             return await self._relay.drain()
 
-        await self._drain(when_started)
-
-    async def _drain(self, drain: Callable[[], Awaitable[bool]]) -> None:
-        if not self._retired:  # a removed tenant's tables may be dropped next
-            await super()._drain(drain)
+        await runner_of(self).drain(when_started)
 
     def report(self) -> Report:
         """Return its health; what has failed is restarted here, and needs no new process."""
@@ -215,7 +207,7 @@ class Member(Postroom):
     ) -> None:
         reason, delay = reason_of(error), self.settings.relay.probe.delay(failures)
         self.failures[part] = reason
-        Observers(self.observers).emit(events.OutboxFailed(part=part, error=reason, delay=delay))
+        resources_of(self).emit(events.OutboxFailed(part=part, error=reason, delay=delay))
         with suppress(TimeoutError):
             async with asyncio.timeout(delay.total_seconds()):
                 await stop.wait()
@@ -237,9 +229,6 @@ class Member(Postroom):
             await work(self, stop)
         finally:
             recovered.cancel()
-
-    async def _open_brokers(self, opened: AsyncExitStack) -> None:
-        """Do nothing, because `Outboxes` opens and closes the shared brokers."""
 
 
 def unnamed_member(

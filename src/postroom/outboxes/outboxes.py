@@ -20,9 +20,9 @@ from weakref import WeakValueDictionary
 from postroom import events
 from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers, Subscribers
-from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import task_group
 from postroom.app import Postroom, applications, in_background, require_unique_names
+from postroom.app.runner import run_until_signal
 from postroom.broker import Broker
 from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.consumer import Consumer
@@ -100,10 +100,7 @@ class Outboxes:
         self._removed: dict[str, Member] = {}
         self._unnamed: dict[int, Member] = {}
         """For consumers whose database is none of the outboxes, by the identity of the store."""
-        self.health = CombinedHealth(
-            lambda: [*self._members.values(), *self._unnamed.values()],
-            lambda: [*self.problems.values()],
-        )
+        self.health = CombinedHealth(self._all_members, lambda: [*self.problems.values()])
         """The process is ready while any outbox works; the others' problems are warnings."""
         self._subscribers = Subscribers()
         self._observers: tuple[Observer, ...] = (
@@ -156,11 +153,11 @@ class Outboxes:
 
     def name_of(self, store: Writer) -> str | None:
         """Return the name of the outbox that has the same tables as this store, if any."""
-        return next((one.name for one in self._members_at(store)), None)
+        return next((member.name for member in self._members_at(store)), None)
 
     def _members_at(self, store: Writer) -> Collection[Member]:
         location = location_of(store)
-        return [one for one in self._members.values() if one.location == location]
+        return [member for member in self._members.values() if member.location == location]
 
     async def open(self, name: str) -> Postroom:
         """Return an outbox's `Postroom` with its store open, until this object closes.
@@ -202,8 +199,8 @@ class Outboxes:
             members, problems = self._listed(await self._discoverer.urls())
             self._report(problems)
             before, self._members = self._members, members
-            removed = [one for name, one in before.items() if members.get(name) is not one]
-            added = [name for name, one in members.items() if before.get(name) is not one]
+            removed = [member for name, member in before.items() if members.get(name) is not member]
+            added = [name for name, member in members.items() if before.get(name) is not member]
             for member in removed:
                 self._emit(events.OutboxRemoved(outbox=member.name))
             for name in added:
@@ -211,7 +208,8 @@ class Outboxes:
             if removed or added:
                 self._changed.set()
                 self._changed = asyncio.Event()
-            await asyncio.gather(*(one.retire(replaced=one.name in members) for one in removed))
+            retiring = [member.retire(replaced=member.name in members) for member in removed]
+            await asyncio.gather(*retiring)
             self._removed = {
                 name: member
                 for name, member in (self._removed | before).items()
@@ -227,9 +225,9 @@ class Outboxes:
         """Return the members for these URLs, reusing current ones, and the problems of the rest."""
         fixed = self.settings.by_outbox
         members = {
-            name: one
-            for name, one in self._members.items()
-            if name in fixed or urls.get(name) == one.settings.store
+            name: member
+            for name, member in self._members.items()
+            if name in fixed or urls.get(name) == member.settings.store
         }
         problems = {}
         for name, url in urls.items():
@@ -306,8 +304,12 @@ class Outboxes:
             await opened.aclose()
 
     async def _close_stores(self) -> None:
-        unnamed, self._unnamed = self._unnamed, {}
-        await asyncio.gather(*(one.close() for one in (*self._members.values(), *unnamed.values())))
+        members = self._all_members()
+        self._unnamed = {}
+        await asyncio.gather(*(member.close() for member in members))
+
+    def _all_members(self) -> list[Member]:
+        return [*self._members.values(), *self._unnamed.values()]
 
     @property
     def is_open(self) -> bool:
@@ -357,8 +359,8 @@ class Outboxes:
         part, stop = consumer_part(consumer.name), stop or asyncio.Event()
 
         async def consume(postroom: Postroom, stop: asyncio.Event) -> None:
-            one = consumer if isinstance(consumer, Consumer) else consumer.for_outbox(postroom)
-            await postroom.run_consumer(one, stop)
+            bound = consumer if isinstance(consumer, Consumer) else consumer.for_outbox(postroom)
+            await postroom.run_consumer(bound, stop)
 
         if isinstance(consumer, TenantConsumer):
             await self._run_each(part, self._members_now, consume, stop)
@@ -380,12 +382,8 @@ class Outboxes:
         """Run the relays and these consumers until SIGTERM or Ctrl-C; see `Postroom.serve`."""
         consumers = consumers or tuple(self.consumers)
         require_unique_names(map(sample_of, consumers))
-        stop = asyncio.Event()
-        with stopped_by_signals(stop, lambda _kind: self.stopping()):
-            async with task_group() as group:
-                group.create_task(self.run_relay(stop))
-                for consumer in consumers:
-                    group.create_task(self.run_consumer(consumer, stop))
+        consuming = [partial(self.run_consumer, consumer) for consumer in consumers]
+        await run_until_signal([self.run_relay, *consuming], self.stopping)
 
     @asynccontextmanager
     async def running_relay(self) -> AsyncIterator[None]:

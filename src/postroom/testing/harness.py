@@ -14,6 +14,8 @@ from typing import Any, Self, TypeVar
 from unittest.mock import patch
 
 from postroom.app import Postroom
+from postroom.app.runner import IdleRunner
+from postroom.app.wiring import installed, resources_of
 from postroom.brokers.memory import MemoryBroker
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
@@ -34,16 +36,6 @@ _INBOX = "postroom-test"
 _ROUTE = inbox_route(_INBOX)
 _PAGE = 500
 _MAX_ROUNDS = 100
-_FROM_ENGINE = (
-    "settings",
-    "store",
-    "outbox",
-    "sync_outbox",
-    "desk",
-    "_session_outbox",
-    "_database",
-    "_given_store",
-)
 
 
 class _Puts:
@@ -120,27 +112,19 @@ class Harness(PutAssertions):
 
     def _isolate(self, undo: ExitStack) -> None:
         """Replace the brokers and capture the puts until `undo` closes; it does not connect."""
-        app, original = self._app, self._app.store
-        values: dict[str, object] = {
-            "broker": self.broker,
-            "brokers": dict.fromkeys(app.brokers, self.broker),
-            "_under_test": True,
-        }
+        app = self._app
+        original = app.store
+        resources = resources_of(app).with_broker(self.broker)
         if self._engine is not None:
             other = Postroom.from_engine(self._engine, settings=app.settings, broker="memory:")
-            values |= {name: getattr(other, name) for name in _FROM_ENGINE}
-            values["_consumers"] = [
-                replace(consumer, store=other.store) if consumer.store is original else consumer
-                for consumer in app.consumers
-            ]
-        for name, value in values.items():
-            undo.enter_context(patch.object(app, name, value))
+            resources = resources.with_database_of(resources_of(other))
+        undo.enter_context(installed(app, resources, IdleRunner(resources)))
         # An outer harness may also capture the store that its `engine` replaced.
         outer = [key for key, puts in captures.items() if puts is captures.get(id(original))]
         stores = (id(original), id(app.store), *outer)
         undo.enter_context(patch.dict(captures, dict.fromkeys(stores, self._puts)))
-        if app._database is not None:
-            undo.enter_context(app._database.on_any_loop())
+        if resources.database is not None:
+            undo.enter_context(resources.database.on_any_loop())
 
     def clear(self) -> None:
         """Delete the messages so far, such as those of a test's setup."""
@@ -263,8 +247,8 @@ class Harness(PutAssertions):
 
     async def _with_store(self, work: Callable[[Store], Awaitable[T]]) -> T:
         """Work on a new store if possible, because an open one is tied to its event loop."""
-        given = self._app._given_store
-        if given is not None and self._app._loop is not None:
+        given = resources_of(self._app).given_store
+        if given is not None and resources_of(self._app).loop is not None:
             return await self._on_app_loop(asyncio.wait_for(work(given), None))
         store = given or store_of(self._app.settings)
         await store.open()
@@ -275,18 +259,19 @@ class Harness(PutAssertions):
 
     async def _on_app_loop(self, work: Coroutine[Any, Any, T]) -> T:
         __tracebackhide__ = True
-        if (loop := self._app._loop) is None or not loop.is_running() or self._is_on_app_loop():
+        loop = resources_of(self._app).loop
+        if loop is None or not loop.is_running() or self._is_on_app_loop():
             return await work
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
 
     def _is_on_app_loop(self) -> bool:
         try:
-            return asyncio.get_running_loop() is self._app._loop
+            return asyncio.get_running_loop() is resources_of(self._app).loop
         except RuntimeError:
             return False
 
     def _blocking(self, work: Coroutine[Any, Any, T]) -> T:
-        if self._app._given_store is not None and self._is_on_app_loop():
+        if resources_of(self._app).given_store is not None and self._is_on_app_loop():
             work.close()
             raise SettingsError(
                 "the harness cannot read a store object that is open on this event loop: read "

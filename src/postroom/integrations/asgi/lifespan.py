@@ -5,6 +5,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from postroom.app import Postroom, require_unique_names
+from postroom.app.runner import IdleRunner
+from postroom.app.wiring import runner_of
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.integrations.asgi.routes import respond
@@ -52,9 +54,11 @@ class Lifespan:
         if self._service is not None:  # a second test client, inside the first one's block
             yield
             return
-        works = not getattr(self._postroom, "_under_test", False)  # a test calls `drain` instead
-        consumers = self._consumers if works else ()
-        service = Service(self._postroom, consumers, self._monitor, relay=self._relay and works)
+        host = self._postroom
+        if isinstance(host, Postroom) and isinstance(runner_of(host), IdleRunner):
+            service = Service(host, (), self._monitor, relay=False)  # a test calls `drain` instead
+        else:
+            service = Service(host, self._consumers, self._monitor, relay=self._relay)
         self._service = service
         try:
             async with service.running():

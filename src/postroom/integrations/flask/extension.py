@@ -13,11 +13,14 @@ from flask import Flask, current_app
 from flask.cli import ScriptInfo
 from flask_sqlalchemy import SQLAlchemy
 
-from postroom.app import Postroom, applications, require_unique_names
+from postroom.app import Postroom, require_unique_names
+from postroom.app.wiring import remove_consumers, share_middleware
 from postroom.codecs import PutOptions
 from postroom.connections import SqlalchemySession, SyncConnection
 from postroom.consumer import Consumer
+from postroom.consumer.middleware import as_middleware
 from postroom.consumer.options import ConsumerArguments, M
+from postroom.drivers import open_store
 from postroom.errors import SettingsError
 from postroom.integrations.flask.scope import context_per_message, transactions
 from postroom.message import Message
@@ -43,10 +46,8 @@ class FlaskPostroom:
                 "FlaskPostroom takes the SQLAlchemy object first: FlaskPostroom(db, app)"
             )
         self._db = db
-        self._declared = Postroom(Settings(store="memory:", broker="memory:"))
-        """Creates the consumers and holds the middleware, which may precede any application."""
-        applications.discard(self._declared)
-        self._declared.middleware(partial(context_per_message, db))
+        self._middleware = [as_middleware(partial(context_per_message, db))]
+        """Shared by all applications, because it may be declared before any of them."""
         self._declarations: dict[tuple[str, str | None], dict[int, Consumer]] = {}
         """By name and broker, then by the count of applications: a factory repeats them."""
         self._app_count = 0
@@ -67,7 +68,7 @@ class FlaskPostroom:
             raise SettingsError(f"app.config: POSTROOM_{name.upper()} is unknown; {hint}")
         with app.app_context():
             postroom = app.extensions["postroom"] = Postroom.from_engine(self._db.engine, **options)
-        postroom._middleware = self._declared._middleware  # noqa: SLF001
+        share_middleware(postroom, self._middleware)
         with self._lock:
             self._app_count += 1
             self._app_numbers[app] = self._app_count
@@ -99,8 +100,7 @@ class FlaskPostroom:
                     continue
                 # The factory may have used this application before it declared the consumer again.
                 outdated = {declared.handlers for declared in declarations.values()}
-                kept = [bound for bound in postroom.consumers if bound.handlers not in outdated]
-                postroom._consumers[:] = kept  # noqa: SLF001
+                remove_consumers(postroom, outdated)
                 bound = replace(consumer, begin=transactions(flask, self._db), store=postroom.store)
                 postroom.add_consumer(bound.within(postroom.routes))
         return postroom
@@ -128,10 +128,11 @@ class FlaskPostroom:
         """Add a consumer whose handlers run in an application context, and use `db.session`."""
         if options.keys() & {"begin", "store"}:
             raise SettingsError(f"consumer {name!r} uses `db`: leave out `begin` and `store`")
-        defaults: ConsumerArguments = {"begin": _needs_flask, "routes": None}
+        # `for_app` replaces both in each application's copy.
+        placeholders: dict[str, Any] = {"begin": _needs_flask, "store": open_store("memory:")}
+        consumer = Consumer(name, **{**placeholders, **options})
+        consumer.handlers.app_middleware = self._middleware
         with self._lock:
-            consumer = self._declared.consumer(name, **(defaults | options))
-            self._declared._consumers.clear()  # noqa: SLF001
             declarations = self._declarations.setdefault((consumer.group, consumer.broker), {})
             if self._app_count in declarations:
                 require_unique_names([declarations[self._app_count], consumer])
@@ -140,7 +141,8 @@ class FlaskPostroom:
 
     def middleware(self, function: M) -> M:
         """Add a middleware to all consumers; see `Consumer.middleware`."""
-        return self._declared.middleware(function)
+        self._middleware.append(as_middleware(function))
+        return function
 
     def put(
         self,

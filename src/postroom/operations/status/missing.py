@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal.durations import Duration, to_timedelta
 from postroom.app import Postroom
+from postroom.app.wiring import resources_of
 from postroom.errors import InvalidOperation
 from postroom.observe.metrics import MISSING, Gauges, of_outbox
 from postroom.operations.members import AnyConsumer, receiving_from
@@ -42,7 +43,7 @@ class MissingMessages:
         """Compare until cancelled."""
         task, host = asyncio.current_task(), self._host
         while task and not task.cancelling():  # a driver may swallow a cancellation
-            if isinstance(host, Postroom) and host._loop is None:  # noqa: SLF001 - not open yet
+            if isinstance(host, Postroom) and resources_of(host).loop is None:  # not open yet
                 await asyncio.sleep(0.1)
                 continue
             names = [host.name] if isinstance(host, Postroom) else list(host)

@@ -1,0 +1,287 @@
+"""`Resources`: the settings, drivers and observers of an application; opening and closing."""
+
+import asyncio
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import AsyncExitStack, contextmanager
+from copy import copy
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from functools import cached_property
+from itertools import count
+from typing import TYPE_CHECKING, Self
+
+from postroom._internal.external import unsupported
+from postroom._internal.observers import Observers, Subscribers, naming
+from postroom.broker import Broker, TopicsIntroduced
+from postroom.checks.backlog import Backlogs
+from postroom.checks.consumer import partly_patched
+from postroom.checks.finding import Finding
+from postroom.checks.published import Verifier, VerifyingDesk
+from postroom.checks.store import file_of
+from postroom.connections.sqlstates import is_transient
+from postroom.connections.tenants import register_outbox
+from postroom.consumer import Consumer
+from postroom.desk import Desk
+from postroom.drivers import broker_of, store_of
+from postroom.errors import SettingsError, StoreUnavailable
+from postroom.events import Event, Observer, Warned
+from postroom.observe.failures import FailureRecorder
+from postroom.observe.health import Health
+from postroom.outbox import Outbox, SyncOutbox
+from postroom.retry import Backoff
+from postroom.route import DEFAULT_BROKER, Routes
+from postroom.settings import Settings
+from postroom.store import Store, Writer
+
+if TYPE_CHECKING:
+    from postroom.sessions.database import Database
+    from postroom.sessions.outbox import SessionOutbox
+
+_OPEN_BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10))
+
+
+@dataclass
+class _OpenState:
+    """What is open. Copies of `Resources` share it, because a test may start inside a lifespan."""
+
+    stores: list[Writer]
+    """Those that `open_store` must not open again."""
+    loop: asyncio.AbstractEventLoop | None = None
+    closing: AsyncExitStack = field(default_factory=AsyncExitStack)
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+class Resources:
+    """Creates the drivers that are not given, and connects them only in `open`."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        store: Store | None,
+        broker: Broker | None,
+        brokers: Mapping[str, Broker],
+        observers: Iterable[Observer],
+        actor: str = "",
+        patient: bool,
+    ) -> None:
+        self.settings = settings
+        self.name = settings.outbox_name
+        self.routes = Routes(settings.routes)
+        self.patient = patient
+
+        self.health = Health()
+        self.subscribers = Subscribers()
+        self.user_observers: tuple[Observer, ...] = (*observers, self.subscribers)
+        self.observers: tuple[Observer, ...] = (self.health, *self.user_observers)
+        if self.name is not None:
+            # First, so that every other observer sees the outbox's name in the event.
+            self.observers = (naming(self.name), *self.observers)
+
+        self.given_store = store
+        self.store = store or _only_store(settings)
+        if self.name is not None:
+            register_outbox(self.name, self.store)
+        for route in self.routes.external:
+            reason = unsupported(self.store, route.name)
+            if reason:
+                raise SettingsError(reason)
+        self.database: Database | None = None
+        """The SQLAlchemy engine, if the application was created from one."""
+
+        self.broker_is_given = broker is not None or DEFAULT_BROKER in brokers
+        self.broker = broker or broker_of(settings)
+        self.brokers = {DEFAULT_BROKER: self.broker, **brokers}
+        for name in settings.brokers:
+            if name not in self.brokers:
+                self.brokers[name] = broker_of(settings, name)
+        self.owns_brokers = True
+        """False for one of many outboxes, whose `Outboxes` opens and closes the shared brokers."""
+
+        self.outbox = Outbox(self.store, routes=self.routes, limits=settings.limits)
+        self.sync_outbox = SyncOutbox(self.store, routes=self.routes, limits=settings.limits)
+        self.desk = self.new_desk(actor)
+        self._failures = FailureRecorder(self.store, Observers(self.observers).emit)
+        self._state = _OpenState([self.store])
+
+    @cached_property
+    def session_outbox(self) -> "SessionOutbox":
+        """Created on first use, because SQLAlchemy is an extra."""
+        with importing_sqlalchemy():
+            from postroom.sessions.app_outbox import AppSessionOutbox  # noqa: PLC0415
+        return AppSessionOutbox(self.store, routes=self.routes, limits=self.settings.limits)
+
+    def require_database(self) -> "Database":
+        """Return the database, or raise SettingsError."""
+        if self.database is None:
+            raise SettingsError(
+                "this Postroom has no engine to begin a transaction on: create it with "
+                "Postroom.from_engine or from_url, or give each consumer a `begin`"
+            )
+        return self.database
+
+    def new_desk(self, actor: str) -> Desk:
+        """Return a desk that records its changes under this name."""
+        verifier = Verifier(self.store, self.routes, self.brokers, self.name)
+        backlogs = Backlogs(self.store, self.routes, self.brokers)
+        return VerifyingDesk(self.store, verifier, backlogs, actor=actor, observers=self.observers)
+
+    def emit(self, event: Event) -> None:
+        """Pass the event to all observers."""
+        Observers(self.observers).emit(event)
+
+    def warn(self, finding: Finding | None) -> None:
+        """Emit the result of a check, if it found something."""
+        if finding is not None:
+            fix = finding.rendered().fix
+            self.emit(Warned(about=finding.about, problem=finding.problem, cure=fix))
+
+    def configure(self, consumer: Consumer) -> Consumer:
+        """Return the consumer with the observers and the settings' defaults, ready to run."""
+        self._failures.add_consumer(consumer.name, consumer.store)
+        consumer = replace(consumer, idle_poll=consumer.idle_poll or self.settings.relay.idle_poll)
+        if consumer.retention is None:
+            consumer = replace(consumer, retention=self.settings.retention.inbox)
+        consumer = consumer.within(self.routes, self.observers, self.settings.limits)
+        if self._needs_no_broker(consumer):
+            consumer = replace(consumer, broker=None)
+        broker = self.brokers.get(consumer.broker or "")
+        if isinstance(broker, TopicsIntroduced):
+            broker.know_topics(consumer.topics, group=consumer.group)
+        return consumer
+
+    def _needs_no_broker(self, consumer: Consumer) -> bool:
+        """Return whether subscribing would only create an unused broker file."""
+        if self.broker_is_given or not self.settings.broker_is_implicit:
+            return False
+        if consumer.mode == "broker" or consumer.broker != DEFAULT_BROKER:
+            return False
+        file = file_of(self.broker)
+        return file is not None and consumer.is_local and not file.exists()
+
+    # Variants
+
+    def with_observers(
+        self, observers: Iterable[Observer], settings: Settings, *, patient: bool
+    ) -> "Resources":
+        """Return the same drivers with other observers, to be opened in place of this object."""
+        resources = Resources(
+            settings,
+            store=self.store,
+            broker=self.brokers[DEFAULT_BROKER],
+            brokers=self.brokers,
+            observers=observers,
+            patient=patient,
+        )
+        resources.database = self.database
+        resources.broker_is_given = self.broker_is_given
+        return resources
+
+    def with_broker(self, broker: Broker) -> Self:
+        """Return a copy in which this broker replaces all others."""
+        resources = copy(self)
+        resources.broker = broker
+        resources.brokers = dict.fromkeys(self.brokers, broker)
+        return resources
+
+    def with_database_of(self, other: "Resources") -> Self:
+        """Return a copy that has everything which depends on the database from `other`."""
+        resources = copy(self)
+        resources.settings = other.settings
+        resources.database = other.database
+        resources.given_store = other.given_store
+        resources.store = other.store
+        resources.outbox = other.outbox
+        resources.sync_outbox = other.sync_outbox
+        resources.session_outbox = other.session_outbox
+        resources.desk = other.desk
+        return resources
+
+    # Opening and closing
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop on which the drivers are open; None while they are closed."""
+        return self._state.loop
+
+    async def open(self) -> None:
+        """Open the store and the brokers; if one fails, close those before it."""
+        self.warn(partly_patched())
+        async with AsyncExitStack() as closing:
+            await self._connect(self.store, wait=True)
+            closing.push_async_callback(self.store.close)
+            if self.owns_brokers:
+                for broker in self.brokers.values():
+                    await broker.open()
+                    closing.push_async_callback(broker.close)
+            closing.enter_context(self.subscribers.added(self._failures))
+            if self.database is not None:
+                closing.push_async_callback(self.database.release)
+            self._state.closing = closing.pop_all()
+        self._state.loop = asyncio.get_running_loop()
+
+    async def open_store(self, store: Store, *, wait: bool) -> None:
+        """Open a consumer's own store, once, until `close`."""
+        if self._has_store(store):
+            return  # without the lock, which a store that is down may hold for long
+        # Consumers that start together may share a store: each waits until it is open.
+        async with self._state.lock:
+            if not self._has_store(store):
+                await self._connect(store, wait=wait)
+                self._state.closing.push_async_callback(store.close)
+                self._state.stores.append(store)
+
+    async def close(self) -> None:
+        """Close all stores and the brokers."""
+        self._state.stores = [self.store]
+        self._state.loop = None
+        self._state.lock = asyncio.Lock()  # the next `open` may run on another event loop
+        try:
+            await self._failures.close()  # first, because it still writes to the stores
+        finally:
+            await self._state.closing.aclose()
+
+    def _has_store(self, store: Store) -> bool:
+        return any(store is known for known in self._state.stores)
+
+    async def _connect(self, store: Store, *, wait: bool) -> None:
+        """Open the store; if `patient` and `wait`, retry while the error is transient."""
+        for attempt in count(1):
+            try:
+                await store.open()
+                break
+            except StoreUnavailable as error:
+                if not (self.patient and wait and is_transient(error.__cause__)):
+                    raise
+                self.health.waits(error.reason)
+                problem = f"the database is not available yet: {error.reason}"
+                fix = "Postroom keeps retrying; unless it is starting, check its URL"
+                self.emit(Warned(about="start", problem=problem, cure=fix))
+                await asyncio.sleep(_OPEN_BACKOFF.delay(attempt).total_seconds())
+        if wait:
+            self.health.waits(None)
+
+
+@contextmanager
+def importing_sqlalchemy() -> Iterator[None]:
+    """Name the missing extra if an import in the block fails."""
+    try:
+        yield
+    except ImportError as error:
+        raise SettingsError(f"{error}: install the extra `sqlalchemy` of postroom") from error
+
+
+def driver_url(driver: Store | Broker) -> str:
+    """Return a URL that names a driver in messages; it may lack the password."""
+    file = file_of(driver)
+    path = f"///{file}" if file else ""
+    return str(getattr(driver, "url", None) or f"{driver.name}:{path}")
+
+
+def _only_store(settings: Settings) -> Store:
+    if settings.has_many_outboxes and settings.store_is_implicit:
+        raise SettingsError(
+            "the settings have many outboxes and no `store`: use Outboxes in place of Postroom, "
+            'or choose one with Postroom(settings.for_outbox("NAME"))'
+        )
+    return store_of(settings)

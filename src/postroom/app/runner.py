@@ -1,0 +1,220 @@
+"""`Runner`: run a relay and consumers, with their checks, pruning and graceful stop."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
+from functools import partial
+from secrets import token_hex
+
+from postroom._internal.signals import stopped_by_signals
+from postroom._internal.tasks import cancel_until_done, task_group
+from postroom.app.resources import Resources
+from postroom.broker import Broker
+from postroom.checks.broker import uses_default_broker
+from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit
+from postroom.checks.finding import Finding
+from postroom.checks.store import server_findings
+from postroom.consumer import Consumer
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.events import Committed, Event, Observer, Published
+from postroom.observe.stalls import report_stalls
+from postroom.outbox import put_count
+from postroom.relay import Relay
+
+Run = Callable[[asyncio.Event], Coroutine[None, None, None]]
+"""Works until the event is set."""
+
+_HOUR = 3600.0
+_DRAIN = timedelta(seconds=5)
+"""How long a stopping relay may continue, to send what its process has put."""
+_NOT_DRAINED = Finding(
+    about="stop",
+    problem="the relay stops before it could confirm that this process's messages were sent",
+    fix="unsent ones stay in the outbox for the next relay; if none follows, run `postroom relay`",
+)
+
+
+class Runner:
+    """Runs relays and consumers on resources that are open."""
+
+    def __init__(self, resources: Resources) -> None:
+        self.undeclared_consumers: Sequence[Consumer] = ()
+        """Those that run in this process although the application does not list them."""
+        self.drains = True
+        """Whether a stopping relay first sends what this process has put."""
+        self._resources = resources
+        self._drained_puts = put_count(resources.name)
+
+    def new_relay(
+        self, name: str | None, consumers: Sequence[Consumer], broker_warning: Finding | None
+    ) -> Relay:
+        """Return a relay; the warning is emitted once the default broker is known to be in use."""
+        resources = self._resources
+        observers = list(resources.observers)
+        if uses_default_broker(resources.settings, [*consumers, *self.undeclared_consumers]):
+            resources.warn(broker_warning)
+        elif broker_warning is not None:
+            observers.append(self._warning_at_first_publish(broker_warning))
+        return Relay(
+            resources.store,
+            resources.broker,
+            brokers=resources.brokers,
+            routes=resources.routes,
+            options=resources.settings.relay,
+            observers=observers,
+            name=None if name is None else f"{name}-{token_hex(4)}",
+            outbox=resources.name,
+        )
+
+    async def run_relay(self, get_relay: Callable[[], Relay], stop: asyncio.Event) -> None:
+        """Run the relay and prune, until `stop` is set and the relay has drained."""
+        relay = get_relay()
+        drained = asyncio.Event()
+
+        async def drain_at_stop() -> None:
+            await stop.wait()
+            await self.drain(relay.drain)
+            drained.set()
+
+        findings = server_findings(self._resources.store)
+        async with task_group() as group:
+            draining = group.create_task(drain_at_stop(), name="drain")
+            pruning = group.create_task(self._prune_hourly(), name="prune")
+            checking = group.create_task(self._warn_of(findings), name="check")
+            await relay.run(drained)
+            draining.cancel()
+            cancel_until_done(checking)
+            cancel_until_done(pruning)
+
+    async def drain(self, send_all: Callable[[], Awaitable[bool]]) -> None:
+        """Wait for `send_all` if this process has put messages: no other relay may follow."""
+        puts = put_count(self._resources.name)
+        if not self.drains or puts == self._drained_puts:
+            return
+        self._drained_puts = puts
+        grace = self._resources.settings.grace
+        limit = _DRAIN if grace is None else min(grace, _DRAIN)
+        with suppress(StoreError, TimeoutError):
+            async with asyncio.timeout(limit.total_seconds()):
+                if await send_all():
+                    return
+        self._resources.warn(_NOT_DRAINED)
+
+    async def _prune_hourly(self) -> None:
+        retention = self._resources.settings.retention
+        desk = self._resources.new_desk("relay")
+        while retention.automatic:
+            try:
+                await desk.prune_old(sent=retention.sent, inbox=retention.inbox)
+            except StoreError as error:
+                if isinstance(error, StoreUnavailable):
+                    # The relay's own short statements may still succeed, and so report nothing.
+                    fix = "it is retried in an hour; the tables grow until a prune succeeds"
+                else:
+                    fix = "it is retried in an hour; check the relay's grants if it fails again"
+                self._resources.warn(Finding(about="pruning", problem=error.reason, fix=fix))
+            await asyncio.sleep(_HOUR)
+
+    async def run_consumer(
+        self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event
+    ) -> None:
+        """Run a configured consumer until `stop` is set."""
+        first_commit = _FirstCommit(consumer)
+        consumer = consumer.within(observers=[first_commit])
+        checks = (
+            at_start(consumer, broker, self._resources.settings.retention),
+            server_findings(consumer.store),
+            mismatch_after_commit(consumer, first_commit),
+        )
+        stall = partial(self._resources.health.stall, consumer.name)
+        async with task_group() as group:
+            # In the background, so that a slow check delays no message.
+            watchers = [group.create_task(self._warn_of(check)) for check in checks]
+            watchers.append(group.create_task(report_stalls(consumer.store, consumer.name, stall)))
+            await self._consume(consumer, broker, stop)
+            for watcher in watchers:
+                cancel_until_done(watcher)
+
+    async def _consume(
+        self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event
+    ) -> None:
+        """Run the consumer, and cancel it if it still runs when the grace period is over."""
+
+        async def cancel_after(grace: timedelta) -> None:
+            await stop.wait()
+            await asyncio.sleep(grace.total_seconds())
+            self._resources.warn(grace_exceeded(consumer.name, grace))
+            running.cancel()
+
+        grace = self._resources.settings.grace
+        async with task_group() as group:
+            running = group.create_task(consumer.run(broker, stop))
+            if grace is not None:
+                timer = group.create_task(cancel_after(grace))
+                running.add_done_callback(lambda _: timer.cancel())
+
+    async def _warn_of(self, findings: AsyncIterator[Finding]) -> None:
+        # The relay or consumer reports an error such as a database outage itself.
+        with suppress(Exception):
+            async for finding in findings:
+                self._resources.warn(finding)
+
+    def _warning_at_first_publish(self, finding: Finding) -> Observer:
+        pending = [finding]
+
+        def observe(event: Event) -> None:
+            if pending and isinstance(event, Published) and event.route == "default":
+                self._resources.warn(pending.pop())
+
+        return observe
+
+
+class IdleRunner(Runner):
+    """For tests: runs no relay, and a lifespan starts no consumer on it."""
+
+    async def run_relay(self, get_relay: Callable[[], Relay], stop: asyncio.Event) -> None:  # noqa: ARG002
+        """Only wait: a relay would send a development database's messages into memory."""
+        await stop.wait()
+
+
+class _FirstCommit(asyncio.Event):
+    """An observer that is set once a consumer has committed a message with an inbox row."""
+
+    def __init__(self, consumer: Consumer) -> None:
+        super().__init__()
+        self._handlers = consumer.handlers
+
+    def __call__(self, event: Event) -> None:
+        if isinstance(event, Committed) and self._handlers.uses_inbox(event.message):
+            self.set()
+
+    def _ignores(self, kind: type[Event]) -> bool:
+        """See `Observers.emit`."""
+        return kind is not Committed
+
+    def _tally(self, first: Event, _count: int) -> bool:
+        """See `Observers.emit_each`."""
+        self(first)
+        return True
+
+
+async def run_until_signal(runs: Iterable[Run], on_signal: Callable[[], None]) -> None:
+    """Run all until SIGTERM or Ctrl-C; if one fails, cancel the others and raise its error."""
+    stop = asyncio.Event()
+    with stopped_by_signals(stop, lambda _kind: on_signal()):
+        async with task_group() as group:
+            for run in runs:
+                group.create_task(run(stop))
+
+
+@asynccontextmanager
+async def in_background(run: Run) -> AsyncIterator[asyncio.Task[None]]:
+    """Run a task during the block, then set its stop event and await it."""
+    stop = asyncio.Event()
+    task = asyncio.create_task(run(stop))
+    try:
+        yield task
+    finally:
+        stop.set()
+        await task
