@@ -15,12 +15,12 @@ from postroom.cli.loader import load_application
 from postroom.consumer import Consumer
 from postroom.events import Observer
 from postroom.observe.logs import LogObserver
-from postroom.operations.members import AnyConsumer
+from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.settings import FILE, PREFIX, Settings
 
 
-def named_application(option: str | None, config: Path | None) -> Postroom | Outboxes | None:
+def named_application(option: str | None, config: Path | None) -> AnyApp | None:
     """Import the application that is named, unless `--config` chooses a settings file instead."""
     if option is not None and config is not None:
         fix = f"the application has the settings; {PREFIX}CONFIG names a file for it to read"
@@ -30,7 +30,7 @@ def named_application(option: str | None, config: Path | None) -> Postroom | Out
     return None if option is None else load_application(option)
 
 
-def application_of(consumers: Sequence[AnyConsumer]) -> Postroom | Outboxes | None:
+def application_of(consumers: Sequence[AnyConsumer]) -> AnyApp | None:
     """Return the application that these consumers belong to, if they have one."""
     plain = [consumer for consumer in consumers if isinstance(consumer, Consumer)]
     owners = [
@@ -56,7 +56,7 @@ def application_of(consumers: Sequence[AnyConsumer]) -> Postroom | Outboxes | No
     return owners[0] if len(owners) == 1 else None
 
 
-def command_settings(app: Postroom | Outboxes) -> Settings:
+def command_settings(app: AnyApp) -> Settings:
     """Return settings that name the drivers that were passed as instances, not the defaults."""
     if isinstance(app, Outboxes):
         if app._given_discover is not None:
@@ -85,7 +85,7 @@ def command_settings(app: Postroom | Outboxes) -> Settings:
     )
 
 
-def observers_of(app: Postroom | Outboxes | None) -> list[Observer]:
+def observers_of(app: AnyApp | None) -> list[Observer]:
     """Return the application's own observers, except for logging, which the command does."""
     if app is None:
         return []

@@ -9,10 +9,8 @@ from typing import Annotated, Any
 
 import typer
 
-from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.operations.members import AnyConsumer
-from postroom.outboxes import Outboxes
+from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.settings import suggestion
 
 IMPORT_CONSUMERS = "import their modules in the module that --app names"
@@ -26,22 +24,20 @@ Consumers = Annotated[
 ]
 
 
-def load_application(path: str) -> Postroom | Outboxes:
+def load_application(path: str) -> AnyApp:
     """Import `MODULE:NAME`, or the only application in `MODULE`."""
     module_name, _, name = path.partition(":")
     fix = "give --app MODULE:NAME as in an import: shop.main:app for `app` in shop/main.py"
     if not all(part.isidentifier() for part in module_name.split(".")):
         raise CommandFailed(Exit.USAGE, f"{path!r} is not MODULE:NAME", fix=fix)
     module = _import(module_name, fix)
-    apps = {
-        value: key for key, value in vars(module).items() if isinstance(value, Postroom | Outboxes)
-    }
+    apps = {value: key for key, value in vars(module).items() if isinstance(value, AnyApp)}
     if not name and len(apps) == 1:
         return next(iter(apps))
     target: object = module
     for part in name.split("."):
         target = getattr(target, part, None)
-    if isinstance(target, Postroom | Outboxes):
+    if isinstance(target, AnyApp):
         return target
     kind = type(target).__name__
     listed = " or ".join(f"--app {module_name}:{key}" for key in apps.values())
@@ -66,7 +62,7 @@ def load_consumer(path: str, *, suggest_app: bool = False) -> AnyConsumer:
         if not hasattr(found, name):
             raise _usage_error(f"module {module_name!r} has no {names!r}", module, names)
         found = getattr(found, name)
-    if isinstance(found, Postroom | Outboxes):
+    if isinstance(found, AnyApp):
         reason = f"{path} is an application, not a Consumer"
         if suggest_app:
             raise CommandFailed(Exit.USAGE, reason, fix=f"use --app {path}")

@@ -12,7 +12,7 @@ from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.output import eprint
 from postroom.errors import PostroomError
-from postroom.operations.members import Slots, members_of
+from postroom.operations.members import AnyApp, Slots, members_of, outboxes_of
 from postroom.operations.notices import of_outbox
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
@@ -86,9 +86,9 @@ async def on_member(member: Member, work: Callable[[Postroom], Awaitable[T]]) ->
         await member.close()
 
 
-def discovery_failures(outboxes: Outboxes) -> list[CommandFailed]:
+def discovery_failures(host: AnyApp) -> list[CommandFailed]:
     """Return why the discovery left outboxes out."""
-    return [CommandFailed(Exit.USAGE, why) for why in outboxes.problems.values()]
+    return [CommandFailed(Exit.USAGE, why) for why in outboxes_of(host).problems.values()]
 
 
 def outboxes_by_item(items: Mapping[str, Iterable[T]]) -> dict[T, list[str]]:

@@ -47,7 +47,7 @@ from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
 from postroom.events import Event, Observer
 from postroom.observe.logs import LogObserver, handler
-from postroom.operations.members import AnyConsumer
+from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.operations.status.monitor import Monitor, configured_meter_provider
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
@@ -92,7 +92,7 @@ class GlobalOptions:
     app_path: str | None = None
     consumers: Sequence[str | AnyConsumer] = ()
     """The consumers of a framework's settings, or their `MODULE:CONSUMER` paths."""
-    app: Postroom | Outboxes | None = None
+    app: AnyApp | None = None
     """The user's application; `global_options` imports it."""
 
     def settings(self) -> Settings:
@@ -274,7 +274,7 @@ def _warn_of_memory(settings: Settings) -> None:
             )
 
 
-def warn_of_new_broker(postroom: Postroom | Outboxes, used: Container[str | None]) -> None:
+def warn_of_new_broker(postroom: AnyApp, used: Container[str | None]) -> None:
     """Warn if the default broker is used, is not configured, and its file does not exist yet.
 
     Messages would be published to or consumed from a new file, while other services use another
@@ -347,9 +347,7 @@ def _writes_to_console(log_handler: logging.Handler) -> bool:
 
 
 @contextmanager
-def stopped_by_signals(
-    stop: asyncio.Event, postroom: Postroom | Outboxes | None = None
-) -> Iterator[None]:
+def stopped_by_signals(stop: asyncio.Event, postroom: AnyApp | None = None) -> Iterator[None]:
     """Set `stop` on SIGTERM or Ctrl-C and report it; a later second signal kills the process.
 
     The observers and the health status of `postroom` are notified before `stop` is set.
@@ -367,7 +365,7 @@ def stopped_by_signals(
 @asynccontextmanager
 async def _monitoring(
     context: typer.Context,
-    postroom: Postroom | Outboxes,
+    postroom: AnyApp,
     address: str | None,
     consumers: Sequence[AnyConsumer],
 ) -> AsyncIterator[None]:

@@ -6,10 +6,8 @@ from contextlib import suppress
 
 from postroom import events
 from postroom._internal.tasks import task_group, unless_stopped
-from postroom.app import Postroom
 from postroom.consumer import Consumer
-from postroom.operations.members import AnyConsumer, for_outbox
-from postroom.outboxes import Outboxes
+from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.outboxes.member import consumer_part
 
 _SUBSCRIBE_TIMEOUT = 15.0
@@ -17,21 +15,15 @@ _SUBSCRIBE_TIMEOUT = 15.0
 
 
 async def run_consumers(
-    host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], stop: asyncio.Event
+    host: AnyApp, consumers: Sequence[AnyConsumer], stop: asyncio.Event
 ) -> None:
     """Run the consumers until `stop` is set or one of them fails."""
     async with task_group() as group:
-        if isinstance(host, Postroom):
-            for own in for_outbox(host, consumers):
-                group.create_task(host.run_consumer(own, stop))
-        else:
-            for consumer in consumers:
-                group.create_task(host.run_consumer(consumer, stop))
+        for consumer in consumers:
+            group.create_task(outboxes_of(host).run_consumer(consumer, stop))
 
 
-async def run_together(
-    host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], stop: asyncio.Event
-) -> None:
+async def run_together(host: AnyApp, consumers: Sequence[AnyConsumer], stop: asyncio.Event) -> None:
     """Run the consumers and the relay until `stop` is set or one of them fails.
 
     The relay starts last, because a subscription may create the queue that it publishes to. It
@@ -54,12 +46,12 @@ async def run_together(
 class AllSubscribed(asyncio.Event):
     """An observer that is set once every consumer has subscribed, or has failed to."""
 
-    def __init__(self, host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+    def __init__(self, host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
         super().__init__()
         self._pending = [
             (outbox, consumer_part(consumer.name))
             for consumer in consumers
-            for outbox in _outboxes_of(host, consumer)
+            for outbox in _outbox_names(host, consumer)
         ]
         if not self._pending:
             self.set()
@@ -79,7 +71,6 @@ class AllSubscribed(asyncio.Event):
             self.set()
 
 
-def _outboxes_of(host: Postroom | Outboxes, consumer: AnyConsumer) -> list[str | None]:
-    if isinstance(host, Postroom):
-        return [host.name]
-    return [host.name_of(consumer.store)] if isinstance(consumer, Consumer) else [*host]
+def _outbox_names(host: AnyApp, consumer: AnyConsumer) -> list[str | None]:
+    outboxes = outboxes_of(host)
+    return [outboxes.name_of(consumer.store)] if isinstance(consumer, Consumer) else [*outboxes]

@@ -13,7 +13,6 @@ from importlib.util import find_spec
 from tempfile import TemporaryDirectory
 
 from postroom._internal.tasks import task_group, unless_stopped
-from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.worker_process import Launcher, Worker
 from postroom.consumer import Consumer
@@ -21,9 +20,8 @@ from postroom.drivers import MEMORY
 from postroom.events import Observer
 from postroom.observe.health import Report
 from postroom.observe.metrics import EventMetrics
-from postroom.operations.members import AnyConsumer
+from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.monitor import configured_meter_provider
-from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
 from postroom.retry import Backoff
 
@@ -118,15 +116,14 @@ class Supervisor:
         return not self._was_ready and (code in _START_ERRORS or failed_early)
 
 
-def require_shareable(
-    host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], *, unordered: bool
-) -> None:
+def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unordered: bool) -> None:
     """Refuse drivers with which several processes would lose, repeat or reorder messages."""
     samples = [sample_of(consumer).within(host.routes) for consumer in consumers]
     used = {route.broker for route in host.routes if route.uses_broker}
     used |= {sample.broker for sample in samples if sample.broker}
+    outboxes = outboxes_of(host)
     drivers = [
-        *([host.store] if isinstance(host, Postroom) else (host[name].store for name in host)),
+        *(outboxes[name].store for name in outboxes),
         *(consumer.store for consumer in consumers if isinstance(consumer, Consumer)),
         *(broker for name, broker in host.brokers.items() if name in used),
     ]

@@ -37,7 +37,7 @@ from postroom.errors import (
 from postroom.message import State
 from postroom.operations import Notice, Operations, Selection
 from postroom.operations.groups import tenant_of_group
-from postroom.operations.members import AnyConsumer, belonging_to, for_outbox, for_reading
+from postroom.operations.members import AnyApp, AnyConsumer, consumers_of, for_outbox, outboxes_of
 from postroom.operations.notices import has_outage
 from postroom.outboxes import Outboxes
 from postroom.store import Query
@@ -59,25 +59,20 @@ class Target:
 class Targets:
     """Results are by the outbox's name, which is empty if the command works on only one."""
 
-    def __init__(self, application: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+    def __init__(self, application: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
         self.many = isinstance(application, Outboxes)
         self.failed: dict[str, CommandFailed] = {}
         """The outboxes that were left out."""
         self.exit_code = Exit.DONE
-        self._application = application
+        self.application = application
         self._consumers = consumers
         self._fallback_outbox: str | None = None
         """The outbox that also takes the groups and consumers that belong to none."""
 
     @property
-    def application(self) -> Postroom | Outboxes:
-        """The outbox, or all of them."""
-        return self._application
-
-    @property
     def is_empty(self) -> bool:
         """Whether the discovery lists no outbox."""
-        return isinstance(self._application, Outboxes) and not list(self._application)
+        return not list(outboxes_of(self.application))
 
     async def each(
         self,
@@ -86,7 +81,7 @@ class Targets:
         causes: Sequence[str] | None = None,
     ) -> dict[str, T]:
         """Work on every outbox; a consumer, id or cause is missing only if all of them lack it."""
-        application, selection = self._application, selection or Selection()
+        application, selection = self.application, selection or Selection()
         if isinstance(application, Postroom):
             consumers = for_outbox(application, self._consumers)
             selection = await by_store_clock(selection, application.store)
@@ -124,8 +119,8 @@ class Targets:
         self, names: Iterable[str], work: Callable[[Postroom], Awaitable[T]]
     ) -> dict[str, T]:
         """Work on these outboxes; one that fails is a warning, but a refusal is raised."""
-        if isinstance(self._application, Postroom):
-            return {name: await work(self._application) for name in names}
+        if isinstance(self.application, Postroom):
+            return {name: await work(self.application) for name in names}
         refusals: dict[str, OperationError] = {}
 
         async def attempt(postroom: Postroom) -> T:
@@ -135,7 +130,7 @@ class Targets:
                 refusals[postroom.name or ""] = error
                 raise
 
-        results = await on_each(self._application, attempt, names)
+        results = await on_each(self.application, attempt, names)
         if refusals:
             refusal = refusals[min(refusals)]
             refusal.add_note(about(sorted(refusals), "refused"))
@@ -149,7 +144,7 @@ class Targets:
         self, work: Callable[[Postroom], Awaitable[T]], names: Iterable[str] | None = None
     ) -> dict[str, T]:
         """Work on one outbox at a time, because each opens and closes the stores they share."""
-        everything = [""] if isinstance(self._application, Postroom) else sorted(self._application)
+        everything = sorted(outboxes_of(self.application)) if self.many else [""]
         results: dict[str, T] = {}
         for name in everything if names is None else names:
             results |= await self.on([name], work)
@@ -197,9 +192,8 @@ class Targets:
         causes: Sequence[str] | None,
     ) -> Target:
         name, given = postroom.name, self._consumers
-        consumers = [for_reading(postroom, own) for own in belonging_to(outboxes, name, given)]
-        if name == self._fallback_outbox:
-            consumers += for_outbox(postroom, belonging_to(outboxes, None, given))
+        is_fallback = name == self._fallback_outbox
+        consumers = consumers_of(outboxes, postroom, given, unassigned=is_fallback)
         owners = {
             consumer.group: outboxes.name_of(consumer.store)
             for consumer in given
@@ -233,11 +227,10 @@ def run_on_targets(
         opening = opened_all if wants_all and not only_one and covers_all(context) else opened
         async with opening(context) as application:
             targets = Targets(application, consumers)
-            if isinstance(application, Outboxes):
-                for failure in discovery_failures(application):
-                    targets.warn(failure.reason, failure.code)
-                if targets.is_empty:
-                    targets.warn(f"discovery: {NO_OUTBOX}", Exit.DONE)
+            for failure in discovery_failures(application):
+                targets.warn(failure.reason, failure.code)
+            if targets.is_empty:
+                targets.warn(f"discovery: {NO_OUTBOX}", Exit.DONE)
             try:
                 await command(targets)
             except (MessageNotFound, ConsumerNotFound) as error:

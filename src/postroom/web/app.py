@@ -31,7 +31,7 @@ from postroom.web.pages import actions, lists, message, overview
 from postroom.web.pages.message import Redact
 from postroom.web.pages.reconcile import ReconcilePage
 from postroom.web.rendering import ASSETS, HEADERS, asset, html
-from postroom.web.targets import Targets
+from postroom.web.targets import TargetCache
 
 _TIMEOUT = 30.0
 """Seconds that a page may take; an action continues in the background."""
@@ -78,7 +78,7 @@ class Console:
         self._postroom = postroom
         self._authorize = authorize
         self._hosts = access.checked_hosts(allowed_hosts)
-        self._targets = Targets(postroom, consumers)
+        self._targets = TargetCache(postroom, consumers)
         self._jobs = Jobs()
         self._reconcile = ReconcilePage()
         self._pages: Mapping[str, Callable[[Context], Awaitable[Response]]] = {

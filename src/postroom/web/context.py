@@ -17,7 +17,7 @@ from postroom.operations.selection import UNSTORABLE, in_route
 from postroom.web.access import User
 from postroom.web.errors import PageError
 from postroom.web.rendering import HEADERS, html
-from postroom.web.targets import Target, Targets
+from postroom.web.targets import Target, TargetCache
 
 RedactError = Callable[[str, User], str]
 
@@ -40,7 +40,7 @@ class Context:
     query: QueryParams
     user: User
     csrf: str
-    targets: Targets
+    targets: TargetCache
     posted: bool
     form: Mapping[str, str] = field(default_factory=dict)
     redact_error: RedactError | None = None

@@ -10,10 +10,15 @@ from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound
 from postroom.operations.lists import Lists
-from postroom.operations.members import AnyConsumer, belonging_to, for_reading, receiving_from
+from postroom.operations.members import (
+    AnyApp,
+    AnyConsumer,
+    consumers_of,
+    outboxes_of,
+    receiving_from,
+)
 from postroom.operations.sources import Sources
 from postroom.operations.status.history import History
-from postroom.outboxes import Outboxes
 from postroom.web.errors import PageError
 
 _WARM_UP_TIMEOUT = 10.0
@@ -32,7 +37,7 @@ class Target:
 
     async def require_consumers(self, names: Iterable[str | None]) -> None:
         """Raise ConsumerNotFound for a typo, which a broker would add to its listings for good."""
-        wanted = {one for one in names if one is not None}
+        wanted = {name for name in names if name is not None}
         if not wanted <= self._known:
             sources = await Sources(self.postroom, self.consumers).open()
             self._known.update(await sources.consumer_names())
@@ -43,49 +48,42 @@ class Target:
             )
 
 
-class Targets:
-    """The outboxes of a console."""
+class TargetCache:
+    """Creates the `Target` of an outbox on first use, and keeps it while the outbox is listed."""
 
-    def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
-        self._postroom = postroom
-        self._consumers = consumers or postroom.consumers
+    def __init__(self, host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
+        self._host = host
+        self._outboxes = outboxes_of(host)
+        self._consumers = consumers or host.consumers
         self._clock = StoreClock()
-        self._targets: dict[str | None, Target] = {}
-        if isinstance(postroom, Outboxes):
-            self.history = History(postroom, consumers)
-            """Of all outboxes."""
-        else:
-            own = [
-                one if isinstance(one, Consumer) else for_reading(postroom, one)
-                for one in consumers
-            ]
-            self._targets[None] = _target(postroom, own or postroom.consumers)
-            self.history = self._targets[None].history
+        self._targets: dict[str, Target] = {}
+        self._only: Target | None = None
+        if isinstance(host, Postroom):
+            # The application's own list also shows the consumers that are added later.
+            self._only = _target(host, consumers_of(host, host, consumers) or host.consumers)
+        self.history = self._only.history if self._only else History(host, consumers)
+        """Of all outboxes."""
 
     @property
     def names(self) -> Sequence[str] | None:
         """The names to choose from; None if there is only one outbox."""
-        return sorted(self._postroom) if isinstance(self._postroom, Outboxes) else None
+        return None if self._only else sorted(self._outboxes)
 
     async def get(self, name: str | None) -> Target:
         """Return an outbox, which is open; raises PageError if there is none of that name."""
-        outboxes = self._postroom
-        if not isinstance(outboxes, Outboxes):
-            return self._targets[None]
+        if self._only:
+            return self._only
+        outboxes = self._outboxes
         for known, target in list(self._targets.items()):
-            if known is None or known not in outboxes or outboxes[known] is not target.postroom:
+            if known not in outboxes or outboxes[known] is not target.postroom:
                 del self._targets[known]
         if name is None or name not in outboxes:
             problem = outboxes.problems.get(name or "") or f"No outbox is called {name!r:.80}."
             raise PageError(404, "Unknown outbox", problem)
         postroom = await outboxes.open(name)
         if name not in self._targets:
-            own = [
-                for_reading(postroom, one) for one in belonging_to(outboxes, name, self._consumers)
-            ]
-            loose = belonging_to(outboxes, None, self._consumers)
-            own += [one for one in loose if isinstance(one, Consumer)]
-            self._targets[name] = _target(postroom, own)
+            consumers = consumers_of(self._host, postroom, self._consumers, unassigned=True)
+            self._targets[name] = _target(postroom, consumers)
         return self._targets[name]
 
     async def clock(self, name: str | None) -> StoreClock:
@@ -103,14 +101,14 @@ class Targets:
 
     async def warm_up(self) -> None:
         """Group a single outbox's dead letters now, so that the first visitor need not wait."""
-        if (target := self._targets.get(None)) is not None:
+        if self._only:
             with suppress(Exception):  # the page reports it
                 async with asyncio.timeout(_WARM_UP_TIMEOUT):
-                    await target.lists.dead()
+                    await self._only.lists.dead()
 
     async def close(self) -> None:
         """Cancel the readings that are still running."""
-        for history in {self.history, *(one.history for one in self._targets.values())}:
+        for history in {self.history, *(target.history for target in self._targets.values())}:
             await history.close()
 
 

@@ -32,8 +32,7 @@ from postroom.cli.runtime import (
     warn_of_new_broker,
 )
 from postroom.errors import SettingsError
-from postroom.operations.members import AnyConsumer
-from postroom.outboxes import Outboxes
+from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.route import DEFAULT_BROKER
 
 app = typer.Typer()
@@ -131,7 +130,7 @@ def has_web_extra() -> bool:
 @asynccontextmanager
 async def _configured(
     context: typer.Context, consumers: Sequence[AnyConsumer]
-) -> AsyncIterator[tuple[Postroom | Outboxes, Sequence[AnyConsumer]]]:
+) -> AsyncIterator[tuple[AnyApp, Sequence[AnyConsumer]]]:
     with logging_to_stderr(global_options(context).settings()) as logs:
         async with (opened_all if covers_all(context) else opened)(context, [logs]) as postroom:
             if any(route.uses_broker for route in postroom.routes):

@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 from postroom._internal.tasks import task_group, unless_stopped
-from postroom.app import Postroom, in_background
+from postroom.app import in_background
 from postroom.cli.commands.console import has_web_extra
 from postroom.cli.commands.setup import create_tables
 from postroom.cli.commands.topology import create_topology
@@ -26,8 +26,7 @@ from postroom.cli.output import eprint
 from postroom.cli.runtime import GlobalOptions, examples, run, stopped_by_signals
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.errors import SettingsError
-from postroom.operations.members import AnyConsumer
-from postroom.outboxes import Outboxes
+from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.settings import PREFIX
 
 app = typer.Typer()
@@ -150,7 +149,7 @@ def _is_source(relative_path: str) -> bool:
 
 @asynccontextmanager
 async def _prepared(
-    host: Postroom | Outboxes,
+    host: AnyApp,
     *,
     consumers: Sequence[AnyConsumer],
     descriptor: int | None,

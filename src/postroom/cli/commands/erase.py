@@ -21,9 +21,14 @@ from postroom.cli.targets import Targets, run_on_targets
 from postroom.errors import InvalidOperation
 from postroom.operations import EraseResult, Erasure
 from postroom.operations.changes.erase import Unsent, require_choice
-from postroom.operations.members import AnyConsumer, belonging_to, members_of, receiving_from
+from postroom.operations.members import (
+    AnyApp,
+    AnyConsumer,
+    consumers_of,
+    members_of,
+    receiving_from,
+)
 from postroom.operations.notices import counted, has_outage
-from postroom.outboxes import Outboxes
 from postroom.outboxes.member import unnamed_member
 
 app = typer.Typer()
@@ -127,7 +132,7 @@ def erase(  # noqa: PLR0913 - one for each option
 
 @asynccontextmanager
 async def _erasures(
-    application: Postroom | Outboxes, consumers: Sequence[AnyConsumer]
+    application: AnyApp, consumers: Sequence[AnyConsumer]
 ) -> AsyncIterator[Callable[..., Erasure]]:
     """Cover all outboxes in one erasure, because the ids in one lead to failures in another."""
     if isinstance(application, Postroom):
@@ -136,7 +141,7 @@ async def _erasures(
     stores = {name: member.store for name, member in members_of(application).items()}
     observers = application._observers  # noqa: SLF001
     postroom = unnamed_member(application.settings, application.brokers, observers)
-    shared = receiving_from(postroom, belonging_to(application, None, consumers))
+    shared = consumers_of(application, postroom, consumers)
     try:
         async with postroom:
             yield partial(Erasure, postroom, consumers=shared, outboxes=stores)

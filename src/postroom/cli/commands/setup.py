@@ -28,9 +28,8 @@ from postroom.cli.views.template import SECRETS_OMITTED, template
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of, store_of
 from postroom.errors import BrokerError, TopologyMissing
-from postroom.operations.members import AnyConsumer
+from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.doctor import fix_for
-from postroom.outboxes import Outboxes
 from postroom.outboxes.member import location_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
@@ -110,9 +109,10 @@ def schema(context: typer.Context, *, as_json: Json = False) -> None:
         typer.echo(store.schema(), nl=False)
 
 
-async def create_tables(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+async def create_tables(host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
     """Create or upgrade the tables of all outboxes, and of the consumers' own databases."""
-    outboxes = [host] if isinstance(host, Postroom) else [await host.open(name) for name in host]
+    listed = outboxes_of(host)
+    outboxes = [await listed.open(name) for name in listed]
     for postroom in outboxes:
         await _migrate(postroom, eprint)
     await _migrate_inboxes(outboxes, consumers, eprint)
@@ -228,7 +228,7 @@ async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     return {"store": store, "migrations": migrations}
 
 
-async def _ping(postroom: Postroom | Outboxes, report: Callable[[str], None]) -> dict[str, object]:
+async def _ping(postroom: AnyApp, report: Callable[[str], None]) -> dict[str, object]:
     urls = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
     missing = []
     for name, broker in postroom.brokers.items():

@@ -7,7 +7,6 @@ from typing import Annotated
 import typer
 
 from postroom._internal.redact import redacted
-from postroom.app import Postroom
 from postroom.broker import Broker, Builder, TopologyPart
 from postroom.brokers.partitions import Move, Moving
 from postroom.cli.exit_codes import CommandFailed, Exit
@@ -27,7 +26,7 @@ from postroom.cli.topology_checks import require_no_retries, require_stopped
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of
 from postroom.errors import SettingsError
-from postroom.operations.members import AnyConsumer
+from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.notices import broker_title
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.route import DEFAULT_BROKER, Routes
@@ -113,10 +112,10 @@ def topology(
     tenants.exit_if_failed()
 
 
-async def create_topology(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+async def create_topology(host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
     """Do what `topology --apply` does, on brokers that are open."""
     settings = host.settings
-    tenants = [*host] if isinstance(host, Outboxes) else [*filter(None, [host.name])]
+    tenants = [name for name in outboxes_of(host) if name]
     runs = [(given.name, own) for given in consumers for own in _for_each(given, tenants)]
     for needed in _topologies(settings, _groups(settings, runs, (), DEFAULT_BROKER), host):
         for move in await _apply_open(settings, needed, force=False):
@@ -144,7 +143,7 @@ def _for_each(consumer: AnyConsumer, tenants: Iterable[str]) -> list[Consumer]:
 
 
 def _topologies(
-    settings: Settings, wanted: Mapping[str, Groups], application: Postroom | Outboxes | None
+    settings: Settings, wanted: Mapping[str, Groups], application: AnyApp | None
 ) -> Sequence[_BrokerTopology]:
     """Return the brokers that need a topology, each with its parts."""
     topologies = []

@@ -51,7 +51,7 @@ from postroom.cli.serving import run_consumers, run_together
 from postroom.cli.supervisor import Supervisor, require_shareable, sharing_metrics, worker_metrics
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer import Consumer
-from postroom.operations.members import AnyConsumer
+from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
 
@@ -260,7 +260,7 @@ def serve(
     loop: Loop,
     health: str | None = None,
     parent: Parent | None = None,
-    setup: Callable[[Postroom | Outboxes], AbstractAsyncContextManager[object]] = nullcontext,
+    setup: Callable[[AnyApp], AbstractAsyncContextManager[object]] = nullcontext,
 ) -> Summary:
     """Run the relay and the consumers in this process, inside `setup`, until a signal arrives."""
     counter, stop = EventCounter(), asyncio.Event()
@@ -290,7 +290,7 @@ async def _hosting(
     health: str | None,
     *,
     patient: bool = True,
-) -> AsyncIterator[tuple[Postroom | Outboxes, events.Observer]]:
+) -> AsyncIterator[tuple[AnyApp, events.Observer]]:
     """Open the outbox or all outboxes, with the log; yield them and the log's observer."""
     opening = opened_all if covers_all(context) else partial(opened, patient=patient)
     with logging_to_stderr(global_options(context).settings()) as logs:
@@ -339,15 +339,13 @@ async def _run_until_empty(
     return {**run_counts(counter), **left}, results
 
 
-def _subscribed_brokers(
-    host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]
-) -> set[str | None]:
+def _subscribed_brokers(host: AnyApp, consumers: Sequence[AnyConsumer]) -> set[str | None]:
     """Return the brokers of the consumers that local routes do not fully serve."""
     samples = (sample_of(consumer).within(host.routes) for consumer in consumers)
     return {sample.broker for sample in samples if sample.broker and not sample.is_local}
 
 
-def _check_run(host: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+def _check_run(host: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
     if not consumers:
         eprint(_ONLY_RELAY)
     used = _subscribed_brokers(host, consumers)
@@ -369,7 +367,7 @@ def _require_in_outbox(context: typer.Context, consumers: Sequence[AnyConsumer])
             raise CommandFailed(Exit.USAGE, reason, fix="leave out --outbox")
 
 
-def _check_routes(postroom: Postroom | Outboxes) -> None:
+def _check_routes(postroom: AnyApp) -> None:
     """Warn if no route uses a broker, or if the default broker is a new, unconfigured file."""
     used = {route.broker for route in postroom.routes if route.uses_broker}
     if not used:

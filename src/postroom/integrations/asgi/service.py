@@ -18,6 +18,7 @@ from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.events import ConsumerStopped, Event, Warned
 from postroom.observe.health import Report
 from postroom.operations import HealthReport, Monitor
+from postroom.operations.members import AnyApp, outboxes_of
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.outboxes.discovery import reason_of
 from postroom.retry import Backoff
@@ -81,7 +82,7 @@ class Service:
 
     def __init__(
         self,
-        postroom: Postroom | Outboxes,
+        postroom: AnyApp,
         consumers: Sequence[Consumer | TenantConsumer],
         monitor: Monitor,
         *,
@@ -90,6 +91,8 @@ class Service:
         self.loop = asyncio.get_running_loop()
         self.monitor = monitor
         self._postroom = postroom
+        self._only = postroom if isinstance(postroom, Postroom) else None
+        """None for `Outboxes`, which itself reports and restarts what fails."""
         self._consumers = consumers
         self._relay = relay
         self._tasks: list[_Task] = []
@@ -134,13 +137,13 @@ class Service:
         if isinstance(self._postroom, Outboxes):
             self._postroom.patient = True  # the database that lists the tenants may be down
         async with self._postroom:
-            if self._relay and isinstance(self._postroom, Postroom):
-                await _require_tables(self._postroom.store)
+            if self._relay and self._only:
+                await _require_tables(self._only.store)
             try:
                 # Consumers first: a broker may refuse messages that have no subscriber yet.
                 consumers = [
-                    self._start(f"consumer {one.name}", partial(self._consume, one))
-                    for one in self._consumers
+                    self._start(f"consumer {consumer.name}", partial(self._consume, consumer))
+                    for consumer in self._consumers
                 ]
                 for task in consumers:
                     await task.attempted.wait()
@@ -161,22 +164,13 @@ class Service:
         await self._postroom.run_relay(task.stop)
 
     async def _consume(self, consumer: Consumer | TenantConsumer, task: _Task) -> None:
-        if isinstance(postroom := self._postroom, Outboxes):
-            running = postroom.running_consumer(consumer)
-        elif isinstance(consumer, TenantConsumer):
-            running = postroom.running_consumer(consumer.for_outbox(postroom))
-        else:
-            running = postroom.running_consumer(consumer)
-        async with running:
+        async with outboxes_of(self._postroom).running_consumer(consumer):
             task.started()
             await task.stop.wait()
 
     def _observe(self, event: Event) -> None:
         match event:
-            case ConsumerStopped(consumer=name, error=str(error)) if isinstance(
-                self._postroom,
-                Postroom,  # Outboxes logs the error, and restarts the consumer
-            ):
+            case ConsumerStopped(consumer=name, error=str(error)) if self._only:
                 tasks = [task for task in self._tasks if task.name == f"consumer {name}"]
                 if len(tasks) == 1:
                     tasks[0].stop.set()  # `running_consumer` raises the error when its block ends

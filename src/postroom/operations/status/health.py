@@ -22,6 +22,7 @@ from postroom.message import State
 from postroom.operations.groups import (
     consumer_of_group,
 )
+from postroom.operations.members import AnyApp, outboxes_of
 from postroom.operations.notices import Notice, broker_title, counted, pause_ignored, paused_by
 from postroom.operations.passive import can_ping
 from postroom.operations.sources import Sources
@@ -32,7 +33,6 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
-from postroom.outboxes import Outboxes
 from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
@@ -67,14 +67,12 @@ def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> It
         yield from _queue_problems(status, broker, sources, limits)
 
 
-def shared_problems(
-    host: Postroom | Outboxes, brokers: Iterable[BrokerStatus]
-) -> Iterator[Finding]:
+def shared_problems(host: AnyApp, brokers: Iterable[BrokerStatus]) -> Iterator[Finding]:
     """Yield what is reported once for all outboxes."""
     for broker in brokers:
         if broker.error:
             yield _problem(broker_title(broker.name), broker.error)
-    for name in host.abandoned if isinstance(host, Outboxes) else ():
+    for name in outboxes_of(host).abandoned:
         yield replace(ABANDONED, about=f"outbox {name}")
 
 

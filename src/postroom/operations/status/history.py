@@ -6,14 +6,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from postroom.app import Postroom
-from postroom.operations.members import AnyConsumer
+from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.operations.status.model import Overview, Status
 from postroom.operations.status.reader import StatusReader
 from postroom.operations.status.readings import SharedReading
 from postroom.operations.status.throughput import Throughput
 from postroom.operations.status.totals import ages, blocked_keys, totals
-from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
 
 WINDOW = timedelta(minutes=15)
@@ -45,7 +43,7 @@ class Sample:
 class History:
     """Takes a sample whenever it is read; concurrent readers share one."""
 
-    def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+    def __init__(self, postroom: AnyApp, consumers: Sequence[AnyConsumer]) -> None:
         """Also cover the databases and queues of these consumers."""
         self._reader = StatusReader(
             postroom, consumers, monitoring=True, passive=True, stale=_STALE

@@ -6,16 +6,13 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from postroom._internal.durations import Duration, to_timedelta
-from postroom.app import Postroom
-from postroom.app.wiring import resources_of
 from postroom.errors import InvalidOperation
 from postroom.observe.metrics import MISSING, Gauges, of_outbox
-from postroom.operations.members import AnyConsumer, receiving_from
+from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of, receiving_from
 from postroom.operations.reconcile.compare import compare
 from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import Selection
 from postroom.operations.sources import Sources, require_consumers
-from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
 
 _log = logging.getLogger(__name__)
@@ -26,30 +23,27 @@ _RETRY_SECONDS = 30.0
 class MissingMessages:
     """Has no value for an outbox whose comparison failed or was empty: a 0 would be false."""
 
-    def __init__(
-        self, host: Postroom | Outboxes, consumers: Sequence[AnyConsumer], every: Duration
-    ) -> None:
+    def __init__(self, host: AnyApp, consumers: Sequence[AnyConsumer], every: Duration) -> None:
         require_consumers(consumers, "reconcile")
-        self._host = host
+        self._outboxes = outboxes_of(host)
         self._consumers = consumers
         self._interval = to_timedelta("reconcile", every, InvalidOperation)
         if self._interval <= timedelta(0):
             raise InvalidOperation("the interval of reconcile must be positive, such as 15m")
-        self._since: dict[str | None, datetime] = {}
+        self._since: dict[str, datetime] = {}
         """By outbox: the window keeps its start while messages are missing or unchecked."""
         self.gauges: Gauges = {}
 
     async def run(self) -> None:
         """Compare until cancelled."""
-        task, host = asyncio.current_task(), self._host
+        task = asyncio.current_task()
         while task and not task.cancelling():  # a driver may swallow a cancellation
-            if isinstance(host, Postroom) and resources_of(host).loop is None:  # not open yet
+            if not self._outboxes.is_open:
                 await asyncio.sleep(0.1)
                 continue
-            names = [host.name] if isinstance(host, Postroom) else list(host)
-            results = {name: await self._compare(name) for name in names}
+            results = {name: await self._compare(name) for name in self._outboxes}
             counts = {
-                of_outbox((balance.consumer,), name): balance.missing
+                of_outbox((balance.consumer,), name or None): balance.missing
                 for name, balances in results.items()
                 for balance in balances or ()
             }
@@ -57,11 +51,10 @@ class MissingMessages:
             has_result = any(balances is not None for balances in results.values())
             await asyncio.sleep(seconds if has_result else min(seconds, _RETRY_SECONDS))
 
-    async def _compare(self, name: str | None) -> Sequence[ConsumerBalance] | None:
+    async def _compare(self, name: str) -> Sequence[ConsumerBalance] | None:
         """Return the balances that prove something, or None if a failure left none."""
-        host = self._host
         try:
-            outbox = host if isinstance(host, Postroom) else await host.open(name or "")
+            outbox = await self._outboxes.open(name)
             start = await outbox.store.now() - _WINDOW
             selection = Selection(since=self._since.setdefault(name, start))
             sources = Sources(outbox, receiving_from(outbox, self._consumers), passive=True)

@@ -110,8 +110,8 @@ class Monitor:
         self._prometheus: PrometheusExporter | None = None
         self._running = False
         self._last: _Reading | None = None
-        self._outbox = postroom.name if isinstance(postroom, Postroom) else None
         self._reader = StatusReader(postroom, consumers, monitoring=True, paths=paths or {})
+        self._outbox = self._reader.root.name
         self._reading = SharedReading(self._take_reading)
 
     @asynccontextmanager
@@ -156,7 +156,7 @@ class Monitor:
         health: HealthStatus = "unhealthy" if own or isinstance(status, str) else status.health
         problems = [status] if isinstance(status, str) else status.problems
         reasons = (*own, *problems)
-        if isinstance(self._postroom, Outboxes):
+        if self._reader.many:
             others = (one for one in own if not one.startswith("outbox "))
             reasons = (*others, *process.outbox_problems, *problems)
             health = "degraded" if health == "healthy" and reasons else health
@@ -214,7 +214,7 @@ class Monitor:
     async def _read(self) -> _Reading:
         """Return a current reading, and keep it for the exporters."""
         # A reading of many outboxes has its own timeouts, for the databases and then the brokers.
-        timeout = _TIMEOUT + (_OUTBOX_TIMEOUT if isinstance(self._postroom, Outboxes) else 0)
+        timeout = _TIMEOUT + (_OUTBOX_TIMEOUT if self._reader.many else 0)
         reading = await self._reading.get(timeout, reuse=_REUSE)
         self._last = reading or _Reading(
             f"the database did not answer in {timeout:g} s", database_down(self._outbox)

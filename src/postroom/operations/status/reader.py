@@ -22,19 +22,15 @@ from postroom.consumer import Consumer
 from postroom.errors import BrokerError, ListingUnavailable, TopologyMissing
 from postroom.message import State
 from postroom.observe.stalls import WATCH, Stall, read_stalls
-from postroom.operations.groups import (
-    introduce,
-    introduce_topics,
-    own_queues,
-    tenant_of_queue,
-)
+from postroom.operations.groups import introduce, introduce_topics, own_queues, tenant_of_queue
 from postroom.operations.members import (
+    AnyApp,
     AnyConsumer,
     Slots,
     belonging_to,
+    consumers_of,
     for_outbox,
-    for_reading,
-    members_of,
+    outboxes_of,
 )
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.passive import can_browse, ping
@@ -57,7 +53,6 @@ from postroom.operations.status.model import (
 )
 from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
-from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.settings import HealthOptions
@@ -80,7 +75,7 @@ _MAX_ERRORS = 3
 class StatusReader:
     """Reads each database and broker once; a database that hangs keeps its previous reading."""
 
-    host: Postroom | Outboxes
+    host: AnyApp
     consumers: Sequence[AnyConsumer]
     monitoring: bool = False
     """Answer within seconds, without counts of sent rows and inbox ids."""
@@ -104,9 +99,11 @@ class StatusReader:
     def __post_init__(self) -> None:
         """Choose the root: the only outbox, or an empty one for what belongs to none of many."""
         host = self.host
-        self._root = (
+        self.root = (
             host if isinstance(host, Postroom) else unnamed_member(host.settings, host.brokers)
         )
+        self.many = self.root is not host
+        self._outboxes = outboxes_of(host)
         self._slots = Slots(_SLOT)
         self._ages = QueueAges(_DATABASE_TIMEOUT / 3 if self.monitoring else self.timeout)
         self._readings: dict[tuple[Postroom, str | None], SharedReading[Status | str]] = {}
@@ -121,20 +118,19 @@ class StatusReader:
 
     def sources(self) -> dict[str | None, Sources]:
         """Return the sources of the root under None, and those of many outboxes by name."""
-        root, given = self._root, self._given(self._root)
-        own = [each if isinstance(each, Consumer) else for_reading(root, each) for each in given]
-        sources: dict[str | None, Sources] = {None: Sources(root, own)}
-        for name, member in (
-            members_of(self.host).items() if isinstance(self.host, Outboxes) else ()
-        ):
-            own = [for_reading(member, consumer) for consumer in self._given(member)]
-            sources[name] = Sources(member, own)
-        return sources
+        outboxes: dict[str | None, Postroom] = {None: self.root}
+        if self.many:
+            outboxes |= {name: self._outboxes[name] for name in sorted(self._outboxes)}
+        consumers = self.consumers or self.host.consumers
+        return {
+            name: Sources(outbox, consumers_of(self.host, outbox, consumers))
+            for name, outbox in outboxes.items()
+        }
 
     async def read(self) -> Status | Overview:
         """Return the overview of many outboxes, or the status of the only one."""
         overview = await self.overview()
-        return overview if isinstance(self.host, Outboxes) else overview.shared
+        return overview if self.many else overview.shared
 
     async def overview(self) -> Overview:
         """Read everything; raises only if the database of a single outbox fails.
@@ -168,7 +164,7 @@ class StatusReader:
         self._unnamed = _unnamed_groups(sources, [(None, status), *outboxes.items()])
         brokers = await asyncio.gather(*map(self._with_unnamed, brokers))
         parts = _divide(brokers, sources, outboxes)
-        shared = tuple(brokers) if self._root is self.host else parts(None)
+        shared = parts(None) if self.many else tuple(brokers)
         for name, outbox in outboxes.items():
             if isinstance(outbox, Status):
                 outboxes[name] = await self._judge(
@@ -176,23 +172,23 @@ class StatusReader:
                 )
         warnings = (
             *self._default_broker_warning(sources.values(), [status, *outboxes.values()]),
-            *health.broker_notices(self._root, brokers, passive=self.passive),
+            *health.broker_notices(self.root, brokers, passive=self.passive),
             *status.warnings,
         )
         status = replace(status, brokers=shared, warnings=warnings)
         return Overview(
             outboxes=outboxes,
             shared=await self._judge(status, root, *health.shared_problems(self.host, brokers)),
-            discovery=(*self.host.problems.values(),) if isinstance(self.host, Outboxes) else (),
+            discovery=tuple(self._outboxes.problems.values()),
         )
 
     async def aclose(self) -> None:
         """Cancel the readings that are still running, and close the stores opened here."""
         await asyncio.gather(*(reading.close() for reading in self._readings.values()))
         await asyncio.gather(*(search.close() for search in self._searches.values()))
-        if isinstance(self.host, Outboxes):
-            reopened = () if self.host.is_open else (outbox for outbox, _ in self._readings)
-            members = [outbox for outbox in {self._root, *reopened} if isinstance(outbox, Member)]
+        if self.many:
+            reopened = () if self._outboxes.is_open else (outbox for outbox, _ in self._readings)
+            members = [outbox for outbox in {self.root, *reopened} if isinstance(outbox, Member)]
             await asyncio.gather(*(member.close() for member in members))
 
     @property
@@ -203,9 +199,7 @@ class StatusReader:
         return HealthOptions(max_age=age, max_queue_age=age)
 
     def _given(self, postroom: Postroom) -> Sequence[AnyConsumer]:
-        if isinstance(self.host, Outboxes):
-            return belonging_to(self.host, postroom.name, self.consumers or self.host.consumers)
-        return self.consumers or self.host.consumers
+        return belonging_to(self.host, postroom.name, self.consumers or self.host.consumers)
 
     async def _judge(self, status: Status, sources: Sources, *shared: Finding) -> Status:
         status = await self._ages.complete(status, sources, self._limits.max_queue_age)
@@ -223,7 +217,7 @@ class StatusReader:
         routes = {route.name for status in readable for route in status.routes}
         if not uses_default_broker(self.host.settings, consumers, routes):
             return []
-        root, finding = self._root, self._root.implicit_broker()
+        root, finding = self.root, self.root.implicit_broker()
         for tenant in (own for own in sources if own.postroom is not root):
             finding = finding or implicit_broker(self.host.settings, tenant.main.store, root.broker)
         return [Notice(code="default_broker", message=finding.sentence())] if finding else []
@@ -243,7 +237,7 @@ class StatusReader:
         outboxes = await asyncio.gather(*(self._latest(own, own.main) for own in tenants.values()))
         await asyncio.wait([inboxes], timeout=_SLOT if self.monitoring else None)
         consumers = [consumer for own in (root, *tenants.values()) for consumer in own.consumers]
-        introduce(self._root, (consumer.group for consumer in consumers))
+        introduce(self.root, (consumer.group for consumer in consumers))
         brokers = (self._read_broker(name, consumers) for name in self.host.brokers)
         return dict(zip(tenants, outboxes, strict=True)), await asyncio.gather(*brokers)
 
@@ -354,7 +348,7 @@ class StatusReader:
     ) -> BrokerStatus:
         broker = self.host.brokers[status.name]
         if isinstance(broker, Keeper):
-            queues = own_queues(self._root, await broker.queues())
+            queues = own_queues(self.root, await broker.queues())
             ages = self.monitoring and can_browse(broker) and not broker.features.connects_per_queue
             dead_since = {
                 group: letter.died_at
