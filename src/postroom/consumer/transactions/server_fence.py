@@ -22,7 +22,7 @@ from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.transactions.checks import can_read_inbox
-from postroom.errors import StoreUnavailable
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Entry
 from postroom.outcome import Settled, sent
 from postroom.relay.server_watch import ServerWatch
