@@ -175,7 +175,7 @@ _REDIS = _Driver(
     server=True,
     client_options=(
         "db|username|password|ssl.*|socket_.*|client_name|decode_responses|encoding|protocol"
-        "|health_check_interval|max_connections|retry_on_timeout|sentinel_(?:username|password)"
+        "|health_check_interval|max_connections|retry_on_timeout|sentinel_.*"
     ),
     extra="redis",
     options={

@@ -110,6 +110,7 @@ async def test_a_message_whose_commit_is_lost_before_its_settle_runs_again(serve
 
             assert await service.effects() == [1]
             assert "has lost commits" in str(service.warnings())
+            assert "has lost commits" in str((await service.operations.checks()).warnings)
             assert "reconcile" in (await service.status_warnings())[0]
 
 

@@ -23,7 +23,7 @@ from postroom.errors import (
 from postroom.operations import Monitor, Operations, Selection
 from postroom.operations.reconcile import compare, in_flight
 from postroom.operations.status.draining import queues_empty
-from postroom.store import Addressed
+from postroom.store import Addressed, Query
 from postroom.stores.sqlite import SqliteStore
 from postroom.web import Console, User
 from tests.support.postgresql import sandbox
@@ -107,6 +107,22 @@ async def shop(tmp_path, monkeypatch):
             await store.migrate()
         await shop.subscribe()
         yield shop
+
+
+async def test_with_on_failover_a_delivery_waits_for_a_repair_in_the_mode_broker(shop):
+    billing = shop.consumers[0] = shop.consumer("billing", mode="broker", on_failover="pause")
+    await shop.lose("a1")
+    await shop.operations.repair(await shop.report(consumer="billing")).apply(actor="ops")
+    shop.errors["a1"] = RetryAfter(3600)
+    await shop.send("a2")
+
+    async def is_stored_or_handled():
+        return await shop.inbox.find(Query(ids=["a2"]), limit=1) or shop.effects["billing"]
+
+    async with shop.app.running_consumer(billing):
+        await until(is_stored_or_handled)
+
+    assert shop.effects["billing"] == []
 
 
 async def test_a_message_that_was_settled_without_its_commit_is_repaired(shop):

@@ -17,7 +17,7 @@ RELAYS = ""
 """Takes the place of a consumer's name in the record that all relays share."""
 REPAIR = (
     "run `postroom --app PRODUCER reconcile MODULE:CONSUMER --repair --include-in-flight` for each "
-    "consumer that has its inbox in this database; see docs/guides/failover.md"
+    "consumer with a broker whose inbox is in this database; see docs/guides/failover.md"
 )
 PAUSE_ACTOR = "on_failover"
 PAUSE_REASON = "its database may have lost commits; repair with `reconcile` before you resume"

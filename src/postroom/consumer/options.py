@@ -216,6 +216,11 @@ class ConsumerOptions:
         if self.rate_limit is not None and self.batch > 1:
             raise SettingsError("a rate_limit starts messages one by one: leave out `batch`")
 
+    @property
+    def deliveries_pass_stored(self) -> bool:
+        """Whether a delivery ignores the stored messages of its key, such as repaired ones."""
+        return self.mode == "broker" and self.on_failover != "pause"
+
     def check_stored_only(self) -> bool:
         """Return whether all messages must be stored first; raise if the mode stores nothing."""
         needed = self.handlers.has_calls or self.rate_limit is not None

@@ -198,7 +198,8 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
     except (ArgumentError, ValueError):  # their text may have the password
         raise SettingsError(
             "from_url() takes a SQLAlchemy URL, such as sqlite:///shop.db or "
-            "postgresql://user:password@host/shop"
+            "postgresql://user:password@host/shop; write several PostgreSQL hosts as "
+            "postgresql://user@/shop?host=db1:5432&host=db2:5432"
         ) from None
     except ModuleNotFoundError as error:
         raise SettingsError(

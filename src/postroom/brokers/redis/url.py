@@ -128,6 +128,8 @@ def _pop_sentinel(
         raise url.invalid("the path must start with the name of the service that Sentinel monitors")
     username = query.pop("sentinel_username", environ.get(SENTINEL_USERNAME))
     password = query.pop("sentinel_password", environ.get(SENTINEL_PASSWORD))
+    if any(name.startswith("sentinel_") for name in query):
+        raise ValueError("the options for sentinels are sentinel_username and sentinel_password")
     return replace(
         url,
         path=f"/{database}",

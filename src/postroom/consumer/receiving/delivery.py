@@ -47,7 +47,7 @@ class DeliveryProcessor:
         self._consumer = parts.options.name
         self._failures = parts.options.failures
         self._broker_retries = parts.options.mode == "broker"
-        """Nothing is stored in this mode, so no stored message can be ahead of a delivery."""
+        self._is_head = parts.options.deliveries_pass_stored
         self._is_copy = parts.options.broker_copy_check()
         self._database = parts.database
         self._attempts = parts.attempts
@@ -86,7 +86,7 @@ class DeliveryProcessor:
         with self._acks.subscription.ending_on_error():
             try:
                 outcome = await self._attempts.attempt_batch(
-                    messages, suspects, admission=self._admission, is_head=self._broker_retries
+                    messages, suspects, admission=self._admission, is_head=self._is_head
                 )
             except LockTimeoutError:
                 outcome = Result.DONE if await self._store_batch(deliveries) else Split(0)
@@ -130,7 +130,7 @@ class DeliveryProcessor:
             admission=self._admission,
             suspect=delivery.redelivered,
             name=stable_name(delivery),
-            is_head=self._broker_retries,
+            is_head=self._is_head,
         )
         match outcome:
             case Unavailable(reason=reason):

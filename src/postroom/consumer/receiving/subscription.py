@@ -20,8 +20,7 @@ from postroom.consumer.receiving.identity import IdResolver
 from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.consumer.receiving.stalls import StallMonitor
 from postroom.errors import BrokerUnavailable, StoreError, StoreUnavailable
-from postroom.message import State
-from postroom.store import Query, Store, inbox_route
+from postroom.store import Store
 
 _BY_OPERATOR = "an operator paused the consumer"
 
@@ -53,7 +52,6 @@ class Subscription:
         self._operator_pause = parts.database.pause
         self._clock = StoreClock(parts.options.clock)
         self._has_subscribed = False
-        self._may_follow_repair = parts.options.on_failover == "pause"
         self._paused = False
         self._ending = False
         """Whether the subscription has stopped receiving, and waits for its handlers."""
@@ -147,9 +145,6 @@ class Subscription:
         warnings = await checks.before_subscribing()
         while self._operator_pause.current:
             await self._wait_for_resume(broker)
-        if self._options.mode == "broker" and self._may_follow_repair:
-            await self._wait_for_repaired_messages()
-        self._may_follow_repair = False
         prefetch = self._stalls.prefetch
         subscription = broker.subscribe(
             self._options.topics, group=self._options.group, prefetch=prefetch
@@ -194,24 +189,6 @@ class Subscription:
             self._report_subscribed(())
         self._report_recovery()
         await self._operator_pause.resumed.wait()
-        self._may_follow_repair = True
-
-    async def _wait_for_repaired_messages(self) -> None:
-        """Let stored messages go first; in the mode `broker`, deliveries do not look for them."""
-        store = self._options.store
-        began = None
-        while isinstance(store, Store):
-            try:
-                began = began or await store.now()
-                route = inbox_route(self._consumer)
-                ready = Query(route=route, states=(State.READY,), created_before=began)
-                if not await store.find(ready, limit=1):
-                    return
-            except StoreUnavailable:
-                pass  # the inbox worker or the poll for pauses reports it
-            except StoreError:
-                return  # this mode works without a readable store
-            await asyncio.sleep(self._options.poll.total_seconds())
 
     def _report_subscribed(self, warnings: tuple[str, ...]) -> None:
         self._has_subscribed = True

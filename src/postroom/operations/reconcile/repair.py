@@ -120,10 +120,10 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
             )
             sources.warnings.append(Notice(code="never_seen", message=text))
     for consumer in sources.consumers:
-        if consumer.name in missing and consumer.mode == "broker":
+        if consumer.name in missing and consumer.deliveries_pass_stored:
             text = (
-                f"consumer {consumer.name} has mode='broker', so queued messages can overtake a "
-                "repaired one, unless the consumer is paused now and its handler then succeeds"
+                f"consumer {consumer.name} has mode='broker', so queued messages can overtake "
+                "repaired ones; to keep the order, run it with on_failover='pause' or another mode"
             )
             sources.warnings.append(Notice(code="unordered_mode", message=text))
         if consumer.name in missing and (late := missing[consumer.name].count_overtaken()):

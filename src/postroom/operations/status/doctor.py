@@ -232,6 +232,9 @@ class Checker:
             self._routes_with_rows = [route.name for route in status.routes]
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
+            for notice in status.warnings:
+                if notice.code == "server_changed":
+                    self._add(Finding(about="store", problem=notice.message, severity="warning"))
             if not self._sources.main.down:  # its consumers would be paused
                 self._findings += unconsumed_queues(status, self._postroom.name)
         except PostroomError as error:
