@@ -6,6 +6,9 @@ use_directory_urls: false  # so that the built site also opens from the file sys
 theme:
   name: material
   font: false
+  palette:  # follows the system, as the diagrams do
+    - {media: "(prefers-color-scheme: light)", scheme: default}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate}
   features: [content.code.copy, navigation.footer, navigation.sections]
 
 validation:
@@ -38,14 +41,17 @@ plugins:
 
 nav:
   - Home: index.md
-  - Getting started:
+  - From nothing to production:
       - explain/dual-write.md
       - tutorial.md
-      - guides/application.md
+      - explain/flow.md
       - guides/servers.md
-      - guides/one-database.md
-      - guides/testing.md
-      - glossary.md
+      - guides/application.md
+      - guides/consumers.md
+      - guides/failures.md
+      - guides/run.md
+      - guides/deploy.md
+      - guides/monitoring.md
   - Frameworks:
       - guides/fastapi.md
       - guides/flask.md
@@ -57,13 +63,13 @@ nav:
   - Publishing:
       - guides/connections.md
       - guides/use-cases.md
+      - guides/one-database.md
       - guides/domain-events.md
       - guides/evolving-messages.md
       - guides/outboxes.md
       - guides/cloudevents.md
       - guides/debezium.md
   - Consuming:
-      - guides/consumers.md
       - guides/external-calls.md
       - guides/webhooks.md
       - guides/middleware.md
@@ -73,12 +79,8 @@ nav:
       - guides/foreign-messages.md
       - guides/own-loop.md
   - Operating:
-      - guides/run.md
-      - guides/deploy.md
-      - guides/monitoring.md
       - guides/tracing.md
       - guides/console.md
-      - guides/failures.md
       - guides/incident.md
       - guides/reconcile.md
       - guides/failover.md
@@ -86,12 +88,14 @@ nav:
       - guides/archive.md
       - guides/erase.md
       - guides/runbook.md
-  - Extending:
+  - Testing and extending:
+      - guides/testing.md
       - guides/drivers.md
   - Concepts:
+      - glossary.md
       - explain/guarantees.md
-      - explain/flow.md
       - explain/ordering.md
+      - explain/consumer.md
       - explain/lab.md
       - explain/performance.md
   - Drivers:

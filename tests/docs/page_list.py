@@ -10,11 +10,17 @@ from tests.docs.generated import ROOT, filled
 INDEX = ROOT / "docs/index.md"
 
 
+def navigation() -> dict[str, list[str]]:
+    """Return the pages of each section, in order."""
+    text = (ROOT / "mkdocs.yml").read_text("utf-8").partition("\nnav:\n")[2]
+    sections = re.findall(r"^  - (.+):\n((?:    .+\n)+)", text, re.MULTILINE)
+    return {section: re.findall(r"\S+\.md", entries) for section, entries in sections}
+
+
 def page_list(_part: str) -> str:
-    navigation = (ROOT / "mkdocs.yml").read_text("utf-8").partition("\nnav:\n")[2]
     sections = []
-    for section, entries in re.findall(r"^  - (.+):\n((?:    .+\n)+)", navigation, re.MULTILINE):
-        links = [f"- [{_title(path)}]({path})\n" for path in re.findall(r"\S+\.md", entries)]
+    for section, paths in navigation().items():
+        links = [f"- [{_title(path)}]({path})\n" for path in paths]
         sections.append(f"## {section}\n\n{''.join(links)}")
     return "\n".join(sections)
 
