@@ -53,6 +53,15 @@ def test_every_link_leads_somewhere(page: Path) -> None:
             assert anchor in anchors(target), f"{name(page)}: {link} has no such heading"
 
 
+def test_every_page_that_the_source_names_exists() -> None:
+    source = "\n".join(path.read_text() for path in (ROOT / "src").rglob("*.py"))
+    references = set(re.findall(r"docs/([\w/-]+\.md)(?:#([\w-]+))?", source))
+
+    assert references
+    for page, anchor in references:
+        assert anchor in {"", *anchors(DOCS / page)}, f"{page} has no heading {anchor}"
+
+
 def test_every_page_can_be_reached_from_the_index() -> None:
     reached, waiting = set[Path](), [DOCS / "index.md"]
     while waiting:
