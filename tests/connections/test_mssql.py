@@ -12,7 +12,7 @@ from postroom.connections import conflict, mssql, mssql_errors, outage, require_
 from postroom.connections.at_once import at_once
 from postroom.connections.commit_guard import guard_transaction
 from postroom.connections.detect import client_name
-from postroom.connections.outages import disk_full, read_only
+from postroom.connections.outages import disk_full, wrong_server
 from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.transaction import join
@@ -211,7 +211,7 @@ def test_errors_are_classified_and_redacted():
     duplicate = odbc_error("23000", 2627, "The duplicate key value is (ann).")
 
     assert conflict(commit)
-    assert read_only(odbc_error("42000", 3906))
+    assert wrong_server(odbc_error("42000", 3906))
     assert disk_full(pymssql.OperationalError(9002, b"log"))
     assert is_transient(pymssql.OperationalError((40613, b"unavailable")))
     assert not is_transient(pymssql.OperationalError((18456, b"Login failed")))

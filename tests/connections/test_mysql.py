@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from postroom import Inbox, Message, Outbox, SyncOutbox
 from postroom.connections import conflict, mysql_transactions, outage
 from postroom.connections.at_once import Awaited
-from postroom.connections.outages import code_of, disk_full, read_only
+from postroom.connections.outages import code_of, disk_full, wrong_server
 from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import is_transient
 from postroom.errors import NoTransaction, PutRefused, SettingsError
@@ -218,7 +218,7 @@ async def test_errors_are_classified_by_number(caller):
     assert "secret" not in error_text(getattr(syntax, "orig", syntax))
     assert disk_full(full)
     assert "postroom init" in missing.__notes__[0]
-    assert read_only(refused)
+    assert wrong_server(refused)
     assert "connection" in outage(lost)
 
 
