@@ -82,8 +82,8 @@ def test_old_messages_need_force_and_filters_apply(shop, sent):
     assert archived(shop) == sent[:1]
     shop.cli(*PRUNE)
 
-    assert "--force" in shop.cli(*REPLAY, sent[0]).err
-    assert shop.cli(*REPLAY, sent[0], "--force").json["count"] == 1
+    assert "--allow-duplicates" in shop.cli(*REPLAY, sent[0]).err
+    assert shop.cli(*REPLAY, sent[0], "--allow-duplicates").json["count"] == 1
     assert shop.cli(*REPLAY, "--since=1h", "--key=ann", "--limit=2").json["count"] == 2
     assert shop.cli(*REPLAY, "unknown").code == 4
     assert [row[0] for row in sql(COLUMNS)] == sent[:3]

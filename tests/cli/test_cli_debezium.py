@@ -209,7 +209,7 @@ def test_removal_keeps_messages_that_may_be_unpublished(shop, postgresql):
     put(postgresql, order())
 
     refused = shop.cli("debezium", "--remove-sql")
-    forced = shop.cli("debezium", "--remove-sql", "--force").out
+    forced = shop.cli("debezium", "--remove-sql", "--allow-loss").out
     put(postgresql, order())
 
     assert (refused.code, refused.out) == (1, "")

@@ -244,11 +244,11 @@ def test_a_dead_letter_in_rabbitmq_is_found_and_replayed(shop, rabbitmq, monkeyp
 
 
 def test_a_bare_key_and_a_bad_health_address_get_their_own_fix(shop):
-    found, monitored = shop.cli("find", "order 42"), shop.cli("monitor", "--health", "8080")
+    found, monitored = shop.cli("find", "order 42"), shop.cli("monitor", "--listen", "8080")
 
     assert (found.code, monitored.code) == (2, 2)
     assert "postroom find --key 'order 42'" in found.err
-    assert "give --health a free port" in monitored.err
+    assert "give --listen a free port" in monitored.err
 
 
 def test_find_suggests_the_timeline_of_the_row_that_is_stuck(shop):

@@ -284,8 +284,8 @@ def test_what_was_handled_can_be_handled_again(notes: Shop) -> None:
     assert notes.cli("relay", "--until-empty").code == 0
     consume(notes)
     once = noted(notes)
-    asked = notes.cli("replay", "--from", "notes", "--since", "1h")
-    again = notes.cli("replay", "--from", "notes", ids[0], "--yes")
+    asked = notes.cli("reprocess", "--from", "notes", "--since", "1h")
+    again = notes.cli("reprocess", "--from", "notes", ids[0], "--yes")
     consume(notes)
 
     assert (copies, once) == (2, ids)
@@ -306,7 +306,7 @@ def test_versions_that_were_handled_are_handled_again_up_to_the_newest(
     assert notes.cli("relay", "--until-empty").code == 0
     consume(notes)
 
-    assert notes.cli("replay", "--from", "notes", "--since", "1h", "--yes").code == 0
+    assert notes.cli("reprocess", "--from", "notes", "--since", "1h", "--yes").code == 0
     consume(notes)
 
     assert noted(notes) == ids * 2
@@ -315,9 +315,9 @@ def test_versions_that_were_handled_are_handled_again_up_to_the_newest(
 def test_a_replay_says_what_is_meant_and_why_nothing_is_there(shop: Shop) -> None:
     shop.keep(Kept("billing", shop.order()))
 
-    everything = shop.cli("replay", "--from", "billing")
-    nothing = shop.cli("replay", "--from", "billing", "--since", "1h", "--yes")
-    unknown = shop.cli("replay", "--from", "billing", "x", "--yes")
+    everything = shop.cli("reprocess", "--from", "billing")
+    nothing = shop.cli("reprocess", "--from", "billing", "--since", "1h", "--yes")
+    unknown = shop.cli("reprocess", "--from", "billing", "x", "--yes")
 
     assert (everything.code, nothing.code, unknown.code) == (2, 0, 4)
     assert "keep_handled=True" in nothing.err

@@ -299,7 +299,7 @@ def test_prune_covers_all_outboxes(tenants):
     refused = tenants.cli("prune", "--inbox-older-than", "1s")
     ended = tenants.cli("prune", "--sent-older-than", "0s", "--json")
 
-    assert (refused.code, refused.err.count("--force")) == (2, 1)
+    assert (refused.code, refused.err.count("--allow-duplicates")) == (2, 1)
     assert (ended.code, ended.json["sent"], ended.json["outboxes"]["acme"]["sent"]) == (3, 3, 2)
 
 
@@ -350,7 +350,7 @@ async def read_until(stream, pattern):
     ],
 )
 async def test_a_service_picks_up_a_new_tenant(tenants, command, series):
-    with tenants.process(*command.split(), "--health", "127.0.0.1:0") as process:
+    with tenants.process(*command.split(), "--listen", "127.0.0.1:0") as process:
         try:
             endpoint = Endpoint((await read_until(process.stderr, r"(http://\S+)/ready"))[1])
             async with Outboxes(

@@ -53,7 +53,7 @@ def count(message):
     Path({marker!r}).touch()
 """
 RUN = ("run", "countdown:consumer")
-WORKERS = "run countdown:consumer --workers 2 --health 127.0.0.1:0"
+WORKERS = "run countdown:consumer --workers 2 --listen 127.0.0.1:0"
 
 
 @pytest.fixture(autouse=True)
@@ -230,7 +230,7 @@ def test_workers_serve_many_outboxes_and_report_a_broken_one(tenants):
     discover(tenants, "bolt", broken="sqlite:///tenants.py")
     put("bolt", 3)
 
-    with service(tenants, "run tenants:billing --workers 2 --health 127.0.0.1:0") as running:
+    with service(tenants, "run tenants:billing --workers 2 --listen 127.0.0.1:0") as running:
         running.ready_workers()
         handled = r'handled_total\{.*outbox="bolt".*\} 3'
         running.until(lambda: re.search(handled, running.get("/metrics")[1]))
@@ -247,7 +247,7 @@ def test_workers_under_django(empty_shop, pytestconfig):
     with service(empty_shop, "migrate", ["manage.py"]) as migrating:
         assert migrating.process.wait(120) == 0
 
-    command = "postroom run --workers 2 --health 127.0.0.1:0"
+    command = "postroom run --workers 2 --listen 127.0.0.1:0"
     with service(empty_shop, command, ["manage.py"]) as running:
         running.printed("consumer=billing")
         assert len(running.ready_workers()) == 2

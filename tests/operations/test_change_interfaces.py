@@ -103,7 +103,7 @@ async def command_line(system, case):
     consumer, settings = consumer_of(case.route), system.postroom.settings
     words = [*COMMANDS[case.action].split(), "--yes", "--json"]
     words += ["--from", consumer] if consumer else ["--route", case.route]
-    words += ["--force"] if case.allow_duplicates else []
+    words += ["--allow-duplicates"] if case.allow_duplicates else []
     environment = {"POSTROOM_STORE": settings.store, "POSTROOM_BROKER": settings.broker}
     ended = await asyncio.to_thread(Shop(system.path).cli, *words, **environment)
     if ended.code:

@@ -1,19 +1,38 @@
 """`Finding`: the result of every check and health rule."""
 
 import shlex
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal, Self
 
-from postroom.broker import (
-    Broker,
-)
+from postroom.broker import Broker
 from postroom.diagnostics import Diagnosable, Problem
 from postroom.store import Store
 
 Severity = Literal["problem", "warning", "note"]
 CONSUMER_PATH = "MODULE:CONSUMER"
 """Stands for the import path of a consumer in a suggested command."""
+
+
+@dataclass(frozen=True, slots=True)
+class Program:
+    """How a suggested command starts, such as `postroom --app shop:app`."""
+
+    name: str = "postroom"
+    has_application: bool = False
+    """Whether it finds the consumers without their import paths."""
+
+    def line(self, arguments: Sequence[str]) -> str:
+        """Return the command line with these arguments."""
+        words = list(arguments)
+        if self.has_application and CONSUMER_PATH in words:
+            index = words.index(CONSUMER_PATH)
+            start = index - 1 if words[index - 1] == "--consumer" else index
+            del words[start : index + 1]
+        return " ".join([self.name, *words])
+
+
+POSTROOM = Program()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,19 +62,22 @@ class Finding:
         command = tuple(path if word == CONSUMER_PATH else word for word in self.command)
         return replace(self, command=command, fix=self.fix.replace(CONSUMER_PATH, path))
 
-    def rendered(self, outbox: str | None = None) -> Self:
+    def rendered(self, outbox: str | None = None, program: Program = POSTROOM) -> Self:
         """Return it with the command as text in `fix`, for this outbox."""
         if not self.command:
             return self
-        words = ["postroom", *(("--outbox", outbox) if outbox else ()), *self.command]
         if self.store is not None:
-            words = [f"POSTROOM_STORE={shlex.quote(self.store)}", "postroom", *self.command]
-        return replace(self, fix=": ".join(filter(None, (self.fix, " ".join(words)))), command=())
+            line = f"POSTROOM_STORE={shlex.quote(self.store)} {POSTROOM.line(self.command)}"
+        elif outbox:
+            line = program.line(["--outbox", outbox, *self.command])
+        else:
+            line = program.line(self.command)
+        return replace(self, fix=f"{self.fix}: {line}" if self.fix else line, command=())
 
-    def sentence(self, outbox: str | None = None) -> str:
+    def sentence(self, outbox: str | None = None, program: Program = POSTROOM) -> str:
         """Return it as one line."""
         text = f"{self.about}: {self.problem}" if self.about else self.problem
-        return f"{text} ({fix})" if (fix := self.rendered(outbox).fix) else text
+        return f"{text} ({fix})" if (fix := self.rendered(outbox, program).fix) else text
 
 
 async def diagnosed(about: str, driver: Store | Broker) -> AsyncIterator[Finding]:

@@ -10,6 +10,7 @@ from typer.core import TyperGroup
 from postroom._internal.redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.filters import NAME_CONSUMER
+from postroom.cli.help import arrange_help
 from postroom.cli.output import eprint
 from postroom.cli.runtime import GlobalOptions
 from postroom.errors import ConsumerNotFound, OperationError, PostroomError, StoreUnavailable
@@ -23,9 +24,9 @@ class RootGroup(TyperGroup):
     """Takes the global options before and after the command, and prints errors."""
 
     def __init__(self, **options: Any) -> None:
-        """Build the group, and set the placeholders in the help of all commands."""
+        """Build the group, and arrange the help of all commands."""
         super().__init__(**options)
-        _tidy_help(self)
+        arrange_help(self)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the global options to the front, where they are declared."""
@@ -57,28 +58,6 @@ class RootGroup(TyperGroup):
             if fix:
                 eprint(f"  -> {redacted(fix)}")
             ctx.exit(int(code))
-
-
-def _tidy_help(command: Any) -> None:
-    """Show placeholders such as `--key KEY`; newer Typer shows Python types and adds brackets."""
-    for parameter in command.get_params(command.context_class(command)):
-        if parameter.param_type_name == "argument":
-            _tidy_argument(parameter)
-        elif parameter.is_flag:
-            parameter.metavar = ""
-        elif parameter.metavar is None and hasattr(parameter, "type_descriptor"):
-            choices = getattr(parameter.type_descriptor, "choices", None) or ()
-            listed = "|".join(str(getattr(choice, "value", choice)) for choice in choices)
-            parameter.metavar = listed or parameter.opts[0].lstrip("-").upper()
-    for subcommand in getattr(command, "commands", {}).values():
-        _tidy_help(subcommand)
-
-
-def _tidy_argument(argument: Any) -> None:
-    name = argument.metavar = argument.metavar or argument.name.upper()
-    usage = (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
-    argument.get_usage_pieces = lambda *_, **__: [usage]
-    argument.display_type_rich = lambda *_, **__: None
 
 
 _HANDLED_BY_TYPER = (typer.Abort, BrokenPipeError)

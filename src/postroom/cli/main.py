@@ -1,6 +1,5 @@
 """The `postroom` command."""
 
-import re
 import shlex
 from dataclasses import replace
 from importlib.metadata import version
@@ -37,10 +36,9 @@ from postroom.cli.exit_codes import MEANINGS, CommandFailed, Exit
 from postroom.cli.group import RootGroup
 from postroom.cli.output import rewording, suggesting_outbox
 from postroom.cli.reaper import become_reaper_if_init
-from postroom.cli.runtime import APP_IS_NAMED, EPILOG_BREAK, GlobalOptions, examples
+from postroom.cli.runtime import EPILOG_BREAK, GlobalOptions, examples
+from postroom.cli.suggestions import for_program, program_of
 
-_COMMAND = re.compile(r"(?<=[`(])postroom (?!--app |init` in an empty folder)")
-_PLACEHOLDER = re.compile(r"(?: --consumer)? MODULE:CONSUMER(?=[`)]| --apply)")
 _EPILOG = EPILOG_BREAK.join(
     [
         examples(
@@ -119,15 +117,8 @@ def options(
         raise CommandFailed(Exit.USAGE, f"`{base.program}` takes no --app or --config after it")
     if app_path is not None:
         base = replace(base, program=f"{base.program} --app {shlex.quote(app_path)}")
-
-    def reword(text: str) -> str:
-        """Make the suggested commands work with this run's application."""
-        if base.app is None and not context.meta.get(APP_IS_NAMED):
-            return text
-        return _COMMAND.sub(lambda _: f"{base.program} ", _PLACEHOLDER.sub("", text))
-
     if base.given is None:  # Django has its own rewording
-        context.with_resource(rewording(reword))
+        context.with_resource(rewording(lambda hint: for_program(hint, program_of(context))))
     context.obj = replace(
         base,
         app_path=app_path,

@@ -379,7 +379,7 @@ async def _monitoring(
             monitor = Monitor(postroom, *consumers, paths=import_paths(context), reconcile=interval)
             url = await stack.enter_async_context(monitor.running(address))
         except SettingsError as error:
-            fix = "give --health a free port, as in 127.0.0.1:8081, or 127.0.0.1:0 for any"
+            fix = "give --listen a free port, as in 127.0.0.1:8081, or 127.0.0.1:0 for any"
             raise CommandFailed(Exit.USAGE, error.reason, fix=fix) from error
         if url is not None:
             eprint(f"health: {url}/ready, {url}/live, {url}/health and {url}/metrics")

@@ -5,10 +5,12 @@ from collections.abc import Iterable, Mapping
 
 import typer
 
-from postroom.cli.runtime import global_options
+from postroom.checks.finding import POSTROOM, Program
+from postroom.cli.runtime import APP_IS_NAMED, GlobalOptions, global_options
 from postroom.operations import Repair
 from postroom.route import DEFAULT_BROKER
 
+_ELSEWHERE = " in an empty folder"
 _CHANGES = {"replay_dead", "retry_waiting", "release"}
 _COMMANDS = {
     "replay_dead": ("dead", "replay"),
@@ -18,6 +20,26 @@ _COMMANDS = {
     "run_consumer": ("consume",),
     "status": ("status",),
 }
+
+
+def program_of(context: typer.Context) -> Program:
+    """Return how this run's suggestions start; it never imports the application."""
+    options = context.ensure_object(GlobalOptions)
+    has_application = options.app is not None or context.meta.get(APP_IS_NAMED)
+    if options.given is not None or not has_application:
+        return POSTROOM
+    return Program(options.program, has_application=True)
+
+
+def for_program(hint: str, program: Program) -> str:
+    """Adapt the commands between backticks; unlike a finding, a driver's error is only text."""
+    parts = hint.split("`")
+    for index in range(1, len(parts) - 1):
+        name, _, arguments = parts[index].partition(" ")
+        runs_elsewhere = arguments.startswith("--app ") or parts[index + 1].startswith(_ELSEWHERE)
+        if name == "postroom" and arguments and not runs_elsewhere:
+            parts[index] = program.line(arguments.split(" "))
+    return "`".join(parts)
 
 
 def command_line(

@@ -4,8 +4,7 @@ from typing import Any
 
 import typer
 
-from postroom.cli.filters import Limit, NamedConsumers
-from postroom.cli.loader import Consumers
+from postroom.cli.filters import HiddenConsumerArguments, Limit, NamedConsumers
 from postroom.cli.output import echo, eprint, format_time, print_json, print_table
 from postroom.cli.runtime import Json, examples
 from postroom.cli.targets import Targets, outbox_field, run_on_targets
@@ -21,7 +20,7 @@ _MAX_DETAIL = 300
 @app.command(epilog=examples("postroom audit", "postroom audit --limit 20 --json"))
 def audit(
     context: typer.Context,
-    arguments: Consumers = None,
+    arguments: HiddenConsumerArguments = None,
     *,
     paths: NamedConsumers = None,
     limit: Limit = 100,

@@ -17,6 +17,7 @@ from postroom.cli.filters import (
     Causes,
     ChangeLimit,
     DeadIds,
+    HiddenConsumerArguments,
     Key,
     Limit,
     NamedConsumers,
@@ -27,7 +28,6 @@ from postroom.cli.filters import (
     parse_rate,
     parse_selection,
 )
-from postroom.cli.loader import Consumers
 from postroom.cli.output import (
     echo,
     entry_document,
@@ -95,7 +95,7 @@ _HINTS = {
 From = Annotated[
     str | None,
     typer.Option(
-        "--from", metavar="GROUP", help="Only this consumer's, including those in a broker."
+        "--from", metavar="CONSUMER", help="Only this consumer's, including those in a broker."
     ),
 ]
 
@@ -147,12 +147,12 @@ def list_dead(  # noqa: PLR0913 - its parameters are its options
     epilog=examples(
         "postroom dead groups",
         "postroom dead groups --from shipping --since 2h --json",
-        "postroom dead groups shop.billing:consumer  # its database too",
+        "postroom dead groups --consumer shop.billing:consumer  # its database too",
     ),
 )
 def list_groups(  # noqa: PLR0913 - one parameter per option
     context: typer.Context,
-    arguments: Consumers = None,
+    arguments: HiddenConsumerArguments = None,
     *,
     group: From = None,
     type_name: Type = None,
@@ -243,7 +243,7 @@ def show_dead(
         "postroom dead replay --from shipping --key order-7",
         "postroom dead replay --cause 5b62174e --canary 5 --rate 50/s",
         "postroom dead replay --consumer shop.billing:consumer --dry-run",
-        "postroom dead replay --force  # also those whose ids may be pruned",
+        "postroom dead replay --allow-duplicates  # also those whose ids may be pruned",
     ),
 )
 def replay(  # noqa: PLR0913 - its parameters are its options
@@ -258,9 +258,9 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     causes: Causes = None,
     paths: NamedConsumers = None,
     limit: ChangeLimit = None,
-    force: Annotated[
+    allow_duplicates: Annotated[
         bool,
-        typer.Option("--force", help="Also replay messages whose ids may be pruned."),
+        typer.Option("--allow-duplicates", help="Also replay messages whose ids may be pruned."),
     ] = False,
     canary: Annotated[
         int | None,
@@ -313,7 +313,9 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         )
         if timeout is not None:
             control = replace(control, timeout=parse_duration(timeout, "--timeout"))
-    change = partial(Operations.replay_dead, allow_duplicates=force or dry_run, control=control)
+    change = partial(
+        Operations.replay_dead, allow_duplicates=allow_duplicates or dry_run, control=control
+    )
     try:
         _change(context, selection, dialog, change, causes=causes, paths=paths)
     except (StoreError, BrokerError) as error:
@@ -434,7 +436,7 @@ def _from_option(
         MessageNotFound: "`postroom dead list` lists them; --from GROUP adds those in a broker"
         if group is None
         else f"`postroom dead list --from {group}` lists them",
-        DuplicateRisk: "`postroom dead list` shows them; --force replays them anyway",
+        DuplicateRisk: "`postroom dead list` shows them; --allow-duplicates replays them anyway",
         CauseNotFound: f"`postroom dead groups` lists the causes; {NAME_CONSUMER}",
         InboxUnknown: "name it with --consumer MODULE:CONSUMER, or replay without --canary, "
         "--rate, --max-failures and --timeout",

@@ -53,8 +53,8 @@ def debezium(
             help="Wait for the connector, then print the SQL that removes its slot.",
         ),
     ] = False,
-    force: Annotated[
-        bool, typer.Option("--force", help="With --remove-sql: do not wait for the connector.")
+    allow_loss: Annotated[
+        bool, typer.Option("--allow-loss", help="With --remove-sql: do not wait for the connector.")
     ] = False,
     wait: Annotated[
         str | None,
@@ -71,8 +71,8 @@ def debezium(
     """
     if sql and (remove_sql or wait is not None):
         raise CommandFailed(Exit.USAGE, "pass only one of --sql, --remove-sql and --wait")
-    if force and not remove_sql:
-        raise CommandFailed(Exit.USAGE, "--force applies only to --remove-sql")
+    if allow_loss and not remove_sql:
+        raise CommandFailed(Exit.USAGE, "--allow-loss applies only to --remove-sql")
     limit = None if wait is None else parse_duration(wait, "--wait")
 
     async def work() -> None:
@@ -81,7 +81,7 @@ def debezium(
             source = await store.replication_source()
             if remove_sql:
                 last = await store.last_external()
-                if last is not None and not force:
+                if last is not None and not allow_loss:
                     await _require_published(postroom, limit or _REMOVAL_WAIT)
                 typer.echo(removal_sql(source, last or 0))
                 return
@@ -133,7 +133,9 @@ async def _wait(postroom: Postroom, limit: timedelta) -> Comparison:
 async def _require_published(postroom: Postroom, limit: timedelta) -> None:
     if problem := (await replicating(postroom).replication_status()).problem:
         reason = f"messages of external routes may not be in Kafka: {problem}"
-        fix = "start the connector; or send them again with `postroom replay`, and pass --force"
+        fix = "start the connector; or `postroom replay` the messages, and pass --allow-loss"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix)
     if (await _wait(postroom, limit)).warnings:
-        raise CommandFailed(Exit.PROBLEM, _CONFIRMED, fix="resolve the warnings, or pass --force")
+        raise CommandFailed(
+            Exit.PROBLEM, _CONFIRMED, fix="resolve the warnings, or pass --allow-loss"
+        )

@@ -41,15 +41,19 @@ _NO_RELOAD = "note: restarts on changes need the extra `reload`: pip install 'po
 
 
 @app.command(
-    epilog=examples("postroom --app shop:app dev", "postroom dev shop.billing:consumer --port 9000")
+    epilog=examples(
+        "postroom --app shop:app dev", "postroom dev shop.billing:consumer --listen 127.0.0.1:9000"
+    )
 )
 def dev(
     context: typer.Context,
     paths: RunConsumers = None,
     *,
-    port: Annotated[
-        int, typer.Option("--port", min=0, max=65_535, help="The console's port; 0 for any.")
-    ] = 8025,
+    address: Annotated[
+        str,
+        typer.Option("--listen", metavar="HOST:PORT", help=f"The console's address, on {_HOST}."),
+    ] = f"{_HOST}:8025",
+    port: Annotated[int | None, typer.Option("--port", min=0, max=65_535, hidden=True)] = None,
     loop: EventLoop = Loop.AUTO,
 ) -> None:
     """Like `run`, for development: create tables and topology, and serve the console.
@@ -61,6 +65,11 @@ def dev(
         setup = partial(_prepared, consumers=consumers, **parent.options)
         serve(context, consumers, loop=loop, parent=parent, setup=setup)
         return
+    if port is not None:
+        address = f"{_HOST}:{port}"
+    if not address.startswith(f"{_HOST}:"):
+        fix = f"give {_HOST}:PORT, or use `postroom console` for other hosts"
+        raise CommandFailed(Exit.USAGE, f"--listen: `dev` listens only on {_HOST}", fix=fix)
     # This process never imports the application, so that it survives errors in it.
     launcher = Launcher("dev")
     config = context.ensure_object(GlobalOptions).config or os.environ.get(f"{PREFIX}CONFIG")
@@ -68,7 +77,7 @@ def dev(
     descriptor, token = None, secrets.token_urlsafe(32)
     with ExitStack() as stack:
         if has_web_extra():
-            listener = stack.enter_context(_listen(port))
+            listener = stack.enter_context(_listen(address))
             descriptor = listener.fileno()
             typer.echo(f"console: http://{_HOST}:{listener.getsockname()[1]}/?token={token}")
         else:
@@ -76,13 +85,13 @@ def dev(
         run(_reload(launcher, Path(config).resolve() if config else None, descriptor, token))
 
 
-def _listen(port: int) -> socket.socket:
+def _listen(address: str) -> socket.socket:
     from postroom.web.server import listen  # noqa: PLC0415 - an extra
 
     try:
-        return listen(f"{_HOST}:{port}")
+        return listen(address)
     except SettingsError as error:
-        fix = "give --port a free port, or 0 for any"
+        fix = "give --listen a free port, or 127.0.0.1:0 for any"
         raise CommandFailed(Exit.USAGE, error.reason, fix=fix) from error
 
 

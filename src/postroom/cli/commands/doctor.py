@@ -24,6 +24,7 @@ from postroom.cli.runtime import (
     opened_all,
     run,
 )
+from postroom.cli.suggestions import program_of
 from postroom.consumer import Consumer
 from postroom.drivers import MEMORY
 from postroom.errors import StoreUnavailable
@@ -99,7 +100,8 @@ async def _check_one(
             checker = _checker(postroom, [each for each in consumers if isinstance(each, Consumer)])
             checker.store_failed(settings.store, error)
             await checker.run()
-    return {"": checker.report(global_options(context).outbox, import_paths(context))}
+    outbox = global_options(context).outbox
+    return {"": checker.report(outbox, import_paths(context), program_of(context))}
 
 
 async def _check_all(
@@ -115,7 +117,8 @@ async def _check_all(
             # The first outbox that opens also checks the consumers that belong to none.
             own = [*belonging_to(outboxes, postroom.name, consumers), *unassigned]
             unassigned.clear()
-            report = (await _checker(postroom, own).run()).report(paths=import_paths(context))
+            checker = await _checker(postroom, own).run()
+            report = checker.report(None, import_paths(context), program_of(context))
             shared.extend(
                 finding
                 for finding in report.findings

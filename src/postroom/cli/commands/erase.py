@@ -13,8 +13,7 @@ import typer
 from postroom.app import Postroom
 from postroom.cli.confirmation import actor, confirm
 from postroom.cli.exit_codes import Exit, suggesting
-from postroom.cli.filters import NamedConsumers
-from postroom.cli.loader import Consumers
+from postroom.cli.filters import HiddenConsumerArguments, NamedConsumers
 from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import DryRun, Json, Yes, chosen_consumers, examples
 from postroom.cli.targets import Targets, run_on_targets
@@ -54,13 +53,13 @@ class _Choice(StrEnum):
 @app.command(
     epilog=examples(
         "postroom erase --key customer-42 --dry-run",
-        "postroom erase --key customer-42 shop.billing:consumer",
+        "postroom erase --key customer-42 --consumer shop.billing:consumer",
         "postroom erase --key customer-42 --unsent discard --yes --json",
     )
 )
 def erase(  # noqa: PLR0913 - one for each option
     context: typer.Context,
-    arguments: Consumers = None,
+    arguments: HiddenConsumerArguments = None,
     *,
     key: Annotated[str, typer.Option("--key", help="The ordering key to erase.")],
     choice: Annotated[

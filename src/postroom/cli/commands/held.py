@@ -10,6 +10,7 @@ from postroom.cli.exit_codes import suggesting
 from postroom.cli.filters import (
     NAME_CONSUMER,
     ChangeLimit,
+    HiddenConsumerArguments,
     Ids,
     Key,
     Limit,
@@ -18,7 +19,6 @@ from postroom.cli.filters import (
     Type,
     parse_selection,
 )
-from postroom.cli.loader import Consumers
 from postroom.cli.output import echo, eprint, format_time, place_of, print_json, print_table
 from postroom.cli.runtime import DryRun, Json, Yes, examples
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
@@ -35,7 +35,7 @@ app = typer.Typer(
 
 From = Annotated[
     str | None,
-    typer.Option("--from", metavar="GROUP", help="Only the keys of this consumer."),
+    typer.Option("--from", metavar="CONSUMER", help="Only the keys of this consumer."),
 ]
 
 _SEE_LIST = "`postroom held list` shows the blocked keys"
@@ -46,13 +46,13 @@ _SEE_LIST = "`postroom held list` shows the blocked keys"
     epilog=examples(
         "postroom held list",
         "postroom held list --from billing",
-        "postroom held list shop.billing:consumer  # its database too",
+        "postroom held list --consumer shop.billing:consumer  # its database too",
         "postroom held list --key order-7 --json",
     ),
 )
 def list_held(
     context: typer.Context,
-    arguments: Consumers = None,
+    arguments: HiddenConsumerArguments = None,
     *,
     group: From = None,
     type_name: Type = None,

@@ -41,7 +41,7 @@ _DEFAULT_ADDRESS = "127.0.0.1:8080"
 @app.command(
     epilog=examples(
         "postroom monitor",
-        "postroom monitor shop.billing:consumer --health 0.0.0.0:8080",
+        "postroom monitor shop.billing:consumer --listen 0.0.0.0:8080",
         "postroom monitor --print alerts > postroom-alerts.yml",
         "postroom monitor --print dashboard > postroom-dashboard.json",
     )
@@ -53,7 +53,7 @@ def monitor(
     health: Annotated[
         str | None,
         typer.Option(
-            "--health", metavar="HOST:PORT", help=f"Where to listen; default: {_DEFAULT_ADDRESS}."
+            "--listen", metavar="HOST:PORT", help=f"Where to listen; default: {_DEFAULT_ADDRESS}."
         ),
     ] = None,
     reconcile: Annotated[
@@ -73,7 +73,7 @@ def monitor(
     """
     if file is not None:
         if paths or health or reconcile:
-            raise CommandFailed(Exit.USAGE, "--print goes with neither consumers nor --health")
+            raise CommandFailed(Exit.USAGE, "--print goes with neither consumers nor --listen")
         typer.echo(files("postroom.observe").joinpath(_FILES[file]).read_text("utf-8"), nl=False)
         return
     settings = global_options(context).settings()

@@ -19,7 +19,7 @@ from postroom.store import route_title
 
 app = typer.Typer()
 
-Name = Annotated[str | None, typer.Argument(metavar="[CONSUMER]", help="The consumer's name.")]
+Name = Annotated[str | None, typer.Argument(metavar="CONSUMER", help="The consumer's name.")]
 RouteName = Annotated[
     str | None, typer.Option("--route", metavar="NAME", help="A route, instead of a consumer.")
 ]

@@ -9,8 +9,7 @@ import typer
 from postroom._internal.clock import span
 from postroom.cli.confirmation import actor
 from postroom.cli.exit_codes import suggesting
-from postroom.cli.filters import NamedConsumers, parse_duration
-from postroom.cli.loader import Consumers
+from postroom.cli.filters import HiddenConsumerArguments, NamedConsumers, parse_duration
 from postroom.cli.output import echo, print_json
 from postroom.cli.runtime import (
     DryRun,
@@ -36,7 +35,7 @@ app = typer.Typer()
 )
 def prune(
     context: typer.Context,
-    arguments: Consumers = None,
+    arguments: HiddenConsumerArguments = None,
     *,
     sent: Annotated[
         str | None, typer.Option("--sent-older-than", help="Delete sent messages older than this.")
@@ -44,8 +43,11 @@ def prune(
     inbox: Annotated[
         str | None, typer.Option("--inbox-older-than", help="Delete inbox ids older than this.")
     ] = None,
-    force: Annotated[
-        bool, typer.Option("--force", help="Delete ids of messages that can still be replayed.")
+    allow_duplicates: Annotated[
+        bool,
+        typer.Option(
+            "--allow-duplicates", help="Delete ids of messages that can still be replayed."
+        ),
     ] = False,
     archive: Annotated[
         Path | None,
@@ -72,7 +74,7 @@ def prune(
         change = target.operations.prune(
             sent_older_than=sent_age,
             inbox_older_than=inbox_age,
-            allow_duplicates=force,
+            allow_duplicates=allow_duplicates,
             archive=archive,
             consumers=target.consumers,
         )
@@ -94,7 +96,7 @@ def prune(
         else:
             _print_counts(total, sent_age, inbox_age, dry_run=dry_run)
 
-    with suggesting({DuplicateRisk: "raise --inbox-older-than, or pass --force"}):
+    with suggesting({DuplicateRisk: "raise --inbox-older-than, or pass --allow-duplicates"}):
         run_on_targets(context, [*(arguments or ()), *(paths or ())], command, all_by_default=True)
 
 

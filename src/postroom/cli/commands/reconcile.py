@@ -11,7 +11,14 @@ import typer
 from postroom.app import Postroom
 from postroom.cli.confirmation import actor, confirm
 from postroom.cli.exit_codes import Exit
-from postroom.cli.filters import Key, Limit, NamedConsumers, Type, by_store_clock, parse_selection
+from postroom.cli.filters import (
+    HiddenConsumerOption,
+    Key,
+    Limit,
+    Type,
+    by_store_clock,
+    parse_selection,
+)
 from postroom.cli.loader import Consumers
 from postroom.cli.output import echo, eprint, format_time, print_json, print_table
 from postroom.cli.runtime import DryRun, Json, Yes, chosen_consumers, examples
@@ -46,7 +53,7 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     arguments: Consumers = None,
     *,
     consumer: Annotated[
-        str | None, typer.Option("--from", metavar="GROUP", help="Check only this consumer.")
+        str | None, typer.Option("--from", metavar="CONSUMER", help="Check only this consumer.")
     ] = None,
     since: Annotated[
         str | None, typer.Option("--since", help="Sent since: 2h ago, or a date.")
@@ -63,7 +70,7 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     repair: Annotated[
         bool, typer.Option("--repair", help="Store all missing messages in their inboxes.")
     ] = False,
-    paths: NamedConsumers = None,
+    paths: HiddenConsumerOption = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 import typer
 
 from postroom.cli.exit_codes import Exit
-from postroom.cli.filters import NamedConsumers
+from postroom.cli.filters import HiddenConsumerOption
 from postroom.cli.loader import Consumers
 from postroom.cli.output import echo, eprint, print_json, print_table
 from postroom.cli.runtime import Json, chosen_consumers, examples
@@ -36,7 +36,7 @@ def rehearse(
         list[str] | None,
         typer.Option("--ignore", metavar="TYPE", help="Leave out a type or pattern; repeatable."),
     ] = None,
-    paths: NamedConsumers = None,
+    paths: HiddenConsumerOption = None,
     as_json: Json = False,
 ) -> None:
     """Decode the waiting, scheduled, dead and recent messages with this code, before a deploy.

@@ -1,6 +1,7 @@
-"""The `replay` command: send or handle finished messages again."""
+"""The `replay` and `reprocess` commands: send or handle finished messages again."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated
@@ -20,35 +21,36 @@ from postroom.cli.filters import (
 )
 from postroom.cli.runtime import DryRun, Json, Yes, examples
 from postroom.errors import DuplicateRisk, MessageNotFound, OperationError
-from postroom.operations import Change, Operations
+from postroom.operations import Change, Operations, Selection
 from postroom.operations.changes.sent import KEEP_HANDLED
 
 app = typer.Typer()
 
-_REPEATED = "all their effects happen a second time"
+_REPROCESS = "Reprocess {what}, so that all their effects happen a second time?"
+_REPROCESSED = "queued for {} again: all their effects happen a second time"
+_FIXES: dict[type[OperationError], str] = {
+    MessageNotFound: KEEP_HANDLED,
+    DuplicateRisk: "a later --since leaves them out, unless they were sent again since; "
+    "then select by id, type or key",
+}
 
 
 @app.command(
     epilog=examples(
         "postroom replay --since 2h  # the broker has lost a queue",
         "postroom replay --since 2h --consumer shop.billing:consumer --dry-run",
-        "postroom replay --from billing --since 3h --until 2h --dry-run",
-        "postroom replay --from billing --since 2h --type shop.order-placed",
     )
 )
 def replay(  # noqa: PLR0913 - its parameters are its options
     context: typer.Context,
     ids: Ids = None,
     *,
-    consumer: Annotated[
-        str | None,
-        typer.Option("--from", metavar="GROUP", help="Reprocess this consumer's messages."),
-    ] = None,
+    consumer: Annotated[str | None, typer.Option("--from", hidden=True)] = None,
     since: Annotated[
-        str | None, typer.Option("--since", help="Sent or handled since: 2h ago, or a date.")
+        str | None, typer.Option("--since", help="Sent since: 2h ago, or a date.")
     ] = None,
     until: Annotated[
-        str | None, typer.Option("--until", help="Sent or handled before: 1h ago, or a date.")
+        str | None, typer.Option("--until", help="Sent before: 1h ago, or a date.")
     ] = None,
     type_name: Type = None,
     key: Key = None,
@@ -60,51 +62,95 @@ def replay(  # noqa: PLR0913 - its parameters are its options
             "--archive", metavar="DIR", help="Take them from a folder of `prune --archive`."
         ),
     ] = None,
-    force: Annotated[
-        bool, typer.Option("--force", help="With --archive: include those whose ids may be pruned.")
+    allow_duplicates: Annotated[
+        bool, typer.Option("--allow-duplicates", help="With --archive: also if ids may be pruned.")
     ] = False,
     paths: NamedConsumers = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Publish sent messages again, or let a consumer reprocess handled ones.
-
-    Consumers drop the published messages that they have already handled. With --from, the
-    consumer's inbox ids are deleted instead, and every effect happens a second time.
-    """
-    if not ids and since is None:
-        raise CommandFailed(
-            Exit.USAGE, "no messages are selected", fix="give ids or --since, as in --since 2h"
-        )
+    """Publish sent messages again; consumers drop those that they have handled."""
     selection = parse_selection(
         ids, consumer=consumer, type_name=type_name, key=key, route=route, since=since, until=until
     )
+    _require_start(selection)
+    if allow_duplicates and archive is None:
+        raise CommandFailed(Exit.USAGE, "--allow-duplicates applies only with --archive")
     dialog = Dialog(
         action="replay",
         noun="message",
-        question="Send {what} again?"
-        if consumer is None
-        else f"Reprocess {{what}}, so that {_REPEATED}?",
-        outcome="made ready to be sent again"
-        if consumer is None
-        else f"queued for {consumer} again: {_REPEATED}",
+        question="Send {what} again?",
+        outcome="made ready to be sent again",
         dry_run=dry_run,
         limit=limit,
         yes=yes,
         as_json=as_json,
-        forecasts=consumer is None,
+        forecasts=True,
     )
-    recent = "a later --since leaves them out, unless they were sent again since"
-    recent += "; then select by id, type or key"
-    method: Callable[..., Change] = (
-        Operations.replay_sent if consumer is None else Operations.reprocess
-    )
-    fixes: dict[type[OperationError], str] = {MessageNotFound: KEEP_HANDLED, DuplicateRisk: recent}
+    method: Callable[..., Change] = Operations.replay_sent
+    fixes = _FIXES
     if archive is not None:
-        method = partial(Operations.replay_sent, archive=archive, allow_duplicates=force)
-        fixes = {DuplicateRisk: "narrow the selection, or pass --force to accept that"}
-    elif force:
-        raise CommandFailed(Exit.USAGE, "--force applies only with --archive")
+        method = partial(method, archive=archive, allow_duplicates=allow_duplicates)
+        fixes = {DuplicateRisk: "narrow the selection, or pass --allow-duplicates"}
+    elif consumer is not None:  # the spelling of `reprocess` until 0.3
+        method = Operations.reprocess
+        outcome = _REPROCESSED.format(consumer)
+        dialog = replace(dialog, question=_REPROCESS, outcome=outcome, forecasts=False)
     with suggesting(fixes):
         dialog.run(context, paths, lambda target: partial(method, target.operations), selection)
+
+
+@app.command(
+    epilog=examples(
+        "postroom reprocess --from billing --since 3h --until 2h --dry-run",
+        "postroom reprocess --from billing --since 2h --type shop.order-placed",
+    )
+)
+def reprocess(  # noqa: PLR0913 - its parameters are its options
+    context: typer.Context,
+    ids: Ids = None,
+    *,
+    consumer: Annotated[
+        str, typer.Option("--from", metavar="CONSUMER", help="The consumer that handled them.")
+    ],
+    since: Annotated[
+        str | None, typer.Option("--since", help="Handled since: 2h ago, or a date.")
+    ] = None,
+    until: Annotated[
+        str | None, typer.Option("--until", help="Handled before: 1h ago, or a date.")
+    ] = None,
+    type_name: Type = None,
+    key: Key = None,
+    limit: ChangeLimit = None,
+    paths: NamedConsumers = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    as_json: Json = False,
+) -> None:
+    """Let a consumer handle messages again, so that every effect happens a second time.
+
+    For messages that failed, use `dead replay` or `retry`.
+    """
+    selection = parse_selection(
+        ids, consumer=consumer, type_name=type_name, key=key, since=since, until=until
+    )
+    _require_start(selection)
+    dialog = Dialog(
+        action="reprocess",
+        noun="message",
+        question=_REPROCESS,
+        outcome=_REPROCESSED.format(consumer),
+        dry_run=dry_run,
+        limit=limit,
+        yes=yes,
+        as_json=as_json,
+    )
+    with suggesting(_FIXES):
+        dialog.run(context, paths, lambda target: target.operations.reprocess, selection)
+
+
+def _require_start(selection: Selection) -> None:
+    if not selection.ids and selection.since is None:
+        fix = "give ids or --since, as in --since 2h"
+        raise CommandFailed(Exit.USAGE, "no messages are selected", fix=fix)

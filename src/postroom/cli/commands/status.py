@@ -25,6 +25,7 @@ from postroom.cli.runtime import (
     opened_all,
     run,
 )
+from postroom.cli.suggestions import program_of
 from postroom.cli.views.overview import overview_document, overview_screen
 from postroom.cli.views.status import status_document, status_screen
 from postroom.operations.status.model import Overview
@@ -99,7 +100,9 @@ def status(
             return await reader.overview()
 
     def screen(overview: Overview) -> RenderableType:
-        return overview_screen(overview) if many else status_screen(overview.shared, outbox)
+        if many:
+            return overview_screen(overview, program_of(context))
+        return status_screen(overview.shared, outbox, program_of(context))
 
     if watch:
         run(watch_status(opening, screen, seconds=watch))

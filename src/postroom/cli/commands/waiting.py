@@ -25,7 +25,7 @@ _FIXES: dict[type[OperationError], str] = {
 }
 
 Stored = Annotated[
-    str | None, typer.Option("--from", metavar="GROUP", help="This consumer's stored messages.")
+    str | None, typer.Option("--from", metavar="CONSUMER", help="This consumer's stored messages.")
 ]
 
 

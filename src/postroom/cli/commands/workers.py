@@ -81,7 +81,7 @@ Timeout = Annotated[
 HealthAddress = Annotated[
     str | None,
     typer.Option(
-        "--health", metavar="HOST:PORT", help="Serve /ready, /live, /health and /metrics here."
+        "--listen", metavar="HOST:PORT", help="Serve /ready, /live, /health and /metrics here."
     ),
 ]
 
@@ -90,7 +90,7 @@ HealthAddress = Annotated[
     "run",
     epilog=examples(
         "postroom --app shop:app run",
-        "postroom --app shop:app run --workers 3 --health 127.0.0.1:8080",
+        "postroom --app shop:app run --workers 3 --listen 127.0.0.1:8080",
         "postroom run shop.billing:consumer --until-empty --timeout 1m --json",
     ),
 )
@@ -114,7 +114,7 @@ def run_command(
     """Run the relay and all consumers until SIGTERM or Ctrl-C; then exit with 0.
 
     --until-empty also waits for the messages that handlers put.
-    --workers restarts processes that crash, and --health covers all of them.
+    --workers restarts processes that crash, and --listen covers all of them.
     """
     if parent := Parent.of_this_process():
         serve(context, consumers_to_run(context, paths), loop=loop, parent=parent)
@@ -146,7 +146,7 @@ def run_command(
         "postroom relay",
         "postroom relay --until-empty --timeout 1m --json",
         "postroom relay --once",
-        "postroom relay --health 127.0.0.1:8080",
+        "postroom relay --listen 127.0.0.1:8080",
         "POSTROOM_LOG__FORMAT=json postroom relay --name mail",
     )
 )

@@ -6,6 +6,7 @@ from typing import Any
 from rich.console import Group, RenderableType
 from rich.text import Text
 
+from postroom.checks.finding import Program
 from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table
 from postroom.cli.views.status import broker_line, problem_lines, status_document, tables
@@ -30,15 +31,15 @@ def overview_document(overview: Overview) -> dict[str, Any]:
     }
 
 
-def overview_screen(overview: Overview) -> RenderableType:
+def overview_screen(overview: Overview, program: Program) -> RenderableType:
     """Render one row for each outbox, then what they share, then the problems."""
     rows = [_row(name, one) for name, one in overview.outboxes.items()]
     own = outboxes_by_item({name: overview.findings_of(name) for name in overview.outboxes})
     problems = [
         *overview.discovery,
-        *overview.shared.problems,
+        *(finding.sentence(None, program) for finding in overview.shared.findings),
         *(
-            about(names, "") + finding.sentence(None if names[1:] else names[0])
+            about(names, "") + finding.sentence(None if names[1:] else names[0], program)
             for finding, names in own.items()
         ),
     ]

@@ -8,6 +8,7 @@ from typing import Any
 from rich.console import Group, RenderableType
 from rich.text import Text
 
+from postroom.checks.finding import Program
 from postroom.cli.output import age, build_table, printable, reworded
 from postroom.lane import LANES
 from postroom.message import State
@@ -73,7 +74,7 @@ def pause_document(pause: Pause | None) -> dict[str, Any] | None:
     return {"since": pause.since, "actor": pause.actor, "reason": pause.reason} if pause else None
 
 
-def status_screen(status: Status, outbox: str | None = None) -> RenderableType:
+def status_screen(status: Status, outbox: str | None, program: Program) -> RenderableType:
     """Render the status for the terminal; suggested commands name `outbox`."""
     return Group(
         *([] if outbox is None else [Text(f"outbox  {outbox}")]),
@@ -83,7 +84,7 @@ def status_screen(status: Status, outbox: str | None = None) -> RenderableType:
         _outbox_table(status) if status.routes else Text("the outbox is empty"),
         Text(),
         *tables(status),
-        *problem_lines(status, [finding.sentence(outbox) for finding in status.findings]),
+        *problem_lines(status, [finding.sentence(outbox, program) for finding in status.findings]),
     )
 
 

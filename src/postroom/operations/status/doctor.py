@@ -14,7 +14,7 @@ from postroom.broker import Broker, Keeper, TopicsIntroduced
 from postroom.checks import broker as broker_checks
 from postroom.checks import consumer as consumer_checks
 from postroom.checks import store as store_checks
-from postroom.checks.finding import Finding, diagnosed
+from postroom.checks.finding import POSTROOM, Finding, Program, diagnosed
 from postroom.consumer import Consumer
 from postroom.errors import (
     BrokerUnavailable,
@@ -122,7 +122,10 @@ class Checker:
         self._clock = StoreClock()
 
     def report(
-        self, outbox: str | None = None, paths: Mapping[str, str] | None = None
+        self,
+        outbox: str | None = None,
+        paths: Mapping[str, str] | None = None,
+        program: Program = POSTROOM,
     ) -> CheckReport:
         """Return the findings, and the problems of the status that none of them covers."""
         paths = paths or {}
@@ -138,7 +141,7 @@ class Checker:
         findings += [
             Finding(
                 about="status",
-                problem=health.sentence(outbox),
+                problem=health.sentence(outbox, program),
                 fix=_SEE_STATUS.format(" ".join(["postroom status", *paths.values()])),
                 consumer=health.consumer,
             )
