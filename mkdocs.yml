@@ -118,6 +118,7 @@ nav:
       - reference/operations.md
       - reference/cli.md
       - reference/settings.md
+      - reference/tables.md
       - reference/events.md
       - reference/metrics.md
       - reference/errors.md

@@ -113,7 +113,11 @@ def read_rows(begin, schema=None, queries=_QUERIES):
             columns = [column[0] for column in cursor.description]
             rows[subject] = [dict(zip(columns, row, strict=True)) for row in cursor.fetchall()]
             assert rows[subject], f"there are no {subject}"
-    return plain(rows)
+    rows = plain(rows)
+    for record in rows.get("audit log", ()):
+        # Release 0.3.0 wrote only the sentence; test_reserved_formats.py covers the JSON after it.
+        record["detail"] = record["detail"].partition(' {"sent_before":')[0]
+    return rows
 
 
 def stall_folder(database):

@@ -13,8 +13,6 @@ from postroom.errors import StoreUnavailable
 from postroom.outcome import Sent
 from postroom.statement import Statement
 
-RELAYS = ""
-"""Takes the place of a consumer's name in the record that all relays share."""
 REPAIR = (
     "run `postroom --app PRODUCER reconcile MODULE:CONSUMER --repair --include-in-flight` for each "
     "consumer with a broker whose inbox is in this database; see docs/guides/failover.md"

@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 
 from postroom import events
 from postroom._internal.redact import without_credentials
+from postroom._internal.reserved_rows import notes_id
 from postroom.errors import StoreUnavailable
 from postroom.store import Failure, FailureLog, Store, Writer, inbox_route
 
@@ -63,11 +64,6 @@ class FailureRecorder:
         """Write what is queued, within a short deadline; call it before the stores close."""
         queues, self._queues = self._queues, {}
         await asyncio.gather(*(queue.close() for queue in queues.values()))
-
-
-def notes_id(message_id: str) -> str:
-    """Return the id of a message's notes, which older releases must not show as failures."""
-    return f"postroom:note:{message_id}"
 
 
 def _failure_of(event: events.Event) -> Failure | None:

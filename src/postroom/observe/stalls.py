@@ -1,7 +1,7 @@
 """Tell other processes that a consumer is paused, or that its handler does not finish.
 
-A heartbeat has no room for a reason, and the mode `broker` has none. So the reports are rows of the
-failure history, under a reserved id for each consumer. A consumer that works writes none.
+The reports are reserved rows of the failure table, because a consumer in the mode `broker` has no
+row in the relay table. A consumer that works writes none.
 
 On SQLite a running handler holds the only write lock, so the reports are files in a directory
 beside the database, which exists only while there is one.
@@ -12,13 +12,13 @@ import json
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from datetime import UTC, datetime
 from pathlib import Path
 from secrets import token_hex
 from typing import NamedTuple
 
+from postroom._internal.reserved_rows import StallReport, stalls_id
 from postroom.errors import StoreError
-from postroom.store import Failure, FailureLog, Store, Writer, inbox_route
+from postroom.store import FailureLog, Store, Writer
 
 WATCH = 6.0
 """Seconds for which a backlog must not move to be stalled; a slow handler is reported in five."""
@@ -27,8 +27,6 @@ _RENEWAL, _LIFETIME = 5.0, 15.0
 """Seconds after which a report is repeated, and after which that of a killed process is ignored."""
 _STOP_TIMEOUT = 1.0
 _MAX_REASON = 500
-_DATED = datetime(2000, 1, 1, tzinfo=UTC)
-"""Keeps the rows out of the counts of recent failures."""
 
 
 class Stall(NamedTuple):
@@ -52,15 +50,9 @@ async def report_stalls(store: Writer, consumer: str, current: Callable[[], Stal
                 await asyncio.to_thread(_write_file, database, process, consumer, stall)
                 return
             now = (await store.now()).timestamp()
-            report = [process, now, stall.pause_reason[:_MAX_REASON], stall.handler_seconds]
-            row = Failure(
-                message_id=_report_id(consumer),
-                route=inbox_route(consumer),
-                at=_DATED,
-                outcome="retry",
-                error=json.dumps(report),
-            )
-            await store.record_failures([row])
+            reason = stall.pause_reason[:_MAX_REASON]
+            report = StallReport(process, now, reason, stall.handler_seconds)
+            await store.record_failures([report.as_failure(consumer)])
 
     try:
         while True:
@@ -97,17 +89,12 @@ async def _read_rows(store: Store, consumer: str) -> Iterable[Stall]:
     stalls = {}
     # The history is optional, and so is the right to read it.
     with suppress(StoreError, ValueError, TypeError):
-        rows = await store.failures(_report_id(consumer)) if isinstance(store, FailureLog) else ()
+        rows = await store.failures(stalls_id(consumer)) if isinstance(store, FailureLog) else ()
         now = (await store.now()).timestamp() if rows else 0
-        for row in rows:
-            process, at, reason, seconds = json.loads(row.error)
-            if abs(now - at) < _LIFETIME:
-                stalls[process] = Stall(str(reason), float(seconds))
+        for report in map(StallReport.of, rows):
+            if abs(now - report.timestamp) < _LIFETIME:
+                stalls[report.process] = Stall(report.pause_reason, report.handler_seconds)
     return stalls.values()
-
-
-def _report_id(consumer: str) -> str:
-    return f"postroom:stall:{consumer}"
 
 
 def _sqlite_file(store: Store) -> Path | None:

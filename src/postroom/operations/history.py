@@ -1,7 +1,6 @@
 """Tell from a database's audit log what was pruned, discarded and replayed."""
 
 import json
-import re
 from bisect import bisect_left, insort
 from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping
@@ -12,6 +11,7 @@ from typing import Any, NamedTuple
 from postroom._internal.clock import to_micros
 from postroom._internal.positions import POSITIONS_KEPT
 from postroom._internal.reconciling import Reconcilable, SentRow
+from postroom._internal.reserved_rows import PruneRecord
 from postroom.consumer import Consumer
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Database, Sources
@@ -20,8 +20,6 @@ from postroom.store import AuditRecord, Retaining, Store, consumer_of
 _PAGE = 200
 _OVERLAP = 10
 """Records may commit in another order than that of their numbers."""
-_INBOX_CUTOFF = re.compile(r"(?:^|, )inbox(?: of (.+?))? before (\d{4}-[^ ,]+)")
-_SENT_CUTOFF = re.compile(r"^sent before ([^ ,]+)")
 _INBOX_PRECISION = timedelta(seconds=1)
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -89,10 +87,10 @@ class AuditHistory:
 
     def _read(self, record: AuditRecord) -> None:
         if record.action == "prune":
-            for cutoff in _SENT_CUTOFF.findall(record.detail):
-                self.sent_cutoff = max(self.sent_cutoff, datetime.fromisoformat(cutoff))
-            for name, cutoff in _INBOX_CUTOFF.findall(record.detail):
-                before = min(datetime.fromisoformat(cutoff), record.at + timedelta(days=1))
+            pruned = PruneRecord.of(record.detail)
+            self.sent_cutoff = max(self.sent_cutoff, pruned.sent_before or _NEVER)
+            for name, cutoff in pruned.inbox_before.items():
+                before = min(cutoff, record.at + timedelta(days=1))
                 self._inbox_cutoffs[name] = max(self._inbox_cutoffs.get(name, _NEVER), before)
         elif record.action in {"replay", "reprocess"}:
             # A third-party store may not describe its filters in JSON.

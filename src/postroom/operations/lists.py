@@ -2,10 +2,11 @@
 
 import heapq
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.reserved_rows import prune_sentence
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
@@ -115,10 +116,16 @@ class Lists:
             earlier.update(log)
         records = list(heapq.merge(*logs, key=lambda one: one.at, reverse=True))
         return Listing(
-            items=tuple(records[offset : offset + limit]),
+            items=tuple(map(_readable, records[offset : offset + limit])),
             more=len(records) > offset + limit,
             warnings=sources.notices,
         )
+
+
+def _readable(record: AuditRecord) -> AuditRecord:
+    if record.action != "prune":
+        return record
+    return replace(record, detail=prune_sentence(record.detail))
 
 
 def _checked(selection: Selection | None) -> Selection:

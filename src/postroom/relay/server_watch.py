@@ -6,13 +6,13 @@ from datetime import timedelta
 from inspect import getattr_static
 
 from postroom._internal.failover import (
-    RELAYS,
     REPAIR,
     FollowsFailovers,
     OtherServerError,
     describe_change,
 )
 from postroom._internal.observers import Observers
+from postroom._internal.reserved_rows import RELAYS
 from postroom.errors import StoreError
 from postroom.events import Warned
 

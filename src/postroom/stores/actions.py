@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from postroom._internal.clock import span_micros
 from postroom._internal.positions import POSITIONS_KEPT
 from postroom._internal.pruning import IDLE_INTERVALS
+from postroom._internal.reserved_rows import PruneRecord
 from postroom.message import State
 from postroom.store import Query, consumer_of
 
@@ -29,8 +30,6 @@ class Action:
         return self.label or self.name
 
 
-NO_CONSUMER = ""
-"""A name that no consumer can have. Its key versions are the consumers' retentions, by name."""
 _LOWEST_VERSION = -(2**63)
 ERASE = Action(name="discard", states=tuple(State), label="erase")
 RELEASE = Action(name="release", states=(State.DEAD,), blocking=True)
@@ -109,14 +108,9 @@ class Cutoffs:
     """Unverified rows of external routes are pruned only if written before this transaction."""
 
     @property
-    def detail(self) -> str:
-        """The description in the audit log."""
-        parts = {"sent": self.sent_before}
-        if isinstance(self.inbox_before, Mapping):
-            parts |= {f"inbox of {name}": at for name, at in sorted(self.inbox_before.items())}
-        else:
-            parts["inbox"] = self.inbox_before
-        return ", ".join(f"{name} before {at.isoformat()}" for name, at in parts.items() if at)
+    def record(self) -> PruneRecord:
+        """What the audit log keeps of them."""
+        return PruneRecord(sent_before=self.sent_before, inbox_before=dict(self.inboxes([""])))
 
     def of_consumer(self, consumer: str) -> datetime | None:
         """Return the cutoff for a consumer's inbox rows, start counts and key versions."""

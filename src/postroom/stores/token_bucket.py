@@ -19,11 +19,6 @@ class Reservation(NamedTuple):
     last: int
 
 
-def bucket_key(consumer: str) -> str:
-    """Return the key of the bucket's row in the version table; no consumer has such a name."""
-    return f"\0rate:{consumer}"
-
-
 def reserve(last: int, now: int, *, interval: int, burst: int, wanted: int) -> Reservation:
     """Reserve tokens; all times are microseconds."""
     if last > now + 2 * _AHEAD:  # the clock was set back

@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from hashlib import sha256
 
 from postroom._internal.combinations import warn_once
+from postroom._internal.reserved_rows import webhook_ids
 from postroom.consumer import Consumer
 from postroom.message import Message
 from postroom.statement import Statement
@@ -54,8 +55,9 @@ async def keep_each_body(
     store = consumer.store
     id_digest = _digest(message.id.encode())
     body_digest = _digest(f"{message.id}\n{message.type}\n".encode() + message.payload)
-    id_mark = store.mark(consumer.name, f"postroom:webhook-id:{id_digest}{scope}")
-    body_mark = store.mark(consumer.name, f"postroom:webhook-body:{body_digest}{scope}")
+    id_row, body_row = webhook_ids(id_digest, body_digest, scope)
+    id_mark = store.mark(consumer.name, id_row)
+    body_mark = store.mark(consumer.name, body_row)
 
     # Concurrent deliveries of the id wait here until the first has committed.
     is_new_id = await run(id_mark)

@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 from postroom._internal.call_groups import CallGroups
+from postroom._internal.reserved_rows import probe_id
 from postroom.connections import outage
 from postroom.connections.outages import caused_by_server
 from postroom.consumer.failures import inbox_error, reason_of
@@ -58,7 +59,7 @@ async def can_read_inbox(options: ConsumerOptions) -> bool:
     if not isinstance(options.store, CallGroups):
         return False
     try:
-        await options.store.count_marked(options.name, ["postroom-probe"])
+        await options.store.count_marked(options.name, [probe_id()])
     except StoreUnavailable:
         raise
     except StoreError:

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from secrets import token_hex
 from typing import TypeVar, cast
 
 from postroom._internal.call_groups import CallGroups
+from postroom._internal.reserved_rows import probe_id
 from postroom.connections.commit_errors import SUPPRESSED
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.checks import (
@@ -173,8 +173,3 @@ class CommitCheck:
     def _start(self, row_id: str, number: int = 0) -> Statement:
         """Return a statement that writes the row, and affects nothing if it is written already."""
         return self._store.start(self._consumer, row_id, number, most=1)
-
-
-def probe_id() -> str:
-    """Return a new id, so that no probe waits for the row lock of another."""
-    return f"postroom-probe-{token_hex(10)}"

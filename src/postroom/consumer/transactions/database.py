@@ -10,6 +10,7 @@ from typing import TypeVar, cast
 
 from postroom._internal.failover import OtherServerError
 from postroom._internal.observers import Observers
+from postroom._internal.reserved_rows import probe_id
 from postroom.connections import outage
 from postroom.connections.logins import explain_timeout
 from postroom.connections.outages import (
@@ -27,7 +28,6 @@ from postroom.consumer.transactions.commit_check import (
     OTHER_DATABASE,
     CommitCheck,
     HandledMessages,
-    probe_id,
 )
 from postroom.consumer.transactions.executor import (
     HandlerTransaction,

@@ -15,11 +15,11 @@ from typing import Literal, cast
 from postroom._internal.arguments import check_arguments
 from postroom._internal.erasing import ERASED, BrokerCopy, Erasable, ErasableBroker, KeyRow, Subject
 from postroom._internal.external import VERIFIED_ONLY, Replicating
+from postroom._internal.reserved_rows import PruneRecord, notes_id
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
 from postroom.message import State
-from postroom.observe.failures import notes_id
 from postroom.operations.archive.files import folder_of, read_file
 from postroom.operations.archive.listing import list_folders, require_folder
 from postroom.operations.changes.execute import announce, audit_broker_change
@@ -285,7 +285,7 @@ class _Run:
             ids.update(*(self.subject.ids_in(record) for _, record in page))
             number = page[-1][0]
             prunes = (record.detail for _, record in page if record.action == "prune")
-            if not self.archived and any(", archived" in detail for detail in prunes):
+            if not self.archived and any(PruneRecord.of(detail).archived for detail in prunes):
                 self._warn(
                     "archive_not_searched", "a prune wrote an archive, which may have the key"
                 )

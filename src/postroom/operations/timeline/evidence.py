@@ -6,6 +6,7 @@ from datetime import datetime
 from functools import partial
 
 from postroom._internal.browsing import Participants, RangeSearchable
+from postroom._internal.reserved_rows import notes_id
 from postroom.app import Postroom
 from postroom.broker import DeadLetter, DeadLetterLookup, Introduced, Keeper, QueueStatus
 from postroom.chain import CAUSATION, header_of
@@ -13,7 +14,6 @@ from postroom.consumer import Consumer
 from postroom.errors import printable
 from postroom.lane import Pause
 from postroom.message import Entry, Message, State, made_at
-from postroom.observe.failures import notes_id
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import (
     by_consumer,

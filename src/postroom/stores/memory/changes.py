@@ -5,11 +5,11 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from postroom._internal.clock import Clock, from_micros, to_micros
+from postroom._internal.reserved_rows import retention_key
 from postroom.errors import InvalidMessage
 from postroom.lane import Lane, lane_of
 from postroom.message import Entry, Message, State
 from postroom.store import Addressed, Kept, inbox_route
-from postroom.stores.actions import NO_CONSUMER
 from postroom.stores.memory.tables import Mark, Starts, Tables, Version, applied
 
 
@@ -133,7 +133,7 @@ class Changes:
     def retain(self, consumer: str, micros: int) -> int:
         """Record the consumer's inbox retention."""
         record = Version(number=micros, gapless=True, at=self.clock.now())
-        self.versions[NO_CONSUMER, consumer] = record
+        self.versions[retention_key(consumer)] = record
         return 1
 
     def owned(self, lane: Lane) -> int:

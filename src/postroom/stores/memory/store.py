@@ -10,6 +10,7 @@ from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
 from postroom._internal.erasing import KeyRow, Subject, Trace
 from postroom._internal.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
 from postroom._internal.reconciling import SentRow
+from postroom._internal.reserved_rows import bucket_key, retention_key
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
@@ -29,7 +30,6 @@ from postroom.store import (
     inbox_route,
 )
 from postroom.stores.actions import (
-    NO_CONSUMER,
     RELEASE,
     Cutoffs,
     audit_detail,
@@ -55,7 +55,7 @@ from postroom.stores.memory.tables import (
 )
 from postroom.stores.memory.transaction import MemoryTransaction
 from postroom.stores.rows import reprocessed
-from postroom.stores.token_bucket import bucket_key, reserve
+from postroom.stores.token_bucket import reserve
 
 _FEATURES = StoreFeatures(wakes=True, durable=False, many_processes=False)
 
@@ -444,14 +444,14 @@ class MemoryStore(MemoryWriter):
     async def retention_of(self, consumer: str) -> timedelta | None:
         """Return the consumer's recorded inbox retention."""
         with self._mutex:
-            record = self._tables.versions.get((NO_CONSUMER, consumer))
+            record = self._tables.versions.get(retention_key(consumer))
         return None if record is None else timedelta(microseconds=record.number)
 
     async def take_tokens(
         self, consumer: str, *, interval: timedelta, burst: int, wanted: int
     ) -> tuple[int, timedelta]:
         """Reserve tokens of the consumer's rate limit; return their number and the first delay."""
-        key, step = (NO_CONSUMER, bucket_key(consumer)), span_micros(interval)
+        key, step = bucket_key(consumer), span_micros(interval)
         with self._mutex:
             now, bucket = self._clock.now(), self._tables.versions.get(key)
             last = 0 if bucket is None else bucket.number
@@ -488,7 +488,7 @@ class MemoryStore(MemoryWriter):
                 self._tables.forget_before(cutoffs.of_consumer)
                 self._tables.prune_failures(sent_before)
                 if sent or marks or len(self._tables.versions) < versions:
-                    self._audit("prune", actor, cutoffs.detail, len(sent) + len(marks))
+                    self._audit("prune", actor, cutoffs.record.detail, len(sent) + len(marks))
         return len(sent), len(marks)
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:

@@ -202,12 +202,12 @@ select count(*) from information_schema.tables where table_schema = database() a
 {table-named} = 'alembic_version';
 
 -- name: lock-leases
-insert into postroom_relay (name, seen_at, lease, routes) values ('', 0, 0, '{}')
+insert into postroom_relay (name, seen_at, lease, routes) values ({lease-lock-name}, 0, 0, '{}')
 on duplicate key update lease = lease;
 
 -- name: relays
 select name, seen_at, lease, suspected_at, routes, {now} from postroom_relay
-where name <> '' order by name;
+where {is-relay} order by name;
 
 -- name: renew
 insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
@@ -405,15 +405,15 @@ where consumer = :consumer and message_key in :message_keys;
 delete from postroom_outbox where seq = :seq and state = 'dead';
 
 -- name: new-seqs
--- Rolled back at once. No UTF-8 text starts with 0xFF, so no message has such an id.
+-- Rolled back at once.
 insert into postroom_outbox (id, route, lane, type, topic, payload) values;
 
 -- name: new-seqs-row
-(concat(0xFF, connection_id()), :number, 0, '', '', '');
+({temporary-id}, :number, 0, '', '', '');
 
 -- name: new-seqs-taken
 select seq from postroom_outbox force index (primary)
-where id = concat(0xFF, connection_id()) order by seq;
+where id = {temporary-id} order by seq;
 
 -- name: lock-rows
 select entry.state from {chosen} for update;

@@ -1,6 +1,7 @@
 """Delete the rows that were archived, and add rows from an archive."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from postroom.message import Entry
 from postroom.store import Addressed, Query
@@ -16,7 +17,8 @@ async def delete_sent(tx: Transaction, seqs: Sequence[int], cutoffs: Cutoffs) ->
     """Delete those of the rows that are still old and sent."""
     before, horizon = micros(cutoffs.sent_before), cutoffs.horizon
     if count := await tx.change("prune-rows", seqs=list(seqs), before=before, horizon=horizon):
-        await admin.record(tx, "prune", cutoffs.actor, f"{cutoffs.detail}, archived", count)
+        detail = replace(cutoffs.record, archived=True).detail
+        await admin.record(tx, "prune", cutoffs.actor, detail, count)
     return count
 
 

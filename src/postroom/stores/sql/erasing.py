@@ -6,8 +6,9 @@ from typing import Any, NamedTuple
 
 from postroom._internal.erasing import ERASED, KeyRow, Subject, Trace
 from postroom._internal.external import is_external
+from postroom._internal.reserved_rows import is_consumer
 from postroom.store import Query, consumer_of
-from postroom.stores.actions import ERASE, NO_CONSUMER, audit_detail
+from postroom.stores.actions import ERASE, audit_detail
 from postroom.stores.rows import digest, record_of, text_of
 from postroom.stores.sql import admin, search
 from postroom.stores.sql.dialect import Dialect, Transaction
@@ -62,7 +63,7 @@ async def find_edits(tx: Transaction, subject: Subject, *, only_by_id: bool) -> 
         return edits
     version = {"key_hash": digest(subject.key), "key": ERASED}
     for (consumer,) in await tx.rows("readable-versions", **version):
-        if consumer != NO_CONSUMER:
+        if is_consumer(consumer):
             edits.append(Edit("records", "erase-version-key", {"consumer": consumer, **version}))
     async for seq, key, error in _paged(tx, "errors-like", pattern=_pattern(subject.key)):
         if key != subject.key and (redacted := subject.redact(error)) != error:

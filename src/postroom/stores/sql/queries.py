@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 from importlib.resources import files
 
+from postroom._internal.reserved_rows import SQL_FRAGMENTS
+
 _DEFAULT = "postroom_"
 _PREFIX = re.compile(r"[a-z_][a-z0-9_]*")
 _NAME = re.compile(r"^-- name: (\S+)$", re.MULTILINE)
@@ -65,9 +67,10 @@ def load_queries(package: str, prefix: str, *, comments: bool = True) -> Mapping
     queries = _read("postroom.stores.sql", prefix) | _read(package, prefix)
     if not comments:
         queries = {name: _COMMENT.sub("", sql) for name, sql in queries.items()}
+    fragments = SQL_FRAGMENTS | queries
 
     def expand(match: re.Match[str]) -> str:
-        return _FRAGMENT.sub(expand, queries[match[1]]) if match[1] in queries else match[0]
+        return _FRAGMENT.sub(expand, fragments[match[1]]) if match[1] in fragments else match[0]
 
     return {name: _FRAGMENT.sub(expand, sql) for name, sql in queries.items()}
 

@@ -6,16 +6,18 @@ from datetime import datetime, timedelta
 from typing import NamedTuple
 
 from postroom._internal.clock import nearest_moment
-from postroom.stores.actions import NO_CONSUMER, Cutoffs
+from postroom._internal.reserved_rows import is_consumer, retention_key
+from postroom.stores.actions import Cutoffs
 from postroom.stores.rows import micros, seen_key
 from postroom.stores.sql.admin import record
 from postroom.stores.sql.dialect import Dialect, Transaction
 
+_ALL_CONSUMERS = ""
 _START = -(2**63)
 
 
 class _Deletion(NamedTuple):
-    """The old start counts or key versions of one consumer, or of all for `NO_CONSUMER`."""
+    """The old start counts or key versions of one consumer, or of all for `_ALL_CONSUMERS`."""
 
     query: str
     consumer: str
@@ -45,14 +47,14 @@ class Progress:
 
 async def recorded(tx: Transaction, consumer: str) -> timedelta | None:
     """Return the consumer's recorded inbox retention."""
-    length = await tx.value("retention", **seen_key(NO_CONSUMER, consumer))
+    length = await tx.value("retention", **seen_key(*retention_key(consumer)))
     return None if length is None else timedelta(microseconds=length)
 
 
 async def consumers_with_state(tx: Transaction, before: datetime) -> set[str]:
     """Return the consumers that have key versions or start counts from before then."""
     rows = await tx.rows("consumers-with-state", before=micros(before))
-    return {consumer for (consumer,) in rows} - {NO_CONSUMER}
+    return {consumer for (consumer,) in rows if is_consumer(consumer)}
 
 
 async def last_version_change(tx: Transaction, consumer: str, before: datetime) -> datetime | None:
@@ -95,7 +97,7 @@ async def step(
         progress.inboxes = await _inboxes(tx, cutoffs)
         progress.deletions = [
             _Deletion(query, consumer, before)
-            for consumer, before in cutoffs.inboxes([NO_CONSUMER])
+            for consumer, before in cutoffs.inboxes([_ALL_CONSUMERS])
             for query in ("prune-starts", "prune-versions")
         ]
     while progress.inboxes and (room := limit - sent - inbox):
@@ -115,7 +117,8 @@ async def step(
     failures = await delete_failures(tx, cutoffs.sent_before, limit)
     # Versions are not counted, but they stop duplicates too, so the guards need their cutoff.
     if sent + inbox + versions and progress.record is None:
-        progress.record = await record(tx, "prune", cutoffs.actor, cutoffs.detail, sent + inbox)
+        detail = cutoffs.record.detail
+        progress.record = await record(tx, "prune", cutoffs.actor, detail, sent + inbox)
     elif sent + inbox:
         await tx.change("record-more", number=progress.record, count=sent + inbox)
     progress.sent += sent
@@ -142,7 +145,7 @@ async def _delete(
             deletion.query,
             after=deletion.after,
             consumer=deletion.consumer,
-            all_consumers=int(deletion.consumer == NO_CONSUMER),
+            all_consumers=int(deletion.consumer == _ALL_CONSUMERS),
             before=micros(deletion.before),
             limit=limit,
         )

@@ -5,11 +5,11 @@ from datetime import datetime, timedelta
 from typing import cast
 
 from postroom._internal.clock import span_micros, to_micros
+from postroom._internal.reserved_rows import retention_key
 from postroom.lane import Lane
 from postroom.outcome import Dead, Retry
 from postroom.statement import Scalar, Statement
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route
-from postroom.stores.actions import NO_CONSUMER
 from postroom.stores.rows import message_mark, new_row, seen_key, storable
 
 Values = Mapping[str, Scalar]
@@ -78,7 +78,7 @@ class SqlWriter:
 
     def retain(self, consumer: str, retention: timedelta) -> Statement:
         """Return the statement that records the consumer's inbox retention."""
-        row = {**seen_key(NO_CONSUMER, consumer), "version": span_micros(retention)}
+        row = {**seen_key(*retention_key(consumer)), "version": span_micros(retention)}
         return self._statement("retain", [row])
 
     def owned(self, lane: Lane) -> Statement:

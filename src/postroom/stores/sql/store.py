@@ -11,6 +11,7 @@ from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.erasing import KeyRow, Subject, Trace
 from postroom._internal.reconciling import SentRow
+from postroom._internal.reserved_rows import bucket_key
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
@@ -28,7 +29,6 @@ from postroom.store import (
     inbox_route,
 )
 from postroom.stores.actions import (
-    NO_CONSUMER,
     RELEASE,
     Action,
     Cutoffs,
@@ -57,7 +57,7 @@ from postroom.stores.sql import (
 from postroom.stores.sql.dialect import Dialect, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
-from postroom.stores.token_bucket import bucket_key, reserve
+from postroom.stores.token_bucket import reserve
 
 T = TypeVar("T")
 
@@ -191,7 +191,7 @@ class SqlStore(SqlWriter):
         self, consumer: str, *, interval: timedelta, burst: int, wanted: int
     ) -> tuple[int, timedelta]:
         """Reserve tokens of the consumer's rate limit; return their number and the first delay."""
-        row = seen_key(NO_CONSUMER, bucket_key(consumer))
+        row = seen_key(*bucket_key(consumer))
 
         async def take(tx: Transaction) -> tuple[int, timedelta]:
             await tx.change("lock-bucket", **row)

@@ -9,6 +9,7 @@ import pytest
 from postroom._internal.archiving import Archivable
 from postroom._internal.positions import Positioned
 from postroom._internal.pruning import VersionAges
+from postroom._internal.reserved_rows import prune_sentence
 from postroom.desk import Desk
 from postroom.message import State
 from postroom.store import Query, Retaining, inbox_route
@@ -54,7 +55,7 @@ class PruningTests(StoreHooks):
         (record,) = await stage.store.audit(limit=9)
         assert (record.actor, record.action, record.count) == ("ada", "prune", 32)
         moment = later.isoformat()
-        assert record.detail == f"sent before {moment}, inbox before {moment}"
+        assert prune_sentence(record.detail) == f"sent before {moment}, inbox before {moment}"
 
     async def test_a_consumer_may_have_a_window_of_its_own(self, stage: Stage) -> None:
         for consumer in ("billing", "billing ", "shipping"):
