@@ -12,7 +12,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from postroom import Consumer, Message, Postroom, Settings
-from postroom._internal.erasing import Subject
+from postroom.abilities.erasing import Subject
 from postroom.connections import run, sqlite3_transactions
 from postroom.drivers import open_store
 from postroom.errors import DeliveryLost, InvalidOperation, StoreError, StoreUnavailable

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Protocol, runtime_checkable
 
-from postroom._internal.reconciling import SentRow
+from postroom.abilities.reconciling import SentRow
 from postroom.store import Query
 
 POSITIONS_KEPT = "positions_kept"

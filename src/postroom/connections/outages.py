@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from postroom._internal.credentials import DATABASE_REFUSED
-from postroom._internal.failover import OtherServerError
+from postroom.abilities.failover import OtherServerError
 from postroom.connections import mssql_errors, mysql_errors
 from postroom.connections.logins import explain_timeout, is_rejected_login
 from postroom.connections.paramstyle import STYLES, translate

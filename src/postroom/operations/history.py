@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 from postroom._internal.clock import to_micros
 from postroom._internal.positions import POSITIONS_KEPT
-from postroom._internal.reconciling import Reconcilable, SentRow
 from postroom._internal.reserved_rows import PruneRecord
+from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Database, Sources

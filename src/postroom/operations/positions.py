@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from postroom._internal.clock import to_micros
 from postroom._internal.positions import Positioned
-from postroom._internal.reconciling import Reconcilable, SentRow
+from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.message import State
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice

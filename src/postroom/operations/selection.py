@@ -8,7 +8,7 @@ from uuid import UUID
 
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.clock import to_micros
-from postroom._internal.reconciling import SentRow
+from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry, State
 from postroom.store import (

@@ -5,14 +5,14 @@ from contextlib import suppress
 from datetime import timedelta
 from inspect import getattr_static
 
-from postroom._internal.failover import (
+from postroom._internal.observers import Observers
+from postroom._internal.reserved_rows import RELAYS
+from postroom.abilities.failover import (
     REPAIR,
     FollowsFailovers,
     OtherServerError,
     describe_change,
 )
-from postroom._internal.observers import Observers
-from postroom._internal.reserved_rows import RELAYS
 from postroom.errors import StoreError
 from postroom.events import Warned
 

@@ -12,7 +12,7 @@ from uuid import uuid4
 import asyncpg
 import pytest
 
-from postroom._internal.erasing import Subject
+from postroom.abilities.erasing import Subject
 from postroom.desk import Desk
 from postroom.errors import StoreError
 from postroom.lane import Lane

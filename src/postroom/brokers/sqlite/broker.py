@@ -14,7 +14,7 @@ from typing import TypeVar
 from uuid import uuid4
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
-from postroom._internal.erasing import BrokerCopy, Subject
+from postroom.abilities.erasing import BrokerCopy, Subject
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
 from postroom.brokers.client import check_positive, retrieve_exception
 from postroom.brokers.results import attempt_in_order

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from sqlite3 import Connection
 
-from postroom._internal.erasing import BrokerCopy, Subject
+from postroom.abilities.erasing import BrokerCopy, Subject
 from postroom.brokers.sqlite.deliveries import withdraw
 from postroom.brokers.sqlite.mapping import COLUMNS, from_row
 from postroom.chain import OUTBOX

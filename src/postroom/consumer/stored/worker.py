@@ -7,8 +7,8 @@ for a handler. The parts exchange their rows through the `ReadAhead`.
 import asyncio
 from collections.abc import Sequence
 
-from postroom._internal.failover import CommitsLostError, OtherServerError
 from postroom._internal.observers import Observers
+from postroom.abilities.failover import CommitsLostError, OtherServerError
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import reason_of
 from postroom.consumer.stored.attempts import StoredAttempts

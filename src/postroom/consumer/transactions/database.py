@@ -8,9 +8,9 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import UTC, datetime
 from typing import TypeVar, cast
 
-from postroom._internal.failover import OtherServerError
 from postroom._internal.observers import Observers
 from postroom._internal.reserved_rows import probe_id
+from postroom.abilities.failover import OtherServerError
 from postroom.connections import outage
 from postroom.connections.logins import explain_timeout
 from postroom.connections.outages import (

@@ -9,14 +9,14 @@ import math
 import time
 from collections.abc import Callable
 
-from postroom._internal.failover import (
+from postroom._internal.observers import Observers
+from postroom.abilities.failover import (
     PAUSE_ACTOR,
     PAUSE_REASON,
     CommitsLostError,
     HandledOn,
     OtherServerError,
 )
-from postroom._internal.observers import Observers
 from postroom.connections.interrupts import connection_ids
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.options import ConsumerOptions

@@ -6,8 +6,8 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
-from postroom._internal.archiving import Archivable
 from postroom._internal.clock import to_micros
+from postroom.abilities.archiving import Archivable
 from postroom.errors import InvalidOperation
 from postroom.message import Entry
 from postroom.operations.archive.files import encode_line, folder_of, write_file

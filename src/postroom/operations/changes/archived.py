@@ -9,7 +9,7 @@ from itertools import islice
 from pathlib import Path
 
 from postroom._internal.clock import to_micros
-from postroom._internal.reconciling import SentRow
+from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry
 from postroom.operations.archive.files import decode_line, encode_line, folder_of, read_file

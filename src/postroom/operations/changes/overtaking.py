@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import aclosing
 from functools import cache
 
-from postroom._internal.reconciling import UNSENT
+from postroom.abilities.reconciling import UNSENT
 from postroom.operations.groups import by_consumer, has_handler
 from postroom.operations.notices import Notice
 from postroom.operations.positions import OriginalOrder, Ranked

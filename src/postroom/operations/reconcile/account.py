@@ -8,7 +8,7 @@ from typing import cast
 
 from postroom import ids
 from postroom._internal.clock import to_micros
-from postroom._internal.reconciling import Reconcilable, SentRow
+from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.broker import Broker, Keeper
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from postroom._internal.clock import nearest_moment
-from postroom._internal.reconciling import SentRow
+from postroom.abilities.reconciling import SentRow
 from postroom.operations.notices import Notice
 from postroom.operations.positions import Ranked
 

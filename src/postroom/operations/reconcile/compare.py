@@ -4,8 +4,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from postroom._internal.reconciling import Reconcilable, SentRow
 from postroom._internal.tasks import task_group
+from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound, InvalidOperation
 from postroom.operations.history import AuditHistory

@@ -10,7 +10,7 @@ from typing import cast
 
 from postroom._internal.clock import to_micros
 from postroom._internal.cloudevents import event_of
-from postroom._internal.reconciling import Reconcilable
+from postroom.abilities.reconciling import Reconcilable
 from postroom.chain import OUTBOX
 from postroom.consumer import Consumer
 from postroom.message import Entry, Message

@@ -3,7 +3,7 @@
 import math
 from datetime import timedelta
 
-from postroom._internal.failover import REPAIR, FollowsFailovers, describe_change
+from postroom.abilities.failover import REPAIR, FollowsFailovers, describe_change
 from postroom.operations.notices import Notice
 from postroom.store import Store
 

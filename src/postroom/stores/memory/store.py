@@ -7,10 +7,10 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
-from postroom._internal.erasing import KeyRow, Subject, Trace
-from postroom._internal.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
-from postroom._internal.reconciling import SentRow
 from postroom._internal.reserved_rows import bucket_key, retention_key
+from postroom.abilities.erasing import KeyRow, Subject, Trace
+from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
+from postroom.abilities.reconciling import SentRow
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled

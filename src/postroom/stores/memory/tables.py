@@ -6,7 +6,7 @@ from datetime import datetime
 from itertools import islice
 from typing import assert_never
 
-from postroom._internal.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
+from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Outcome, Retry, Sent

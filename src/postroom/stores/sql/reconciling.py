@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from datetime import datetime
 
-from postroom._internal.reconciling import UNSENT, SentRow
+from postroom.abilities.reconciling import UNSENT, SentRow
 from postroom.store import AuditRecord, Query
 from postroom.stores.rows import digest, micros, record_of, text_of
 from postroom.stores.sql.admin import filtered

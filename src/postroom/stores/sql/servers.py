@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from postroom._internal.clock import nearest_moment
-from postroom._internal.failover import (
+from postroom.abilities.failover import (
     PAUSE_ACTOR,
     PAUSE_REASON,
     CommitsLostError,

@@ -9,9 +9,9 @@ from typing import TypeVar
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
-from postroom._internal.erasing import KeyRow, Subject, Trace
-from postroom._internal.reconciling import SentRow
 from postroom._internal.reserved_rows import bucket_key
+from postroom.abilities.erasing import KeyRow, Subject, Trace
+from postroom.abilities.reconciling import SentRow
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from postroom._internal.reconciling import Reconcilable, SentRow
+from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.message import State
 from postroom.outcome import Dead, Retry
 from postroom.store import HandlerChecks, Kept, Query, TokenBuckets, inbox_route

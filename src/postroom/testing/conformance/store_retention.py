@@ -6,10 +6,10 @@ from datetime import datetime
 
 import pytest
 
-from postroom._internal.archiving import Archivable
 from postroom._internal.positions import Positioned
 from postroom._internal.pruning import VersionAges
 from postroom._internal.reserved_rows import prune_sentence
+from postroom.abilities.archiving import Archivable
 from postroom.desk import Desk
 from postroom.message import State
 from postroom.store import Query, Retaining, inbox_route

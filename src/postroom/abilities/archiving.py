@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Protocol, runtime_checkable
 
 from postroom._internal.browsing import Browsable
-from postroom._internal.reconciling import Reconcilable
+from postroom.abilities.reconciling import Reconcilable
 from postroom.message import Entry
 
 
