@@ -18,7 +18,7 @@ MODULES = """
     brokers.servicebus brokers.sqs stores.mssql stores.mysql diagnostics outboxes web
     integrations.alembic integrations.asgi integrations.django integrations.django.admin
     integrations.django.operations integrations.django.testing
-    integrations.celery integrations.flask webhooks
+    abilities integrations.celery integrations.flask webhooks
     testing.clock testing.delivering testing.fixtures testing.recording testing.scripted
 """
 # Public too: what the docs import or generate a reference for, and these names, which the docs or

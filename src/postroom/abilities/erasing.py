@@ -1,4 +1,4 @@
-"""Internal additions to the store and broker contracts: remove what they hold about one key."""
+"""What `erase` asks of stores and the embedded broker: remove what they hold about one key."""
 
 import json
 import re
@@ -143,7 +143,11 @@ class Erasable(Protocol):
     async def erase_traces(
         self, subject: Subject, *, only_by_id: bool, actor: str, dry_run: bool
     ) -> Counter[Trace]:
-        """Erase and count everything else; mentions are counted even if they are kept."""
+        """Erase and count everything else; mentions are counted even if they are kept.
+
+        That is failures, readable ids and keys, other keys' errors, and audit records. With
+        `only_by_id`, it is only what is stored under the subject's `ids` and `failure_ids`.
+        """
         ...
 
 

@@ -31,7 +31,11 @@ class CommitsLostError(StoreUnavailable):
 
 @dataclass(frozen=True, slots=True)
 class HandledOn(Sent):
-    """The outcome of a stored message; `settle` raises one of the errors unless it still holds."""
+    """The outcome of a stored message, which `settle` checks in its transaction.
+
+    It raises OtherServerError if `server` is given and is another one, and CommitsLostError if the
+    message should have an inbox row and has none.
+    """
 
     server: str | None
     has_inbox_row: bool
@@ -68,7 +72,8 @@ class FollowsFailovers(Protocol):
         """Record that the consumer now works with this server; return the one before, if any.
 
         `previous` is what the caller remembers. With `pause`, the first process to record a change
-        also pauses the consumer. Raises OtherServerError unless the store is on that server.
+        also pauses the consumer, with `PAUSE_ACTOR` and `PAUSE_REASON`. All relays share the empty
+        name. Raises OtherServerError unless the store is on that server.
         """
         ...
 

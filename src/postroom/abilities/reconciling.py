@@ -1,4 +1,4 @@
-"""An internal addition to the store contract: compare an outbox with an inbox, page by page."""
+"""What `reconcile` asks of a store: compare an outbox with an inbox, page by page."""
 
 from collections.abc import Sequence
 from datetime import datetime
@@ -62,5 +62,8 @@ class Reconcilable(Protocol):
         ...
 
     async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
-        """Store the messages as `keep` does, in one audited transaction; return how many."""
+        """Store the messages as `keep` does, in one audited transaction; return how many.
+
+        A sent row of the consumer without an inbox row is replaced: its commit was lost.
+        """
         ...
