@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
+from postroom._internal.tasks import to_its_end
 from postroom.broker import Broker
 from postroom.store import Store
 
@@ -44,12 +45,7 @@ class LoopThread:
 
 async def run_shielded(work: Callable[[], None]) -> None:
     """Run `work` in a thread, and defer cancellation until it has finished."""
-    task = asyncio.ensure_future(asyncio.to_thread(work))
-    try:
-        await asyncio.shield(task)
-    except asyncio.CancelledError:
-        await asyncio.wait((task,))
-        raise
+    await to_its_end(asyncio.to_thread(work))
 
 
 @asynccontextmanager

@@ -20,7 +20,7 @@ from postroom.lab.harness import MAX_WAIT, Harness
 from postroom.lab.processes import Process
 from postroom.lab.roles.services import hold_file, ledger_of
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.failover import second_server
+from postroom.lab.scenarios.extra_servers import extra_server
 from postroom.lab.scenarios.helpers import RECOVERY_TIMEOUT
 from postroom.lab.scenarios.reconcile import shop_operations
 from postroom.lab.servers import postgresql, process
@@ -247,14 +247,14 @@ class _Failovers:
 def _server_pair(harness: Harness) -> PostgresqlPair | MysqlPair:
     first = database_outages.server(harness)
     if isinstance(first, MysqlServer):
-        replica = second_server(
-            harness, process.PID_FILE, lambda home: MysqlServer(first.program, home=home)
+        replica = extra_server(
+            harness, lambda home: MysqlServer(first.program, home=home), process.PID_FILE
         )
         return MysqlPair(harness, first, replica)
-    standby = second_server(
+    standby = extra_server(
         harness,
-        postgresql.PID_FILE,
         lambda home: postgresql.PostgresqlServer(first.binaries, home=home),
+        postgresql.PID_FILE,
     )
     return PostgresqlPair(harness, first, standby)
 

@@ -1,14 +1,13 @@
 """Scenarios in which a standby replaces the primary, which becomes a standby itself."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from pathlib import Path
-from typing import TypeVar
 
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.faults import database_outages, mysql_outages
 from postroom.lab.harness import Harness
 from postroom.lab.scenario import Scenario
+from postroom.lab.scenarios.extra_servers import extra_server
 from postroom.lab.scenarios.helpers import (
     DATABASE_OUTAGE,
     RECOVERY_TIMEOUT,
@@ -18,16 +17,14 @@ from postroom.lab.scenarios.helpers import (
 )
 from postroom.lab.servers import process
 from postroom.lab.servers.mysql import MysqlServer
-from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer, new_home
-
-_S = TypeVar("_S", PostgresqlServer, MysqlServer)
+from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer
 
 
 async def failover(harness: Harness) -> None:
     """Fail over between two servers and back; the clients' URL lists both hosts."""
     first = database_outages.server_of(harness, PostgresqlServer)
-    second = second_server(
-        harness, PID_FILE, lambda home: PostgresqlServer(first.binaries, home=home)
+    second = extra_server(
+        harness, lambda home: PostgresqlServer(first.binaries, home=home), PID_FILE
     )
     hosts = f"127.0.0.1:{first.port},127.0.0.1:{second.port}"
     harness.switch_database(
@@ -54,8 +51,8 @@ async def failover(harness: Harness) -> None:
 async def switchover(harness: Harness) -> None:
     """Switch between two servers and back; the old primary keeps its connections, read-only."""
     first = database_outages.server_of(harness, MysqlServer)
-    second = second_server(
-        harness, process.PID_FILE, lambda home: MysqlServer(first.program, home=home)
+    second = extra_server(
+        harness, lambda home: MysqlServer(first.program, home=home), process.PID_FILE
     )
     await run_shielded(partial(mysql_outages.replicate, first, second))
     harness.switch_database(_both_hosts(first, second))
@@ -81,16 +78,6 @@ async def switchover(harness: Harness) -> None:
 def _both_hosts(first: MysqlServer, second: MysqlServer) -> str:
     port = f":{first.port}"
     return first.application_url.replace(port, f"{port},127.0.0.1:{second.port}")
-
-
-def second_server(harness: Harness, pid_file: str, create: Callable[[Path], _S]) -> _S:
-    """Return a second server, not started; it is removed after verification."""
-    home = new_home("standby")
-    harness.deployment.manifest.add_server(home, pid_file)
-    second = create(home)
-    harness.on_close(second.remove)
-    harness.on_close(lambda: harness.deployment.manifest.drop_server(home))
-    return second
 
 
 SCENARIOS: Sequence[Scenario] = (

@@ -1,4 +1,4 @@
-"""A base class for single-process servers that keep their files in one folder."""
+"""A base class for servers that keep their files in one folder."""
 
 import os
 import shutil
@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from postroom.lab.servers.postgresql import new_home
 
@@ -21,7 +22,7 @@ _STOPPED_STATES = {"T", "Z", "X"}
 
 
 class ServerProcess:
-    """Stops, freezes and removes a single-process server."""
+    """Stops, freezes and removes a server."""
 
     def __init__(self, name: str, home: Path | None) -> None:
         """`home` is an empty folder; if None, one is created at the first start."""
@@ -69,7 +70,7 @@ class ServerProcess:
             self._home = new_home(self._name.lower())
         return self._home
 
-    def _spawn(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
+    def _spawn(self, command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
         """Start a process whose output is kept in the folder."""
         with (self._folder() / _OUTPUT).open("ab") as output:
             return subprocess.Popen(
@@ -79,6 +80,7 @@ class ServerProcess:
                 stderr=output,
                 cwd="/",
                 start_new_session=True,
+                **options,
             )
 
     def _serve(self, command: Sequence[str]) -> None:

@@ -15,8 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from postroom.lab.servers.postgresql import ServerMissing, free_port, new_home, own, unprivileged
-from postroom.lab.servers.process import send
+from postroom.lab.servers.postgresql import ServerMissing, free_port, own, unprivileged
+from postroom.lab.servers.process import ServerProcess
 
 PID_FILES = ("pid", "mapper.pid")
 """The PID files of the server and its port mapper, relative to the server's folder."""
@@ -38,7 +38,7 @@ With the default, a retry can be three minutes late after a crash.
 """
 
 
-class RabbitmqServer:
+class RabbitmqServer(ServerProcess):
     """One server in a folder of its own, with the management plugin.
 
     The user is `guest`, from loopback only. It brings its own port mapper (epmd), so that no
@@ -58,16 +58,15 @@ class RabbitmqServer:
         `certificates` holds ca.pem, server.pem and server.key for a TLS port, on which a client can
         log in with a certificate instead of a password.
         """
+        super().__init__("RabbitMQ", home)
         self._program = program
         self._settings = {**_SETTINGS, **(settings or {})}
         self._certificates = certificates
-        self._home = home
         self.mapper_port, self._node_port = free_port(), free_port()
         self.name = f"postroom-{os.getpid()}-{self._node_port}@localhost"
         self.cookie = secrets.token_hex(16)
         self._owns_mapper = True
         self._mapper: subprocess.Popen[bytes] | None = None
-        self._process: subprocess.Popen[bytes] | None = None
         self.port, self.tls_port, self.api_port = free_port(), free_port(), free_port()
 
     @property
@@ -92,15 +91,14 @@ class RabbitmqServer:
 
     def begin(self) -> None:
         """Start the server without waiting for it; see `wait`."""
-        if self._home is None:
-            self._home = new_home("rabbitmq")
-        own(self._home)
-        self._write_files(self._home)
+        home = self._folder()
+        own(home)
+        self._write_files(home)
         if self._mapper is None and self._owns_mapper:
             self._mapper = self._run(
                 ["epmd", "-address", "127.0.0.1", "-port", str(self.mapper_port)]
             )
-            (self._home / PID_FILES[1]).write_text(str(self._mapper.pid))
+            (home / PID_FILES[1]).write_text(str(self._mapper.pid))
         self._process = self._run([str(self._program)])
 
     def wait(self) -> None:
@@ -142,10 +140,6 @@ class RabbitmqServer:
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()
 
-    def kill(self) -> None:
-        """Kill all of the server's processes with SIGKILL."""
-        self.stop(how=signal.SIGKILL)
-
     def flush(self) -> None:
         """Persist the declared topology now; the server does so itself only after some seconds.
 
@@ -162,12 +156,6 @@ class RabbitmqServer:
         """Clear the memory alarm."""
         self.control("set_vm_memory_high_watermark", _SETTINGS["vm_memory_high_watermark.relative"])
 
-    def signal(self, number: signal.Signals) -> None:
-        """Send a signal to every process of the server: SIGSTOP freezes it."""
-        if self._process is None:
-            raise LookupError("the server is not running")
-        send(self._process.pid, number)
-
     def remove(self) -> None:
         """Stop the server and its port mapper, and delete its files."""
         self.stop(how=signal.SIGKILL)
@@ -175,9 +163,7 @@ class RabbitmqServer:
         if mapper is not None:
             mapper.terminate()
             mapper.wait()
-        if self._home is not None:
-            shutil.rmtree(self._home, ignore_errors=True)
-            self._home = None
+        super().remove()
 
     def api(self, method: str, path: str, body: object = None) -> object:
         """Send a request to the management API; see `ask`."""
@@ -231,19 +217,7 @@ class RabbitmqServer:
             own(cookie)
 
     def _run(self, command: list[str]) -> subprocess.Popen[bytes]:
-        if self._home is None:
-            raise LookupError("the server has no folder yet")
-        with (self._home / "output").open("ab") as output:
-            return subprocess.Popen(
-                command,
-                env=self._environment(),
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                cwd="/",
-                start_new_session=True,
-                **unprivileged(),
-            )
+        return self._spawn(command, env=self._environment(), **unprivileged())
 
     def _environment(self) -> dict[str, str]:
         home = str(self._home)

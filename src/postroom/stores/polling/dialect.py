@@ -1,16 +1,13 @@
 """Run the shared SQL procedures on a polling store."""
 
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple, TypeVar, cast
+from collections.abc import Sequence
+from typing import TypeVar, cast
 
 from postroom.message import State
-from postroom.store import consumer_of
-from postroom.stores.actions import set_back
 from postroom.stores.polling import transaction
 from postroom.stores.polling.pool import Pool
 from postroom.stores.polling.server import Mode
-from postroom.stores.rows import message_mark, seen_key
+from postroom.stores.sql import stored_rows
 from postroom.stores.sql.dialect import Match, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 
@@ -44,21 +41,11 @@ class PollingDialect:
 
     async def reset_versions(self, tx: Transaction, seqs: Sequence[int]) -> None:
         """Lower the key versions of the handled messages among these rows."""
-        replayed: dict[tuple[str, str], set[int]] = defaultdict(set)
-        for row in await _lock_stored(tx, seqs):
-            if row.state == State.SENT and row.key is not None and row.version is not None:
-                replayed[row.consumer, row.key].add(row.version)
-        for (consumer, key), versions in sorted(replayed.items()):
-            values = seen_key(consumer, key)
-            for last, gapless in await tx.rows("lock-version", **values):
-                if (version := set_back(last, versions, gapless=bool(gapless))) is not None:
-                    await tx.change("set-version", version=version, **values)
+        await stored_rows.reset_versions(tx, seqs)
 
     async def replay(self, tx: Transaction, matches: Sequence[Match]) -> int:
         """Make these rows ready, and delete their inbox rows and start counts."""
-        stored = await _lock_stored(tx, [one.seq for one in matches])
-        await tx.change_many("delete-start", [row.mark for row in stored])
-        await tx.change_many("delete-mark", [row.mark for row in stored if row.state == State.SENT])
+        await stored_rows.unmark(tx, [match.seq for match in matches])
         if sent := sorted(one.seq for one in matches if one.state == State.SENT):
             # A separate statement: MySQL may assign `state` before another assignment reads it.
             await tx.change("mark-replayed", seqs=sent)
@@ -78,7 +65,9 @@ class PollingDialect:
     ) -> int:
         """Delete these rows, and mark stored messages in their consumer's inbox."""
         seqs = [one.seq for one in matches]
-        await tx.change_many("mark-discarded", [row.mark for row in await _lock_stored(tx, seqs)])
+        await tx.change_many(
+            "mark-discarded", [row.mark for row in await stored_rows.lock(tx, seqs)]
+        )
         return await tx.change("delete", seqs=seqs)
 
     async def delete_old(
@@ -88,21 +77,3 @@ class PollingDialect:
         own = cast("transaction.Transaction", tx)
         count, found = await own.find_and_change(query, after=after, **values)
         return count, found[-1][0] if found else after
-
-
-class _Stored(NamedTuple):
-    consumer: str
-    id: str
-    state: str
-    key: str | None
-    version: int | None
-
-    @property
-    def mark(self) -> Mapping[str, object]:
-        return message_mark(self.consumer, self.id)
-
-
-async def _lock_stored(tx: Transaction, seqs: Sequence[int]) -> list[_Stored]:
-    """Lock and return the rows among these that a consumer has stored."""
-    rows = await tx.rows("lock-stored", seqs=list(seqs))
-    return [_Stored(consumer_of(route) or "", *rest) for route, *rest in rows]

@@ -1,16 +1,14 @@
 """Run the shared SQL procedures on the SQLite worker thread."""
 
 import json
-from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from postroom.connections.at_once import at_once
 from postroom.message import State
-from postroom.store import consumer_of
-from postroom.stores.actions import set_back
-from postroom.stores.rows import message_mark, seen_key, text_of
+from postroom.stores.rows import text_of
+from postroom.stores.sql import stored_rows
 from postroom.stores.sql.dialect import Match, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sqlite.file import File
@@ -118,21 +116,11 @@ class SqliteDialect:
 
     async def reset_versions(self, tx: Transaction, seqs: Sequence[int]) -> None:
         """Lower the key versions of the handled messages among these rows."""
-        replayed: dict[tuple[str, str], set[int]] = defaultdict(set)
-        for row in await _stored(tx, seqs):
-            if row.state == State.SENT and row.key is not None and isinstance(row.version, int):
-                replayed[row.consumer, row.key].add(row.version)
-        for (consumer, key), versions in replayed.items():
-            values = seen_key(consumer, key)
-            for last, gapless in await tx.rows("version-of", **values):
-                if (version := set_back(last, versions, gapless=bool(gapless))) is not None:
-                    await tx.change("set-version", version=version, **values)
+        await stored_rows.reset_versions(tx, seqs)
 
     async def replay(self, tx: Transaction, matches: Sequence[Match]) -> int:
         """Make these rows ready, and delete their inbox rows and start counts."""
-        stored = await _stored(tx, [one.seq for one in matches])
-        await tx.change_many("delete-start", [row.mark for row in stored])
-        await tx.change_many("delete-mark", [row.mark for row in stored if row.state == State.SENT])
+        await stored_rows.unmark(tx, [match.seq for match in matches])
         kept = {one.seq for one in matches if one.blocks or one.state == State.WAITING}
         await tx.change_many("replay-in-place", [{"seq": seq} for seq in kept])
         if moved := [one.seq for one in matches if one.seq not in kept]:
@@ -148,7 +136,7 @@ class SqliteDialect:
     ) -> int:
         """Delete these rows, and mark stored messages in their consumer's inbox."""
         seqs = [one.seq for one in matches]
-        await tx.change_many("mark", [row.mark for row in await _stored(tx, seqs)])
+        await tx.change_many("mark", [row.mark for row in await stored_rows.lock(tx, seqs)])
         return await tx.change("discard", seqs=seqs)
 
     async def delete_old(
@@ -169,21 +157,3 @@ def run(session: Session, procedure: Procedure[T]) -> T:
         return await procedure(SqliteTransaction(session))
 
     return at_once(call())
-
-
-class _Stored(NamedTuple):
-    consumer: str
-    id: str
-    state: str
-    key: str | None
-    version: object
-
-    @property
-    def mark(self) -> Mapping[str, object]:
-        return message_mark(self.consumer, self.id)
-
-
-async def _stored(tx: Transaction, seqs: Sequence[int]) -> list[_Stored]:
-    """Return the rows among these that a consumer has stored."""
-    rows = await tx.rows("stored-among", seqs=list(seqs))
-    return [_Stored(consumer_of(route) or "", *rest) for route, *rest in rows]

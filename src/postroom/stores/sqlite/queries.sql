@@ -400,7 +400,7 @@ delete from postroom_failure where number in (
     select number from postroom_failure where failed_at < :before order by failed_at limit :limit
 );
 
--- name: stored-among
+-- name: lock-stored
 select entry.route, entry.id, entry.state, entry.key, entry.version
 from json_each(:seqs) as chosen cross join postroom_outbox as entry on entry.seq = chosen.value
 where substr(entry.route, 1, 6) = 'inbox:';
@@ -411,7 +411,7 @@ delete from postroom_outbox where seq in (select value from json_each(:seqs));
 -- name: delete-start
 delete from postroom_start where consumer = :consumer and message_key = :message_key;
 
--- name: version-of
+-- name: lock-version
 select version, gapless from postroom_version
 where consumer = :consumer and key_hash = :key_hash;
 
