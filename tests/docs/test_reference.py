@@ -27,6 +27,11 @@ def options(command: Any) -> set[str]:
     return found.union(*(options(each) for each in getattr(command, "commands", {}).values()))
 
 
+def hidden(command: Any) -> list[Any]:
+    commands = getattr(command, "commands", {"": command}).values()
+    return [parameter for child in commands for parameter in child.params if parameter.hidden]
+
+
 def section(page: str, title: str) -> str:
     return re.split(r"^## ", page, flags=re.MULTILINE)[
         1 + [t.strip() for t in re.findall(r"^## (.+)$", page, re.MULTILINE)].index(title)
@@ -36,12 +41,15 @@ def section(page: str, title: str) -> str:
 @pytest.mark.parametrize("name", sorted(ROOT.commands))
 def test_every_command_and_option_is_in_the_reference(name: str) -> None:
     text = section(CLI, name)
-    if name in {"dead", "held", "replay", "retry", "discard", "prune", "audit"}:
+    if name in {"dead", "held", "replay", "reprocess", "retry", "discard", "prune", "audit"}:
         text += section(CLI, "Common options")
+
+    former = {each.opts[0] for each in hidden(ROOT.commands[name])}
+    assert all(option in section(CLI, "Former spellings") for option in former if option[0] == "-")
 
     missing = {
         option
-        for option in options(ROOT.commands[name]) - EVERYWHERE
+        for option in options(ROOT.commands[name]) - EVERYWHERE - former
         if not re.search(rf"{option}\b", text)
     }
 
