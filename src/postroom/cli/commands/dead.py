@@ -243,7 +243,7 @@ def show_dead(
         "postroom dead replay --from shipping --key order-7",
         "postroom dead replay --cause 5b62174e --canary 5 --rate 50/s",
         "postroom dead replay --consumer shop.billing:consumer --dry-run",
-        "postroom dead replay --allow-duplicates  # also those whose ids may be pruned",
+        "postroom dead replay --allow-duplicates  # also if ids may be pruned",
     ),
 )
 def replay(  # noqa: PLR0913 - its parameters are its options
