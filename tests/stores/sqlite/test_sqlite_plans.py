@@ -229,6 +229,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("ordered-columns", "ordered-rows", "ordered-page", "unused-positions"),
         *("may-read-positions", "may-change-positions", "add-positions"),
         *("recorded-server", "add-server", "change-server", "server-records"),
+        *("highest-outbox", "highest-failure", "highest-audit"),
         *("archived", "erase-detail", "erase-error", "erase-failure"),
         *("erase-inbox-id", "erase-start-id", "erase-version-key", "errors-like"),
         *("failure-numbers", "failures-like", "first-lanes", "first-sent-since"),
