@@ -2,12 +2,13 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Literal
+from typing import Any, Literal
 
 from postroom.lab.harness import MAX_WAIT, Harness
 from postroom.lab.shop import CONSUMERS
 
 Needs = Literal["", "sqlite", "server", "own-server", "own-postgresql", "own-mysql", "own-mariadb"]
+Run = Callable[[Harness], Awaitable[None]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,7 +18,7 @@ class Scenario:
     name: str
     summary: str
     """What happens in it, in one line."""
-    run: Callable[[Harness], Awaitable[None]]
+    run: Run
     """Injects the fault. The runner handles recovery and verification afterwards."""
     customers: int = 10
     consumers: tuple[str, ...] = CONSUMERS
@@ -49,3 +50,18 @@ class Scenario:
     """Whether it must run alone, as when it measures recovery time."""
     skip_reason: Callable[[], str] = str
     """Returns the reason why it cannot run on this machine, or an empty string."""
+
+
+class Scenarios(list[Scenario]):
+    """The scenarios of one module, in the order of their definitions."""
+
+    def add(self, name: str, **fields: Any) -> Callable[[Run], Run]:
+        """Add the decorated function; the first line of its docstring becomes the summary."""
+
+        def register(run: Run) -> Run:
+            sentence = (run.__doc__ or name).splitlines()[0].removesuffix(".")
+            summary = sentence[0].lower() + sentence[1:]
+            self.append(Scenario(name=name, summary=summary, run=run, **fields))
+            return run
+
+        return register

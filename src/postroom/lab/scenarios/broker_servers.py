@@ -1,7 +1,6 @@
 """Scenarios with a broker server that is killed, cut off, out of memory or missing its routes."""
 
 import time
-from collections.abc import Sequence
 
 from postroom.lab import inspection, shop
 from postroom.lab.brokers.base import (
@@ -17,7 +16,7 @@ from postroom.lab.faults import broker_outages
 from postroom.lab.faults.planted_bugs import NO_CONFIRM
 from postroom.lab.harness import Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import (
     BROKER_OUTAGE,
     RAISED_LIMIT,
@@ -28,6 +27,8 @@ from postroom.lab.scenarios.helpers import (
     wait_for_event,
 )
 
+SCENARIOS = Scenarios()
+
 _DETECTION_TIMEOUT = 20
 """Seconds allowed for detecting a dead connection, and for other processes to take over."""
 _LARGE = "x" * 500_000
@@ -35,8 +36,9 @@ _LARGE = "x" * 500_000
 _SIBLINGS = 20
 
 
+@SCENARIOS.add("broker-killed", needs_broker=DURABLE_SERVER, dedicated_broker=True, timed=True)
 async def broker_killed(harness: Harness) -> None:
-    """The broker is killed under load and restarted; then it is shut down and restarted."""
+    """The broker is killed under load, and later shut down cleanly."""
     services = await open_shop(harness)
     for how in (broker_outages.crash, broker_outages.shut_down):
         reports = OutageReports(harness, BROKER_OUTAGE, "relay", "consumer")
@@ -54,6 +56,7 @@ async def broker_killed(harness: Harness) -> None:
     await check_no_attempts(harness)
 
 
+@SCENARIOS.add("broker-killed-retrying", needs_broker=DURABLE_SERVER, dedicated_broker=True)
 async def broker_killed_retrying(harness: Harness) -> None:
     """The broker is killed while messages wait in it for a retry."""
     poisoned = {harness.place_order(number, note=shop.POISON) for number in range(10)}
@@ -83,8 +86,9 @@ async def broker_killed_retrying(harness: Harness) -> None:
     )
 
 
+@SCENARIOS.add("broker-cut", needs_broker=PROXY, timed=True)
 async def broker_cut(harness: Harness) -> None:
-    """One relay's and one consumer's packets to the broker are silently dropped."""
+    """A relay's and a consumer's packets to the broker are silently dropped."""
     with broker_outages.behind_proxy(harness) as (proxy, url):
         relay = harness.start("relay", "partitioned relay", broker_url=url)
         consumer = harness.start("consumer", "shipping-1", consumer="shipping", broker_url=url)
@@ -116,8 +120,9 @@ async def broker_cut(harness: Harness) -> None:
         process.start(broker_url=harness.env.broker_url)
 
 
+@SCENARIOS.add("broker-frozen", needs_broker=MANAGED_SERVER, dedicated_broker=True, timed=True)
 async def broker_frozen(harness: Harness) -> None:
-    """The broker is frozen with its connections open, and later resumed."""
+    """The broker freezes for a while with its connections open."""
     services = await open_shop(harness)
     reports = OutageReports(harness, BROKER_OUTAGE, "relay")
     async with broker_outages.frozen(harness):
@@ -129,8 +134,11 @@ async def broker_frozen(harness: Harness) -> None:
     await check_no_attempts(harness)
 
 
+@SCENARIOS.add(
+    "broker-bare", needs_broker=TOPOLOGY, plants=(NO_CONFIRM,), figures=("lost",), timed=True
+)
 async def broker_bare(harness: Harness) -> None:
-    """All processes start before the topology is created."""
+    """All processes start before the topics, streams or queues exist."""
     async with broker_outages.without_topology(harness):
         relays = [harness.start("relay", attempts=100) for _ in range(2)]
         harness.start_consumers()
@@ -149,6 +157,7 @@ async def broker_bare(harness: Harness) -> None:
     harness.check("no message became a dead letter", not inspection.reasons(harness.env))
 
 
+@SCENARIOS.add("broker-blocked", needs_broker=BLOCKING, dedicated_broker=True, timed=True)
 async def broker_blocked(harness: Harness) -> None:
     """The broker blocks publishes for a while, but keeps delivering."""
     services = await open_shop(harness)
@@ -168,6 +177,14 @@ async def broker_blocked(harness: Harness) -> None:
     await check_no_attempts(harness)
 
 
+@SCENARIOS.add(
+    "broker-unbound",
+    # With fewer keys, one relay sometimes owns the lanes of all of them.
+    customers=40,
+    needs_broker=ROUTING,
+    plants=(NO_CONFIRM,),
+    figures=("lost",),
+)
 async def broker_unbound(harness: Harness) -> None:
     """Messages are unroutable for a while, so they are refused and retried."""
     relays = [harness.start("relay", attempts=100) for _ in range(2)]
@@ -189,8 +206,12 @@ async def broker_unbound(harness: Harness) -> None:
     harness.check("refusals were counted as attempts", inspection.attempts(harness.env) > 0)
 
 
+@SCENARIOS.add("too-large", needs_broker=SIZE_LIMIT)
 async def too_large(harness: Harness) -> None:
-    """One of a key's twenty messages exceeds the broker's limit, in a batch with other keys."""
+    """One of a key's twenty messages exceeds the broker's size limit.
+
+    One of a key's twenty messages exceeds the broker's limit, in a batch with other keys.
+    """
     large = ""
     for number in range(_SIBLINGS):
         if number == _SIBLINGS // 2:
@@ -219,70 +240,3 @@ async def too_large(harness: Harness) -> None:
 def _is_backing_off(relay: Process) -> bool:
     """Return whether a relay has paused or scheduled a retry."""
     return bool(relay.logged("Paused") or relay.logged("Retried"))
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="broker-killed",
-        summary="the broker is killed under load, and later shut down cleanly",
-        run=broker_killed,
-        needs_broker=DURABLE_SERVER,
-        dedicated_broker=True,
-        timed=True,
-    ),
-    Scenario(
-        name="broker-killed-retrying",
-        summary="the broker is killed while messages wait in it for a retry",
-        run=broker_killed_retrying,
-        needs_broker=DURABLE_SERVER,
-        dedicated_broker=True,
-    ),
-    Scenario(
-        name="broker-cut",
-        summary="a relay's and a consumer's packets to the broker are silently dropped",
-        run=broker_cut,
-        needs_broker=PROXY,
-        timed=True,
-    ),
-    Scenario(
-        name="broker-frozen",
-        summary="the broker freezes for a while with its connections open",
-        run=broker_frozen,
-        needs_broker=MANAGED_SERVER,
-        dedicated_broker=True,
-        timed=True,
-    ),
-    Scenario(
-        name="broker-bare",
-        summary="all processes start before the topics, streams or queues exist",
-        run=broker_bare,
-        needs_broker=TOPOLOGY,
-        plants=(NO_CONFIRM,),
-        figures=("lost",),
-        timed=True,
-    ),
-    Scenario(
-        name="broker-blocked",
-        summary="the broker blocks publishes for a while, but keeps delivering",
-        run=broker_blocked,
-        needs_broker=BLOCKING,
-        dedicated_broker=True,
-        timed=True,
-    ),
-    Scenario(
-        name="broker-unbound",
-        summary="messages are unroutable for a while, so they are refused and retried",
-        run=broker_unbound,
-        # With fewer keys, one relay sometimes owns the lanes of all of them.
-        customers=40,
-        needs_broker=ROUTING,
-        plants=(NO_CONFIRM,),
-        figures=("lost",),
-    ),
-    Scenario(
-        name="too-large",
-        summary="one of a key's twenty messages exceeds the broker's size limit",
-        run=too_large,
-        needs_broker=SIZE_LIMIT,
-    ),
-)

@@ -1,17 +1,18 @@
 """Scenarios with a locked, missing, slow, hung or saturated broker."""
 
-from collections.abc import Sequence
-
 from postroom.lab import inspection
 from postroom.lab.brokers.base import EMBEDDED_FILE, StandIn
 from postroom.lab.faults import broker_outages
 from postroom.lab.harness import Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
+
+SCENARIOS = Scenarios()
 
 
+@SCENARIOS.add("broker-locked", needs_broker=EMBEDDED_FILE)
 async def broker_locked(harness: Harness) -> None:
-    """Another process locks the broker's file, and is later killed."""
+    """The broker's file is locked for several seconds under load."""
     relay = harness.start("relay")
     harness.start_consumers()
     services = [harness.start("orders", per_second=40) for _ in range(2)]
@@ -27,8 +28,9 @@ async def broker_locked(harness: Harness) -> None:
     _check_outbox_attempts(harness)
 
 
+@SCENARIOS.add("broker-missing", needs_broker=EMBEDDED_FILE)
 async def broker_missing(harness: Harness) -> None:
-    """The broker's file is missing when the relay and consumers start, and is restored later."""
+    """The broker's file is missing when the relay and consumers start."""
     processes = [harness.start("relay"), *harness.start_consumers()]
     service = harness.start("orders", orders=30)
     await harness.wait_exited(service)
@@ -54,8 +56,9 @@ async def broker_missing(harness: Harness) -> None:
     _check_outbox_attempts(harness)
 
 
+@SCENARIOS.add("broker-hung")
 async def broker_hung(harness: Harness) -> None:
-    """The broker slows down, then accepts half of each batch without replying."""
+    """The broker slows down, then accepts messages without confirming them."""
     relay = harness.start("relay")
     harness.start_consumers()
     services = [harness.start("orders", per_second=40) for _ in range(2)]
@@ -71,6 +74,7 @@ async def broker_hung(harness: Harness) -> None:
     _check_outbox_attempts(harness)
 
 
+@SCENARIOS.add("peak-day", customers=80)
 async def peak_day(harness: Harness) -> None:
     """Orders arrive faster than the broker accepts them, and publishes time out."""
     # A busy machine commits orders more slowly than even the saturated broker accepts them, so
@@ -100,30 +104,3 @@ async def peak_day(harness: Harness) -> None:
 def _check_outbox_attempts(harness: Harness) -> None:
     harness.check("no attempt was counted", inspection.attempts(harness.env) == 0)
     harness.check("no message became a dead letter", harness.states()["dead"] == 0)
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="broker-locked",
-        summary="the broker's file is locked for several seconds under load",
-        run=broker_locked,
-        needs_broker=EMBEDDED_FILE,
-    ),
-    Scenario(
-        name="broker-missing",
-        summary="the broker's file is missing when the relay and consumers start",
-        run=broker_missing,
-        needs_broker=EMBEDDED_FILE,
-    ),
-    Scenario(
-        name="broker-hung",
-        summary="the broker slows down, then accepts messages without confirming them",
-        run=broker_hung,
-    ),
-    Scenario(
-        name="peak-day",
-        summary="orders arrive faster than the broker accepts them, and publishes time out",
-        run=peak_day,
-        customers=80,
-    ),
-)

@@ -8,8 +8,10 @@ from contextlib import closing
 from postroom.lab import shop
 from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.harness import Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.servers.flaky_api import FAULTS, FlakyApi, Request
+
+SCENARIOS = Scenarios()
 
 _IDLE_IN_TRANSACTION = """
 SELECT pid FROM pg_stat_activity
@@ -21,8 +23,12 @@ WHERE state = 'idle in transaction' AND starts_with(nspname, ?)
 """
 
 
+@SCENARIOS.add("flaky-api", customers=20)
 async def flaky_api(harness: Harness) -> None:
-    """The API fails in four ways; consumers are killed after a call and at arbitrary points."""
+    """Handlers without a transaction call a failing HTTP API, and are killed.
+
+    The API fails in four ways; consumers are killed after a call and at arbitrary points.
+    """
 
     def apply(request: Request) -> None:
         with closing(harness.env.effects(request.consumer).connect()) as connection:
@@ -76,13 +82,3 @@ def _check_requests(harness: Harness, requests: Sequence[Request]) -> None:
         "no call, not even a repeat, followed a later message of its key",
         all(arrived == sorted(arrived) for arrived in numbers.values()),
     )
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="flaky-api",
-        summary="handlers without a transaction call a failing HTTP API, and are killed",
-        run=flaky_api,
-        customers=20,
-    ),
-)

@@ -1,7 +1,6 @@
 """Scenarios in which the clocks of relays and consumers differ from the database's."""
 
 import time
-from collections.abc import Sequence
 from datetime import timedelta
 
 from postroom._internal.clock import to_micros
@@ -9,15 +8,23 @@ from postroom.lab import inspection
 from postroom.lab.async_helpers import connected
 from postroom.lab.faults import wrong_clock
 from postroom.lab.harness import Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
+
+SCENARIOS = Scenarios()
 
 _HOUR = 3600
 _MARGIN = timedelta(minutes=5)
 _SET_EXPIRY = "UPDATE postroom_outbox SET expires_at = ? WHERE id = ?"
 
 
+@SCENARIOS.add(
+    "clock-skew", needs="server", shifts_clocks=True, skip_reason=wrong_clock.skip_reason
+)
 async def clock_skew(harness: Harness) -> None:
-    """Messages expire by the database's clock, although the processes' is off by an hour."""
+    """The clocks of the relay and the consumers are off by an hour, either way.
+
+    Messages expire by the database's clock, although the processes' is off by an hour.
+    """
     await _run_shifted(harness, -_HOUR, "an hour behind")
     await _run_shifted(harness, _HOUR, "an hour ahead")
 
@@ -45,15 +52,3 @@ async def _run_shifted(harness: Harness, seconds: int, label: str) -> None:
     handled = all(inspection.took_effect(env, message_id) for message_id in timely)
     harness.check(f"{label}, orders that expire in five minutes took effect", handled)
     harness.check(f"{label}, an expired order was not sent", expired not in env.broker.arrivals())
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="clock-skew",
-        summary="the clocks of the relay and the consumers are off by an hour, either way",
-        run=clock_skew,
-        needs="server",
-        shifts_clocks=True,
-        skip_reason=wrong_clock.skip_reason,
-    ),
-)

@@ -1,21 +1,25 @@
 """Scenarios on a broker cluster of three nodes."""
 
-from collections.abc import Sequence
-
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.brokers.base import CLUSTER, BrokerServer, Cluster
 from postroom.lab.faults import broker_outages
 from postroom.lab.harness import MAX_WAIT, Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import check_no_attempts, open_shop
+
+SCENARIOS = Scenarios()
 
 _PER_SECOND = 15
 _FAILOVER_TIMEOUT = 40
 """Seconds allowed for the cluster to elect new leaders, and for the clients to find them."""
 
 
+@SCENARIOS.add("leader-killed", customers=40, needs_broker=CLUSTER, timed=True)
 async def leader_killed(harness: Harness) -> None:
-    """A leader is killed under load, and rejoins after the others took over; once per node."""
+    """A cluster of three nodes loses a leader under load, three times.
+
+    A leader is killed under load, and rejoins after the others took over; once per node.
+    """
     cluster = broker_outages.server(harness)
     if not isinstance(cluster, Cluster):
         raise TypeError("this broker is not a cluster")
@@ -54,15 +58,3 @@ async def leader_killed(harness: Harness) -> None:
     harness.start_recovery()
     await harness.stop(*services)
     await check_no_attempts(harness)
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="leader-killed",
-        summary="a cluster of three nodes loses a leader under load, three times",
-        run=leader_killed,
-        customers=40,
-        needs_broker=CLUSTER,
-        timed=True,
-    ),
-)

@@ -12,22 +12,31 @@ from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.faults.planted_bugs import INBOX_MARK_FIRST, INBOX_NO_HOLD, INBOX_OUTSIDE
 from postroom.lab.harness import Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import LONG_LEASE, wait_for_event
 from postroom.message import State
 from postroom.store import Query
+
+SCENARIOS = Scenarios()
 
 _DUPLICATE_INTERVAL = 0.3
 """Seconds between duplicates, so that the broker's deduplication does not drop them."""
 
 
+@SCENARIOS.add(
+    "consumer-before-commit", plants=(INBOX_OUTSIDE,), figures=("lost", "duplicate_effects")
+)
 async def consumer_before_commit(harness: Harness) -> None:
-    """Each consumer is killed before the commit: after the inbox row, then after the effect."""
+    """Consumers are killed before the commit: no effect, no inbox row.
+
+    Each consumer is killed before the commit: after the inbox row, then after the effect.
+    """
     await _killed_twice(harness, "Handling", "Handled")
 
 
+@SCENARIOS.add("consumer-after-commit")
 async def consumer_after_commit(harness: Harness) -> None:
-    """Each consumer is killed twice between the commit and the acknowledgement."""
+    """Consumers are killed between the commit and the acknowledgement."""
     await _killed_twice(harness, "Committed", "Committed")
     duplicates = sum(len(process.logged("Duplicate")) for process in harness.with_role("consumer"))
     harness.check("the inbox dropped the redelivered messages", duplicates > 0)
@@ -48,8 +57,9 @@ async def _killed_twice(harness: Harness, first: str, second: str) -> None:
     await harness.drain()
 
 
+@SCENARIOS.add("twice-in-parallel", shared=True, customers=40)
 async def twice_in_parallel(harness: Harness) -> None:
-    """Every message is delivered four times, to two processes of each consumer at once."""
+    """Every message is delivered four times, to two processes at once."""
     ids = [harness.place_order(number) for number in range(40)]
     async with harness.desk() as desk:
         entries = await desk.find(Query(states=[State.READY]), limit=100)
@@ -88,8 +98,9 @@ def _dropped(consumers: Sequence[Process]) -> Counter[tuple[str, str]]:
     )
 
 
+@SCENARIOS.add("poison")
 async def poison(harness: Harness) -> None:
-    """Three orders fail in every handler, and must not delay the others."""
+    """Three orders always fail and become dead letters without delaying others."""
     poisoned = {harness.place_order(number, note=shop.POISON) for number in range(3)}
     for number in range(30):
         harness.place_order(number % 10)
@@ -109,8 +120,14 @@ async def poison(harness: Harness) -> None:
     harness.check(f"other messages were not delayed ({early} of {total})", early >= total * 0.9 > 0)
 
 
+@SCENARIOS.add(
+    "handlers-fail", plants=(INBOX_MARK_FIRST, INBOX_NO_HOLD), figures=("lost", "out_of_order")
+)
 async def handlers_fail(harness: Harness) -> None:
-    """Some orders fail at first, and consumers are killed after storing one of them."""
+    """Handlers fail at first; messages are stored and retried in key order.
+
+    Some orders fail at first, and consumers are killed after storing one of them.
+    """
     harness.start("relay")
     service = harness.start("orders", orders=120, per_second=60, flaky=0.1)
     # Kill at the first failure, which is always a delivery. A later one may be a stored message,
@@ -134,8 +151,12 @@ def _check_stored(harness: Harness, what: str, event: str) -> None:
     harness.check(f"{what} ({count})", count > 0)
 
 
+@SCENARIOS.add("left-to-broker", customers=40)
 async def left_to_broker(harness: Harness) -> None:
-    """With `mode="broker"`, the broker redelivers failed messages and may reorder a key."""
+    """The broker redelivers failed messages and keeps the dead letters.
+
+    With `mode="broker"`, the broker redelivers failed messages and may reorder a key.
+    """
     poisoned = harness.place_order(0, note=shop.POISON)
     for number in range(1, harness.customers):
         harness.place_order(number, note=shop.FLAKY if number % 4 == 0 else "")
@@ -150,8 +171,9 @@ async def left_to_broker(harness: Harness) -> None:
     )
 
 
+@SCENARIOS.add("slow-consumer", customers=60)
 async def slow_consumer(harness: Harness) -> None:
-    """The backlog is visible with no relay running; then a fast relay feeds slow consumers."""
+    """A fast relay feeds slow consumers; the backlog's age is visible."""
     for number in range(60):
         harness.place_order(number)
     ages = []
@@ -183,8 +205,9 @@ def _last(event: str, *processes: Process) -> float:
     )
 
 
+@SCENARIOS.add("consumer-locked")
 async def consumer_locked(harness: Harness) -> None:
-    """The shipping database is locked; the consumer waits without using up attempts."""
+    """The shipping database is locked: the consumer waits, no attempt is counted."""
     harness.start("relay")
     harness.start_consumers(attempts=3)
     service = harness.start("orders", per_second=40)
@@ -200,55 +223,3 @@ async def consumer_locked(harness: Harness) -> None:
     await harness.drain()
     harness.check("no message became a dead letter", not inspection.reasons(harness.env))
     harness.check("no handler failure was counted", not shipping.logged("HandlerFailed"))
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="consumer-before-commit",
-        summary="consumers are killed before the commit: no effect, no inbox row",
-        run=consumer_before_commit,
-        plants=(INBOX_OUTSIDE,),
-        figures=("lost", "duplicate_effects"),
-    ),
-    Scenario(
-        name="consumer-after-commit",
-        summary="consumers are killed between the commit and the acknowledgement",
-        run=consumer_after_commit,
-    ),
-    Scenario(
-        name="twice-in-parallel",
-        summary="every message is delivered four times, to two processes at once",
-        run=twice_in_parallel,
-        shared=True,
-        customers=40,
-    ),
-    Scenario(
-        name="poison",
-        summary="three orders always fail and become dead letters without delaying others",
-        run=poison,
-    ),
-    Scenario(
-        name="handlers-fail",
-        summary="handlers fail at first; messages are stored and retried in key order",
-        run=handlers_fail,
-        plants=(INBOX_MARK_FIRST, INBOX_NO_HOLD),
-        figures=("lost", "out_of_order"),
-    ),
-    Scenario(
-        name="left-to-broker",
-        summary="the broker redelivers failed messages and keeps the dead letters",
-        run=left_to_broker,
-        customers=40,
-    ),
-    Scenario(
-        name="slow-consumer",
-        summary="a fast relay feeds slow consumers; the backlog's age is visible",
-        run=slow_consumer,
-        customers=60,
-    ),
-    Scenario(
-        name="consumer-locked",
-        summary="the shipping database is locked: the consumer waits, no attempt is counted",
-        run=consumer_locked,
-    ),
-)

@@ -7,7 +7,9 @@ from collections.abc import Sequence
 from postroom.lab import inspection
 from postroom.lab.harness import Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
+
+SCENARIOS = Scenarios()
 
 _WRITERS = 8
 _RELAYS = 4
@@ -22,8 +24,12 @@ _MAX_STEPS = 30
 _DRAIN_TIMEOUT = 1800.0
 
 
+@SCENARIOS.add("contending-writers", customers=_KEYS, without_consumers=True)
 async def contending_writers(harness: Harness) -> None:
-    """Eight writers, 200 keys; relays join, leave, freeze and die; some messages are refused."""
+    """Eight writers on 200 keys; relays join, leave, freeze and are killed.
+
+    Eight writers, 200 keys; relays join, leave, freeze and die; some messages are refused.
+    """
     wanted = harness.messages or _MESSAGES
     harness.set_broker_faults("refuses 1% of messages", refuse_every=100)
     services = [
@@ -81,14 +87,3 @@ async def _inject(harness: Harness, relay: Process, step: int) -> None:
         case _:
             await harness.stop(relay)
     relay.start()
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="contending-writers",
-        summary="eight writers on 200 keys; relays join, leave, freeze and are killed",
-        run=contending_writers,
-        customers=_KEYS,
-        without_consumers=True,
-    ),
-)

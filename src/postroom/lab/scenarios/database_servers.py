@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
 
@@ -12,7 +12,7 @@ from postroom.lab.faults import database_outages
 from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.faults.planted_bugs import BY_POSITION
 from postroom.lab.harness import Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import (
     DATABASE_OUTAGE,
     RECOVERY_TIMEOUT,
@@ -23,6 +23,8 @@ from postroom.lab.scenarios.helpers import (
 )
 from postroom.lab.servers import pgbouncer
 from postroom.lab.servers.proxy import Proxy
+
+SCENARIOS = Scenarios()
 
 _LATE = 8
 """Customers whose order is committed late."""
@@ -37,13 +39,15 @@ _MIN_TERMINATED = 40
 """The minimum number of sessions to terminate in the middle of a transaction."""
 
 
+@SCENARIOS.add("server-restart", needs="own-server", dedicated_database=True, timed=True)
 async def server_restart(harness: Harness) -> None:
-    """The server is shut down and restarted twice under load."""
+    """The database server is shut down and restarted under load."""
     await _restart(harness, database_outages.shut_down, times=2)
 
 
+@SCENARIOS.add("server-killed", needs="own-server", dedicated_database=True, timed=True)
 async def server_killed(harness: Harness) -> None:
-    """The server and all its processes die by SIGKILL, three times, and recover."""
+    """The database server is killed with all its processes, and recovers."""
     await _restart(harness, database_outages.crash, times=3)
 
 
@@ -61,8 +65,9 @@ async def _restart(
     await check_no_attempts(harness)
 
 
+@SCENARIOS.add("server-frozen", needs="own-mysql", dedicated_database=True, timed=True)
 async def server_frozen(harness: Harness) -> None:
-    """The server freezes with its connections open, until its clients have timed out."""
+    """The database server freezes with its connections open."""
     services = await open_shop(harness)
     reports = OutageReports(harness, DATABASE_OUTAGE, "relay", "orders")
     with database_outages.frozen(harness):
@@ -73,8 +78,9 @@ async def server_frozen(harness: Harness) -> None:
     await check_no_attempts(harness)
 
 
+@SCENARIOS.add("backend-terminated", needs="server", timed=True)
 async def backend_terminated(harness: Harness) -> None:
-    """At least forty sessions, of all roles, are terminated in the middle of a transaction."""
+    """Database sessions are terminated mid-transaction."""
     services = await open_shop(harness, per_second=20)
     roles = {"relay", "consumer", "orders"}
     reports = OutageReports(harness, DATABASE_OUTAGE, *roles)
@@ -97,8 +103,9 @@ async def backend_terminated(harness: Harness) -> None:
     await check_no_attempts(harness)
 
 
+@SCENARIOS.add("wire-cut", needs="own-server", timed=True)
 async def wire_cut(harness: Harness) -> None:
-    """One relay's and one consumer's packets to the database are silently dropped."""
+    """A relay's and a consumer's packets to the database are silently dropped."""
     port = database_outages.server(harness).port
     with Proxy("127.0.0.1", port) as proxy:
         url = harness.database_url.replace(f":{port}/", f":{proxy.port}/")
@@ -130,8 +137,9 @@ async def wire_cut(harness: Harness) -> None:
         process.start(database_url=harness.database_url)
 
 
+@SCENARIOS.add("read-only", needs="own-server", dedicated_database=True, timed=True)
 async def read_only(harness: Harness) -> None:
-    """The server refuses all writes for a while, like a demoted primary."""
+    """The database refuses every write for a while."""
     services = await open_shop(harness)
     # An idle consumer would not notice, and nothing is published during the fault, so queue some
     # messages for it first.
@@ -157,8 +165,9 @@ def _published(harness: Harness) -> int:
     return sum(len(process.logged("Published")) for process in harness.with_role("relay"))
 
 
+@SCENARIOS.add("held-snapshot", customers=40, needs="server")
 async def held_snapshot(harness: Harness) -> None:
-    """Another session holds a REPEATABLE READ snapshot all the time: nothing can be vacuumed."""
+    """Another session holds a REPEATABLE READ snapshot throughout."""
     with closing(harness.env.connect()) as other:
         other.begin()
         other.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
@@ -176,8 +185,9 @@ async def held_snapshot(harness: Harness) -> None:
     await check_no_attempts(harness)
 
 
+@SCENARIOS.add("late-commit", needs="server", plants=(BY_POSITION,), figures=("stuck",))
 async def late_commit(harness: Harness) -> None:
-    """One transaction puts its messages first and commits last."""
+    """A transaction that put its messages first commits last."""
     with closing(harness.env.connect()) as late:
         late.begin()
         for number in range(_LATE):
@@ -200,8 +210,16 @@ async def late_commit(harness: Harness) -> None:
     await check_no_attempts(harness)
 
 
+def _no_pgbouncer() -> str:
+    return "" if pgbouncer.installed() else "pgbouncer is not installed"
+
+
+@SCENARIOS.add("pooled", customers=40, needs="own-postgresql", skip_reason=_no_pgbouncer)
 async def pooled(harness: Harness) -> None:
-    """All processes connect through pgbouncer in transaction mode; a relay and a consumer die."""
+    """All processes connect through pgbouncer in transaction mode.
+
+    All processes connect through pgbouncer in transaction mode; a relay and a consumer die.
+    """
     create = partial(pgbouncer.Pgbouncer, database_outages.server(harness).port)
     async with running_server(
         harness.deployment.manifest, "pgbouncer", [pgbouncer.PID_FILE], create
@@ -235,80 +253,3 @@ async def _work_through_pooler(harness: Harness) -> None:
     harness.database_url = harness.env.database_url
     for process in (other, *consumers):
         process.start(database_url=harness.database_url)
-
-
-def _no_pgbouncer() -> str:
-    return "" if pgbouncer.installed() else "pgbouncer is not installed"
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="server-restart",
-        summary="the database server is shut down and restarted under load",
-        run=server_restart,
-        needs="own-server",
-        dedicated_database=True,
-        timed=True,
-    ),
-    Scenario(
-        name="server-killed",
-        summary="the database server is killed with all its processes, and recovers",
-        run=server_killed,
-        needs="own-server",
-        dedicated_database=True,
-        timed=True,
-    ),
-    Scenario(
-        name="server-frozen",
-        summary="the database server freezes with its connections open",
-        run=server_frozen,
-        needs="own-mysql",
-        dedicated_database=True,
-        timed=True,
-    ),
-    Scenario(
-        name="backend-terminated",
-        summary="database sessions are terminated mid-transaction",
-        run=backend_terminated,
-        needs="server",
-        timed=True,
-    ),
-    Scenario(
-        name="wire-cut",
-        summary="a relay's and a consumer's packets to the database are silently dropped",
-        run=wire_cut,
-        needs="own-server",
-        timed=True,
-    ),
-    Scenario(
-        name="read-only",
-        summary="the database refuses every write for a while",
-        run=read_only,
-        needs="own-server",
-        dedicated_database=True,
-        timed=True,
-    ),
-    Scenario(
-        name="held-snapshot",
-        summary="another session holds a REPEATABLE READ snapshot throughout",
-        run=held_snapshot,
-        customers=40,
-        needs="server",
-    ),
-    Scenario(
-        name="late-commit",
-        summary="a transaction that put its messages first commits last",
-        run=late_commit,
-        needs="server",
-        plants=(BY_POSITION,),
-        figures=("stuck",),
-    ),
-    Scenario(
-        name="pooled",
-        summary="all processes connect through pgbouncer in transaction mode",
-        run=pooled,
-        customers=40,
-        needs="own-postgresql",
-        skip_reason=_no_pgbouncer,
-    ),
-)

@@ -1,18 +1,25 @@
 """A scenario in which the disk of the outbox fills up."""
 
-from collections.abc import Sequence
 from datetime import UTC, datetime
 
 from postroom.errors import StoreUnavailable
 from postroom.lab.harness import Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.extra_servers import extra_server
 from postroom.lab.scenarios.helpers import check_no_attempts, open_shop
 from postroom.lab.servers import small_disk
 
+SCENARIOS = Scenarios()
 
+
+@SCENARIOS.add(
+    "full-disk", needs="own-postgresql", dedicated_database=True, skip_reason=small_disk.unavailable
+)
 async def full_disk(harness: Harness) -> None:
-    """Puts and a prune fail on a full disk; after the prune's advice, both work."""
+    """The outbox's disk fills up, and an operator prunes.
+
+    Puts and a prune fail on a full disk; after the prune's advice, both work.
+    """
     disk, database = extra_server(harness, small_disk.SmallDisk), harness.env.shop
     disk.start()
     database.read(f"CREATE TABLESPACE small LOCATION '{disk.home}'")
@@ -50,15 +57,3 @@ async def _prune(harness: Harness) -> str:
         except StoreUnavailable as error:
             return error.reason
     return ""
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="full-disk",
-        summary="the outbox's disk fills up, and an operator prunes",
-        run=full_disk,
-        needs="own-postgresql",
-        dedicated_database=True,
-        skip_reason=small_disk.unavailable,
-    ),
-)

@@ -1,6 +1,5 @@
 """A scenario on a three-node Galera cluster with one writer."""
 
-from collections.abc import Sequence
 from datetime import timedelta
 from functools import partial
 
@@ -10,16 +9,25 @@ from postroom.lab.environment import run_sql
 from postroom.lab.faults.database_outages import crash, server_of
 from postroom.lab.faults.mysql_outages import set_read_only
 from postroom.lab.harness import MAX_WAIT, Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.extra_servers import extra_server
 from postroom.lab.scenarios.helpers import check_no_attempts, open_shop
 from postroom.lab.servers import galera
 from postroom.lab.servers.mysql import MysqlServer
 from postroom.lab.servers.process import PID_FILE
 
+SCENARIOS = Scenarios()
 
+
+@SCENARIOS.add(
+    "galera",
+    needs="own-mariadb",
+    dedicated_database=True,
+    timed=True,
+    skip_reason=lambda: "" if galera.installed() else "galera-4 is not installed",
+)
 async def writer_killed(harness: Harness) -> None:
-    """The writer is killed under load, and another node becomes writable."""
+    """The writer of a three-node Galera cluster is killed, and another takes over."""
     first = server_of(harness, MysqlServer)
     second, third = (
         extra_server(harness, lambda home: MysqlServer(first.program, home=home), PID_FILE)
@@ -57,16 +65,3 @@ def _is_in_sync(node: MysqlServer, *, size: int) -> bool:
         "wsrep_local_recv_queue": "0",
     }
     return expected.items() <= _status(node).items()
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="galera",
-        summary="the writer of a three-node Galera cluster is killed, and another takes over",
-        run=writer_killed,
-        needs="own-mariadb",
-        dedicated_database=True,
-        timed=True,
-        skip_reason=lambda: "" if galera.installed() else "galera-4 is not installed",
-    ),
-)

@@ -10,7 +10,7 @@ from postroom.lab.faults import broker_outages, hosted
 from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.harness import Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import (
     BROKER_OUTAGE,
     LONG_LEASE,
@@ -23,13 +23,16 @@ from postroom.lab.scenarios.helpers import (
 from postroom.message import State
 from postroom.store import Query
 
+SCENARIOS = Scenarios()
+
 _ROUNDS = 3
 _CREDITS = 20
 """Messages a second in `throttled`. An order costs three: it is sent once and delivered twice."""
 
 
+@SCENARIOS.add("lock-expiry", needs_broker=STAND_IN, customers=3)
 async def lock_expiry(harness: Harness) -> None:
-    """Locks expire while handlers run, and another process may get the key."""
+    """Session locks or visibility timeouts expire while handlers run."""
     harness.start("relay", **LONG_LEASE)
     harness.start_consumers(2, pause=0.5)
     for _ in range(_ROUNDS):
@@ -55,8 +58,9 @@ def _handling(harness: Harness, group: str) -> bool:
     )
 
 
+@SCENARIOS.add("lock-renewal", needs_broker=STAND_IN)
 async def lock_renewal(harness: Harness) -> None:
-    """A handler runs for twice the lock duration, and renewals keep its lock."""
+    """A handler outlasts the lock duration, and renewals keep its lock."""
     lock_duration = hosted.stand_in(harness).lock_duration
     harness.place_order(0)
     harness.start("relay", **LONG_LEASE)
@@ -72,8 +76,12 @@ async def lock_renewal(harness: Harness) -> None:
     harness.check("nothing was delivered twice", not _ids("Duplicate", *consumers))
 
 
+@SCENARIOS.add("throttled", needs_broker=STAND_IN, timed=True)
 async def throttled(harness: Harness) -> None:
-    """The broker refuses every request, and then allows less than the shop needs."""
+    """The broker throttles relays and consumers; no attempt is counted.
+
+    The broker refuses every request, and then allows less than the shop needs.
+    """
     services = await open_shop(harness)
     reports = OutageReports(harness, BROKER_OUTAGE, "relay")
     with hosted.throttled(harness, 0):
@@ -104,6 +112,7 @@ def _throttled_publishes(harness: Harness) -> int:
     return total - sum(hosted.counters(harness, one).throttled for one in harness.env.consumers)
 
 
+@SCENARIOS.add("connections-cut", needs_broker=STAND_IN, timed=True)
 async def connections_cut(harness: Harness) -> None:
     """The broker drops all connections under load, three times."""
     services = await open_shop(harness)
@@ -121,8 +130,9 @@ async def connections_cut(harness: Harness) -> None:
     await check_no_attempts(harness)
 
 
+@SCENARIOS.add("competing-sessions", needs_broker=STAND_IN, customers=20)
 async def competing_consumers(harness: Harness) -> None:
-    """Two processes of each consumer share the keys; one freezes, and one is killed.
+    """Two processes of each consumer share the keys; one freezes, one is killed.
 
     Both stop between a commit and its acknowledgement, so the successor gets that message again.
     """
@@ -166,8 +176,9 @@ def _dropped(process: Process, message_id: str) -> bool:
     return message_id in _ids("Duplicate", process)
 
 
+@SCENARIOS.add("duplicate-detection", needs_broker=STAND_IN)
 async def duplicate_detection(harness: Harness) -> None:
-    """The broker drops what a relay resends after a crash, but delivers an operator's replay."""
+    """The broker drops a resend after a crash, but delivers an operator's replay."""
     async with broker_outages.without_topology(harness):
         hosted.stand_in(harness).detects_duplicates = True
     ids = [harness.place_order(number % harness.customers) for number in range(20)]
@@ -197,47 +208,3 @@ def _processes(harness: Harness, group: str) -> Sequence[Process]:
 
 def _ids(event: str, *processes: Process) -> set[str]:
     return {str(record["id"]) for one in processes for record in one.logged(event)}
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="lock-expiry",
-        summary="session locks or visibility timeouts expire while handlers run",
-        run=lock_expiry,
-        needs_broker=STAND_IN,
-        customers=3,
-    ),
-    Scenario(
-        name="lock-renewal",
-        summary="a handler outlasts the lock duration, and renewals keep its lock",
-        run=lock_renewal,
-        needs_broker=STAND_IN,
-    ),
-    Scenario(
-        name="throttled",
-        summary="the broker throttles relays and consumers; no attempt is counted",
-        run=throttled,
-        needs_broker=STAND_IN,
-        timed=True,
-    ),
-    Scenario(
-        name="connections-cut",
-        summary="the broker drops all connections under load, three times",
-        run=connections_cut,
-        needs_broker=STAND_IN,
-        timed=True,
-    ),
-    Scenario(
-        name="competing-sessions",
-        summary="two processes of each consumer share the keys; one freezes, one is killed",
-        run=competing_consumers,
-        needs_broker=STAND_IN,
-        customers=20,
-    ),
-    Scenario(
-        name="duplicate-detection",
-        summary="the broker drops a resend after a crash, but delivers an operator's replay",
-        run=duplicate_detection,
-        needs_broker=STAND_IN,
-    ),
-)

@@ -1,19 +1,20 @@
 """Scenarios that check a key's order when one of its messages is refused."""
 
-from collections.abc import Sequence
-
 from postroom.lab import inspection
 from postroom.lab.faults.planted_bugs import NO_HOLD
 from postroom.lab.harness import Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import LONG_LEASE, OVERSIZED, RAISED_LIMIT
 from postroom.message import State
 from postroom.store import Query
 
+SCENARIOS = Scenarios()
 
+
+@SCENARIOS.add("refused-for-now", plants=(NO_HOLD,), figures=("out_of_order",))
 async def refused_for_now(harness: Harness) -> None:
-    """The broker refuses one message three times; its key waits, and other keys continue."""
+    """The broker refuses a message three times; its key keeps its order."""
     refused = harness.place_order(0)
     harness.place_order(0)
     harness.place_order(0)
@@ -27,8 +28,9 @@ async def refused_for_now(harness: Harness) -> None:
     harness.check("only the refused message used attempts", inspection.attempts(harness.env) == 3)
 
 
+@SCENARIOS.add("refused-for-good")
 async def refused_for_good(harness: Harness) -> None:
-    """An oversized message becomes dead, its key continues, and it is replayed later."""
+    """An oversized message becomes dead, its key continues, and it is replayed."""
     large = harness.place_order(0, note=OVERSIZED)
     harness.place_order(0)
     harness.start_consumers()
@@ -51,8 +53,9 @@ async def refused_for_good(harness: Harness) -> None:
     harness.check("no dead letter remains", harness.states()["dead"] == 0)
 
 
+@SCENARIOS.add("parked-key")
 async def parked_key(harness: Harness) -> None:
-    """An oversized message is parked, and its key waits until it is replayed."""
+    """An oversized message is parked; its key waits until it is replayed."""
     large, relay = await _park(harness)
     await _with_larger_limit(harness, relay)
     async with harness.desk() as desk:
@@ -63,8 +66,9 @@ async def parked_key(harness: Harness) -> None:
     harness.check("no dead or held message remains", _dead_and_held(harness) == (0, 0))
 
 
+@SCENARIOS.add("released-key")
 async def released_key(harness: Harness) -> None:
-    """An oversized message is parked, and its key is released to continue without it."""
+    """An oversized message is parked; an operator releases its key."""
     large, _ = await _park(harness)
     async with harness.desk() as desk:
         released = await desk.release(Query(ids=[large]))
@@ -74,8 +78,9 @@ async def released_key(harness: Harness) -> None:
     harness.check("only the dead message remains", _dead_and_held(harness) == (1, 0))
 
 
+@SCENARIOS.add("ends-connection")
 async def ends_connection(harness: Harness) -> None:
-    """One message makes the broker close the connection, which fails its whole batch."""
+    """One message makes the broker close the connection; only it uses attempts."""
     for number in range(1, 6):
         harness.place_order(number)
     killer = harness.place_order(0)
@@ -122,34 +127,3 @@ def _dead_and_held(harness: Harness) -> tuple[int, int]:
 
 def _unsent(harness: Harness) -> dict[str, int]:
     return {state: harness.states()[state] for state in (State.READY, State.WAITING)}
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="refused-for-now",
-        summary="the broker refuses a message three times; its key keeps its order",
-        run=refused_for_now,
-        plants=(NO_HOLD,),
-        figures=("out_of_order",),
-    ),
-    Scenario(
-        name="refused-for-good",
-        summary="an oversized message becomes dead, its key continues, and it is replayed",
-        run=refused_for_good,
-    ),
-    Scenario(
-        name="parked-key",
-        summary="an oversized message is parked; its key waits until it is replayed",
-        run=parked_key,
-    ),
-    Scenario(
-        name="released-key",
-        summary="an oversized message is parked; an operator releases its key",
-        run=released_key,
-    ),
-    Scenario(
-        name="ends-connection",
-        summary="one message makes the broker close the connection; only it uses attempts",
-        run=ends_connection,
-    ),
-)

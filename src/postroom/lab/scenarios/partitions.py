@@ -13,7 +13,9 @@ from postroom.lab import inspection
 from postroom.lab.brokers.base import PARTITIONS
 from postroom.lab.harness import MAX_WAIT, Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
+
+SCENARIOS = Scenarios()
 
 _Fault = Literal["killed", "frozen", "stopped"]
 
@@ -31,8 +33,9 @@ _FREEZE = (1.0, 7.0)
 _RELAY_INTERVAL = (3.0, 8.0)
 
 
+@SCENARIOS.add("partition-storm", needs_broker=PARTITIONS, partitions=12, customers=40, timed=True)
 async def partition_storm(harness: Harness) -> None:
-    """Three processes of each consumer share its partitions, and keep losing them."""
+    """Processes that share a group's partitions join, leave, freeze and are killed."""
     harness.check_consumer_order = True
     consumers = harness.start_consumers(_PROCESSES, **_CONSUMER)
     relays = [harness.start("relay") for _ in range(2)]
@@ -110,16 +113,3 @@ async def _inject(harness: Harness, process: Process, fault: _Fault, seconds: fl
     await asyncio.sleep(seconds)
     process.start()
     await harness.wait_ready(process)
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="partition-storm",
-        summary="processes that share a group's partitions join, leave, freeze and are killed",
-        run=partition_storm,
-        needs_broker=PARTITIONS,
-        partitions=12,
-        customers=40,
-        timed=True,
-    ),
-)

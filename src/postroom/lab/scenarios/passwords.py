@@ -1,6 +1,5 @@
 """Scenarios in which the database's password changes."""
 
-from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -8,16 +7,19 @@ from postroom.lab.environment import run_sql
 from postroom.lab.faults import database_outages
 from postroom.lab.harness import Harness
 from postroom.lab.journal import NOT_LIVE
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import check_no_attempts, wait_for_event
+
+SCENARIOS = Scenarios()
 
 _USER = "rotating"
 _OLD, _NEW = "old-password", "new-password"
 _LONGEST_REJECTION = 1.0
 
 
+@SCENARIOS.add("password-rotated", needs="own-server", dedicated_database=True)
 async def password_rotated(harness: Harness) -> None:
-    """Processes with the old password stop being live, and continue after a restart."""
+    """The database's password changes, and processes restart when they are not live."""
     admin = database_outages.server(harness).url
     on_mysql = harness.env.on_mysql
     (_create_mysql_user if on_mysql else _create_postgresql_user)(admin)
@@ -76,14 +78,3 @@ def _rotate_on_mysql(admin: str) -> None:
     for (session,) in sessions:
         with suppress(OperationalError):  # the session has just ended
             run_sql(admin, f"KILL {session}")
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="password-rotated",
-        summary="the database's password changes, and processes restart when they are not live",
-        run=password_rotated,
-        needs="own-server",
-        dedicated_database=True,
-    ),
-)

@@ -1,7 +1,6 @@
 """A scenario in which each client of `Postroom.from_url` writes through PgBouncer."""
 
 import time
-from collections.abc import Sequence
 from functools import partial
 from importlib.util import find_spec
 from typing import Any
@@ -11,8 +10,10 @@ from postroom.lab import shop
 from postroom.lab.cleanup import running_server
 from postroom.lab.faults.database_outages import server
 from postroom.lab.harness import Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.servers import pgbouncer
+
+SCENARIOS = Scenarios()
 
 _ASYNC_CLIENTS = ("psycopg_async", "asyncpg")
 _ORDERS = 10
@@ -24,8 +25,19 @@ _INSERT_ORDER = (
 )
 
 
+def _not_installed() -> str:
+    missing = [name for name in ("sqlalchemy", "psycopg", "psycopg2") if not find_spec(name)]
+    if not pgbouncer.installed():
+        missing.append("pgbouncer")
+    return f"not installed: {', '.join(missing)}" if missing else ""
+
+
+@SCENARIOS.add("pooled-clients", needs="own-postgresql", skip_reason=_not_installed)
 async def pooled_clients(harness: Harness) -> None:
-    """All clients use one server session in turn, where named statements would collide."""
+    """Psycopg, psycopg2 and asyncpg put through pgbouncer with default settings.
+
+    All clients use one server session in turn, where named statements would collide.
+    """
     create = partial(pgbouncer.Pgbouncer, server(harness).port, pool=1)
     manifest, schema = harness.deployment.manifest, f"{harness.env.schema}_shop"
     async with running_server(manifest, "pgbouncer", [pgbouncer.PID_FILE], create) as pooler:
@@ -60,21 +72,3 @@ def _write_order(session: Any, app: Postroom, schema: str) -> int:
     row = {"id": message.id, "name": name, "n": number, "amount": order.amount, "at": time.time()}
     session.execute(text(_INSERT_ORDER), row)
     return int(session.scalar(text("SELECT count(*) FROM pg_prepared_statements")))
-
-
-def _not_installed() -> str:
-    missing = [name for name in ("sqlalchemy", "psycopg", "psycopg2") if not find_spec(name)]
-    if not pgbouncer.installed():
-        missing.append("pgbouncer")
-    return f"not installed: {', '.join(missing)}" if missing else ""
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="pooled-clients",
-        summary="psycopg, psycopg2 and asyncpg put through pgbouncer with default settings",
-        run=pooled_clients,
-        needs="own-postgresql",
-        skip_reason=_not_installed,
-    ),
-)

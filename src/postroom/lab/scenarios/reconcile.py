@@ -14,18 +14,24 @@ from postroom.lab.brokers.base import PURGE, TOPOLOGY, Purgeable, RequestProxy
 from postroom.lab.environment import create_topology
 from postroom.lab.faults.database_outages import server_of
 from postroom.lab.harness import MAX_WAIT, Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import open_shop
 from postroom.lab.servers.postgresql import PostgresqlServer
 from postroom.operations import Operations
 from postroom.settings import Settings
 
+SCENARIOS = Scenarios()
+
 _RUNS = 20
 _TIMEOUT = timedelta(seconds=MAX_WAIT)
 
 
+@SCENARIOS.add("queue-purged", needs_broker=PURGE)
 async def queue_purged(harness: Harness) -> None:
-    """One consumer's queue is purged; later orders are still queued during the comparison."""
+    """A queue is purged; reconcile finds and repairs exactly its messages.
+
+    One consumer's queue is purged; later orders are still queued during the comparison.
+    """
     await _handle_orders(harness)
     lost = await _send_orders(harness)
     cast("Purgeable", harness.env.broker).purge("billing")
@@ -33,8 +39,12 @@ async def queue_purged(harness: Harness) -> None:
     await _repair(harness, lost, ["billing"])
 
 
+@SCENARIOS.add("broker-wiped", needs_broker=TOPOLOGY)
 async def broker_wiped(harness: Harness) -> None:
-    """The broker loses its messages and its topology, as Redis does without persistence."""
+    """The broker loses all its data; reconcile finds and repairs the messages.
+
+    The broker loses its messages and its topology, as Redis does without persistence.
+    """
     await _handle_orders(harness)
     lost = await _send_orders(harness)
     await harness.stop(*harness.with_role("relay"))
@@ -43,8 +53,9 @@ async def broker_wiped(harness: Harness) -> None:
     await _repair(harness, lost, harness.env.consumers)
 
 
+@SCENARIOS.add("consumer-restored", needs="own-postgresql")
 async def consumer_restored(harness: Harness) -> None:
-    """A consumer's schema is dropped, and restored from a dump that lacks the latest effects."""
+    """A consumer's database is restored from a dump, and repaired by reconcile."""
     server, schema = server_of(harness, PostgresqlServer), f"{harness.env.schema}_billing"
 
     async def run(program: str, *arguments: str) -> None:
@@ -60,8 +71,9 @@ async def consumer_restored(harness: Harness) -> None:
     await _repair(harness, lost, ["billing"])
 
 
+@SCENARIOS.add("nothing-missing", customers=100, timed=True)
 async def nothing_missing(harness: Harness) -> None:
-    """`reconcile` runs repeatedly while four services place orders."""
+    """Under traffic with nothing lost, 20 runs of reconcile report nothing."""
     # The SQS proxy is too slow for the full rate: its backlog would not drain in time.
     await open_shop(harness, per_second=10 if isinstance(harness.env.broker, RequestProxy) else 50)
     harness.start("orders", per_second=20, flaky=0.1)
@@ -130,32 +142,3 @@ async def shop_operations(harness: Harness) -> AsyncIterator[Operations]:
             inbox = env.effects(name).store(timeout=_TIMEOUT)
             app.consumer(name, begin=nullcontext, store=inbox).on(shop.OrderPlaced)(lambda _: None)
         yield Operations(app)
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="queue-purged",
-        summary="a queue is purged; reconcile finds and repairs exactly its messages",
-        run=queue_purged,
-        needs_broker=PURGE,
-    ),
-    Scenario(
-        name="broker-wiped",
-        summary="the broker loses all its data; reconcile finds and repairs the messages",
-        run=broker_wiped,
-        needs_broker=TOPOLOGY,
-    ),
-    Scenario(
-        name="consumer-restored",
-        summary="a consumer's database is restored from a dump, and repaired by reconcile",
-        run=consumer_restored,
-        needs="own-postgresql",
-    ),
-    Scenario(
-        name="nothing-missing",
-        summary="under traffic with nothing lost, 20 runs of reconcile report nothing",
-        run=nothing_missing,
-        customers=100,
-        timed=True,
-    ),
-)

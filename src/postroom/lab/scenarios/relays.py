@@ -8,7 +8,7 @@ from postroom.lab.faults.kill_points import WRITE_LOCKED, KillPoint
 from postroom.lab.faults.planted_bugs import MARK_FIRST, NO_FENCE
 from postroom.lab.harness import Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import (
     LONG_LEASE,
     OVERSIZED,
@@ -17,9 +17,12 @@ from postroom.lab.scenarios.helpers import (
     wait_for_event,
 )
 
+SCENARIOS = Scenarios()
 
+
+@SCENARIOS.add("crash-before-publish", plants=(MARK_FIRST,), figures=("lost",))
 async def crash_before_publish(harness: Harness) -> None:
-    """The relay is killed twice between reading a batch and publishing it."""
+    """The relay is killed between reading a batch and publishing it."""
     service = harness.start("orders", orders=80, per_second=400)
     await harness.wait_exited(service)
     relay = harness.start("relay", point=KillPoint(event="Read"))
@@ -39,8 +42,9 @@ async def crash_before_publish(harness: Harness) -> None:
         harness.check("nothing was sent twice", harness.resent() == 0)
 
 
+@SCENARIOS.add("crash-before-settle")
 async def crash_before_settle(harness: Harness) -> None:
-    """The relay is killed twice between the confirm and the settle."""
+    """The relay is killed between the broker's confirm and recording it."""
     harness.start_consumers()
     service = harness.start("orders", per_second=30)
     relay = harness.start("relay", point=KillPoint(event="Published"))
@@ -55,8 +59,9 @@ async def crash_before_settle(harness: Harness) -> None:
     harness.check("the unsettled messages were sent again", harness.resent() > 0)
 
 
+@SCENARIOS.add("frozen-relay")
 async def frozen_relay(harness: Harness) -> None:
-    """A relay freezes between the confirm and the settle; another takes over its lanes."""
+    """A relay is frozen past its lease; its late writes are refused."""
     harness.start_consumers()
     first = harness.start("relay", point=KillPoint(event="Published", nth=3, signal=signal.SIGSTOP))
     services = [harness.start("orders", per_second=100) for _ in range(2)]
@@ -78,8 +83,9 @@ async def frozen_relay(harness: Harness) -> None:
     await harness.wait_exited(harness.start("orders", orders=20))
 
 
+@SCENARIOS.add("frozen-with-lock", needs="sqlite")
 async def frozen_with_lock(harness: Harness) -> None:
-    """A relay freezes while it holds SQLite's write lock; it is resumed once and killed once.
+    """A relay freezes with SQLite's write lock; writers wait until it resumes or dies.
 
     No lease can take a file lock away, so all other writers wait until then.
     """
@@ -103,9 +109,11 @@ async def frozen_with_lock(harness: Harness) -> None:
     harness.check("the batch of the killed relay was sent again", harness.resent() > 0)
 
 
+@SCENARIOS.add("late-verdict", plants=(NO_FENCE,), figures=("out_of_order", "duplicate_effects"))
 async def late_verdict(harness: Harness) -> None:
-    """A relay with an old size limit freezes just before it marks a message dead.
+    """A frozen relay resumes and tries to mark dead what its successor is sending.
 
+    A relay with an old size limit freezes just before it marks a message dead.
     It resumes when its successor, which has a higher limit, is about to send that message.
     """
     harness.start_consumers()
@@ -146,8 +154,9 @@ async def late_verdict(harness: Harness) -> None:
     harness.check("the large message is not dead", harness.states()["dead"] == 0)
 
 
+@SCENARIOS.add("ten-relays", customers=40)
 async def ten_relays(harness: Harness) -> None:
-    """Ten relays share the lanes; all of them are healthy."""
+    """Ten healthy relays share the work and send nothing twice."""
     harness.start_consumers()
     relays = [harness.start("relay", **LONG_LEASE) for _ in range(10)]
     services = [harness.start("orders", orders=70, per_second=60) for _ in range(3)]
@@ -163,8 +172,12 @@ async def ten_relays(harness: Harness) -> None:
     harness.check(f"several relays sent messages ({busy} of 10)", busy > 1)
 
 
+@SCENARIOS.add("sigterm")
 async def sigterm(harness: Harness) -> None:
-    """SIGTERM stops one idle relay, and then all processes under load."""
+    """Every process receives SIGTERM under load.
+
+    SIGTERM stops one idle relay, and then all processes under load.
+    """
     harness.start_consumers()
     first, second = (harness.start("relay", **LONG_LEASE) for _ in range(2))
     await harness.wait_ready()
@@ -195,48 +208,3 @@ async def sigterm(harness: Harness) -> None:
 
 def _ids(record: object) -> Sequence[str]:
     return record.get("ids", ()) if isinstance(record, dict) else ()
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="crash-before-publish",
-        summary="the relay is killed between reading a batch and publishing it",
-        run=crash_before_publish,
-        plants=(MARK_FIRST,),
-        figures=("lost",),
-    ),
-    Scenario(
-        name="crash-before-settle",
-        summary="the relay is killed between the broker's confirm and recording it",
-        run=crash_before_settle,
-    ),
-    Scenario(
-        name="frozen-relay",
-        summary="a relay is frozen past its lease; its late writes are refused",
-        run=frozen_relay,
-    ),
-    Scenario(
-        name="frozen-with-lock",
-        summary="a relay freezes with SQLite's write lock; writers wait until it resumes or dies",
-        run=frozen_with_lock,
-        needs="sqlite",
-    ),
-    Scenario(
-        name="late-verdict",
-        summary="a frozen relay resumes and tries to mark dead what its successor is sending",
-        run=late_verdict,
-        plants=(NO_FENCE,),
-        figures=("out_of_order", "duplicate_effects"),
-    ),
-    Scenario(
-        name="ten-relays",
-        summary="ten healthy relays share the work and send nothing twice",
-        run=ten_relays,
-        customers=40,
-    ),
-    Scenario(
-        name="sigterm",
-        summary="every process receives SIGTERM under load",
-        run=sigterm,
-    ),
-)

@@ -1,31 +1,35 @@
 """Scenarios in which single requests to SQS and SNS fail, in part or after they took effect."""
 
-from collections.abc import Sequence
 from functools import partial
 from typing import cast
 
 from postroom.lab.brokers.base import REQUESTS, RequestFault, RequestProxy
 from postroom.lab.harness import Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.helpers import LONG_LEASE, check_no_attempts
+
+SCENARIOS = Scenarios()
 
 _PUBLISH = "PublishBatch"
 _RENEW = "ChangeMessageVisibilityBatch"
 
 
+@SCENARIOS.add("partial-batches", needs_broker=REQUESTS, customers=2)
 async def partial_batches(harness: Harness) -> None:
-    """The first entry of a successful batch is throttled, and the others take effect."""
+    """Entries of successful batches are throttled; no successor overtakes them."""
     await _inject(harness, "failed entry", _PUBLISH, _RENEW, "DeleteMessageBatch")
     harness.check("only the failed entries were sent again", harness.resent() == 0)
 
 
+@SCENARIOS.add("requests-lost", needs_broker=REQUESTS, customers=2)
 async def requests_lost(harness: Harness) -> None:
-    """A connection closes before its request takes effect."""
+    """Connections close before a publish, receive, renewal or delete takes effect."""
     await _inject(harness, "lost request", _PUBLISH, "ReceiveMessage", _RENEW, "DeleteMessageBatch")
 
 
+@SCENARIOS.add("replies-lost", needs_broker=REQUESTS, customers=2)
 async def replies_lost(harness: Harness) -> None:
-    """A connection closes after its request took effect."""
+    """Connections close after a publish, receive, renewal or delete took effect."""
     await _inject(harness, "lost reply", _PUBLISH, "ReceiveMessage", _RENEW, "DeleteMessageBatch")
     resent = harness.resent()
     harness.check(f"unconfirmed messages were sent again ({resent})", resent > 0)
@@ -48,28 +52,3 @@ async def _inject(harness: Harness, fault: RequestFault, *actions: str) -> None:
     harness.timeline.end("broker", "fault")
     harness.start_recovery()
     await check_no_attempts(harness)
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="partial-batches",
-        summary="entries of successful batches are throttled; no successor overtakes them",
-        run=partial_batches,
-        needs_broker=REQUESTS,
-        customers=2,
-    ),
-    Scenario(
-        name="requests-lost",
-        summary="connections close before a publish, receive, renewal or delete takes effect",
-        run=requests_lost,
-        needs_broker=REQUESTS,
-        customers=2,
-    ),
-    Scenario(
-        name="replies-lost",
-        summary="connections close after a publish, receive, renewal or delete took effect",
-        run=replies_lost,
-        needs_broker=REQUESTS,
-        customers=2,
-    ),
-)

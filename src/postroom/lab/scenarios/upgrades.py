@@ -1,7 +1,6 @@
 """Scenarios that move the shop from the oldest installed PostgreSQL to the newest."""
 
 import subprocess
-from collections.abc import Sequence
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -11,18 +10,24 @@ from postroom.lab.async_helpers import connected, run_shielded
 from postroom.lab.environment import Environment, create_tables, run_sql
 from postroom.lab.harness import MAX_WAIT, Harness
 from postroom.lab.processes import Process
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
 from postroom.lab.scenarios.extra_servers import extra_server
 from postroom.lab.scenarios.helpers import check_no_attempts
 from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer, installed
+
+SCENARIOS = Scenarios()
 
 _MARKS = "SELECT sum(mark) FROM postroom_lane"
 _COPYING = "SELECT 1 FROM pg_subscription_rel WHERE srsubstate NOT IN ('s', 'r')"
 _CAUGHT_UP = "SELECT 1 FROM pg_stat_replication WHERE replay_lsn - '0/0' >= ?"
 
 
+@SCENARIOS.add("logical-upgrade", needs="own-postgresql")
 async def logical_upgrade(harness: Harness) -> None:
-    """Processes keep running, and orders are placed before the sequences are repaired."""
+    """A backlog moves to a new server by logical replication, without its sequences.
+
+    Processes keep running, and orders are placed before the sequences are repaired.
+    """
     old, new = await _start_servers(harness)
     await run_shielded(partial(_copy, old, new, "--schema-only"))
     run_sql(old.url, "CREATE PUBLICATION upgrade FOR ALL TABLES")
@@ -51,8 +56,12 @@ async def logical_upgrade(harness: Harness) -> None:
     await _continue(harness)
 
 
+@SCENARIOS.add("dump-restore", needs="own-postgresql")
 async def dump_and_restore(harness: Harness) -> None:
-    """A full dump has the sequences, so nothing needs a repair."""
+    """A backlog moves to a new server by dump and restore.
+
+    A full dump has the sequences, so nothing needs a repair.
+    """
     old, new = await _start_servers(harness)
     relay = await _leave_a_backlog(harness)
     await run_shielded(partial(_copy, old, new))
@@ -131,19 +140,3 @@ async def _prune(harness: Harness) -> int:
     async with harness.desk() as desk:
         sent, _ = await desk.prune(sent_before=datetime.now(UTC))
     return sent
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="logical-upgrade",
-        summary="a backlog moves to a new server by logical replication, without its sequences",
-        run=logical_upgrade,
-        needs="own-postgresql",
-    ),
-    Scenario(
-        name="dump-restore",
-        summary="a backlog moves to a new server by dump and restore",
-        run=dump_and_restore,
-        needs="own-postgresql",
-    ),
-)

@@ -1,15 +1,16 @@
 """Scenarios with faults while an order is being written."""
 
-from collections.abc import Sequence
-
 from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.faults.planted_bugs import NO_SAVEPOINT_CHECK
 from postroom.lab.harness import Harness
-from postroom.lab.scenario import Scenario
+from postroom.lab.scenario import Scenarios
+
+SCENARIOS = Scenarios()
 
 
+@SCENARIOS.add("commit-fails")
 async def commit_fails(harness: Harness) -> None:
-    """Three services have failing transactions; one is killed before a commit, and one after."""
+    """Commits fail, savepoints roll back, and services are killed around a commit."""
     harness.start("relay")
     harness.start_consumers()
     before = harness.start("orders", orders=60, point=KillPoint(event="before-commit", nth=12))
@@ -29,8 +30,12 @@ async def commit_fails(harness: Harness) -> None:
         harness.check(f"the error reached the calling service ({event})", seen > 0)
 
 
+@SCENARIOS.add("savepoint-trap", needs="sqlite", plants=(NO_SAVEPOINT_CHECK,), figures=("ghosts",))
 async def savepoint_trap(harness: Harness) -> None:
-    """A service puts messages outside a transaction, and in savepoints that SQLite commits."""
+    """A service calls `put` outside a transaction.
+
+    A service puts messages outside a transaction, and in savepoints that SQLite commits.
+    """
     harness.start("relay")
     harness.start_consumers()
     service = harness.start("autocommit", orders=10)
@@ -40,8 +45,12 @@ async def savepoint_trap(harness: Harness) -> None:
     )
 
 
+@SCENARIOS.add("database-locked")
 async def database_locked(harness: Harness) -> None:
-    """Another process locks the shop database for longer than the relay's timeout."""
+    """The order services' database is locked for several seconds.
+
+    Another process locks the shop database for longer than the relay's timeout.
+    """
     relay = harness.start("relay")
     harness.start_consumers()
     services = [harness.start("orders", per_second=40) for _ in range(2)]
@@ -55,25 +64,3 @@ async def database_locked(harness: Harness) -> None:
     await harness.wait_until("the relay reconnects", lambda: bool(relay.logged("StoreBack")))
     await harness.wait_for_effects(10)
     await harness.stop(*services)
-
-
-SCENARIOS: Sequence[Scenario] = (
-    Scenario(
-        name="commit-fails",
-        summary="commits fail, savepoints roll back, and services are killed around a commit",
-        run=commit_fails,
-    ),
-    Scenario(
-        name="savepoint-trap",
-        summary="a service calls `put` outside a transaction",
-        run=savepoint_trap,
-        needs="sqlite",
-        plants=(NO_SAVEPOINT_CHECK,),
-        figures=("ghosts",),
-    ),
-    Scenario(
-        name="database-locked",
-        summary="the order services' database is locked for several seconds",
-        run=database_locked,
-    ),
-)
