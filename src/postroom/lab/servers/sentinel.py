@@ -1,6 +1,5 @@
 """A temporary Redis primary with replicas, monitored by Redis Sentinel."""
 
-import signal
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -10,6 +9,7 @@ from redis.exceptions import RedisError
 from redis.sentinel import Sentinel
 
 from postroom.lab.errors import Unavailable
+from postroom.lab.servers.group import ServerGroup
 from postroom.lab.servers.process import PID_FILE
 from postroom.lab.servers.redis import RedisServer
 
@@ -37,7 +37,7 @@ class SentinelServer(RedisServer):
         return [str(home / "sentinel.conf"), *super()._arguments(home), "--sentinel"]
 
 
-class SentinelCluster:
+class SentinelCluster(ServerGroup):
     """A primary, two replicas and three sentinels."""
 
     def __init__(self, program: Path, home: Path) -> None:
@@ -50,7 +50,7 @@ class SentinelCluster:
             for folder in _NODES
         ]
         self._sentinels = [SentinelServer(program, home=home / folder) for folder in _SENTINELS]
-        self._servers = (*self._sentinels, *self.nodes)
+        super().__init__((*self._sentinels, *self.nodes))
 
     @property
     def url(self) -> str:
@@ -68,29 +68,6 @@ class SentinelCluster:
         for sentinel in self._sentinels:
             sentinel.monitor(primary.port, quorum=2)
             sentinel.start()
-
-    def stop(self) -> None:
-        """Shut all servers down."""
-        for server in self._servers:
-            server.stop()
-
-    def kill(self) -> None:
-        """Kill all servers."""
-        for server in self._servers:
-            server.kill()
-
-    def signal(self, number: signal.Signals) -> None:
-        """Send all servers a signal."""
-        for server in self._servers:
-            server.signal(number)
-
-    def flush(self) -> None:
-        """Do nothing: the topology is replicated like any other data."""
-
-    def remove(self) -> None:
-        """Kill all servers and delete their files."""
-        for server in self._servers:
-            server.remove()
 
     def leaders(self, shop_url: str) -> Sequence[RedisServer]:
         """Return the primary."""

@@ -2,12 +2,12 @@
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from signal import Signals
 
 from confluent_kafka.admin import PartitionMetadata
 
 from postroom.lab.brokers.kafka.reader import TIMEOUT, Reader
 from postroom.lab.brokers.kafka.shop import KafkaShop
+from postroom.lab.servers.group import ServerGroup
 from postroom.lab.servers.kafka import KafkaServer, libraries
 from postroom.lab.servers.process import PID_FILE
 
@@ -22,7 +22,7 @@ _SETTINGS: Mapping[str, str] = {
 }
 
 
-class KafkaCluster:
+class KafkaCluster(ServerGroup):
     """The `Cluster` for Kafka: three replicas of each partition, of which two must confirm."""
 
     def __init__(self, home: Path) -> None:
@@ -35,6 +35,7 @@ class KafkaCluster:
         )
         for node in self.nodes:
             node.join(self.nodes)
+        super().__init__(self.nodes)
         self._reader = Reader(self.url)
 
     @property
@@ -61,29 +62,10 @@ class KafkaCluster:
             len(one.isrs) == len(_NODES) for partitions in topics.values() for one in partitions
         )
 
-    def stop(self) -> None:
-        """Shut all nodes down cleanly."""
-        for node in self.nodes:
-            node.stop()
-
-    def kill(self) -> None:
-        """Kill all nodes with SIGKILL."""
-        for node in self.nodes:
-            node.kill()
-
-    def signal(self, number: Signals) -> None:
-        """Send all nodes a signal."""
-        for node in self.nodes:
-            node.signal(number)
-
-    def flush(self) -> None:
-        """Do nothing: confirmed data already survives a kill."""
-
     def remove(self) -> None:
         """Kill all nodes and delete their files."""
         self._reader.close()
-        for node in self.nodes:
-            node.remove()
+        super().remove()
 
     def _partitions(self) -> Mapping[str, Sequence[PartitionMetadata]]:
         with self._reader.requesting() as admin:

@@ -3,12 +3,12 @@
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from signal import Signals
 from typing import Any
 from urllib.parse import urlsplit
 
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers import rabbitmq
+from postroom.lab.servers.group import ServerGroup
 from postroom.lab.servers.postgresql import own
 from postroom.lab.servers.rabbitmq import RabbitmqServer, any_server
 
@@ -18,7 +18,7 @@ _SETTINGS: Mapping[str, str] = {"collect_statistics_interval": "1000"}
 """The management API reports a queue's leader and replicas from its statistics."""
 
 
-class RabbitmqCluster:
+class RabbitmqCluster(ServerGroup):
     """The `Cluster` for RabbitMQ: each quorum queue has a replica on every node."""
 
     def __init__(self, home: Path) -> None:
@@ -31,6 +31,7 @@ class RabbitmqCluster:
         )
         for node in self.nodes[1:]:
             node.join(self.nodes[0])
+        super().__init__(self.nodes[::-1])  # the first stops last, so that it can start alone
 
     @property
     def url(self) -> str:
@@ -56,31 +57,6 @@ class RabbitmqCluster:
         """Return whether every quorum queue of the shop has three replicas that are online."""
         queues = self._queues(shop_url)
         return bool(queues) and all(len(one.get("online", ())) == len(_NODES) for one in queues)
-
-    def stop(self) -> None:
-        """Shut all nodes down cleanly; the first stops last, so that it can start alone."""
-        for node in reversed(self.nodes):
-            node.stop()
-
-    def kill(self) -> None:
-        """Kill all nodes with SIGKILL."""
-        for node in self.nodes:
-            node.kill()
-
-    def signal(self, number: Signals) -> None:
-        """Send all nodes a signal."""
-        for node in self.nodes:
-            node.signal(number)
-
-    def flush(self) -> None:
-        """Persist the declared topology on all nodes."""
-        for node in self.nodes:
-            node.flush()
-
-    def remove(self) -> None:
-        """Kill all nodes and delete their files."""
-        for node in self.nodes:
-            node.remove()
 
     def _queues(self, shop_url: str) -> Sequence[Mapping[str, Any]]:
         """Return the shop's quorum queues, from the first node that answers."""
