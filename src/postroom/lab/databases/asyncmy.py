@@ -3,8 +3,7 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from dataclasses import dataclass
+from contextlib import asynccontextmanager
 from functools import cache, partial
 from typing import Any, TypeVar
 
@@ -12,7 +11,7 @@ import asyncmy
 
 from postroom.connections import mysql_transactions
 from postroom.lab.async_helpers import LoopThread
-from postroom.lab.databases.base import Rows, Write
+from postroom.lab.databases.base import HandlerClient, Rows
 from postroom.lab.databases.mysql_client import (
     STATEMENT_TIMEOUT,
     Hosts,
@@ -63,23 +62,8 @@ class AsyncmySession:
         return self._loop_thread.run(asyncio.wait_for(work, self._timeout))
 
 
-@dataclass(frozen=True, slots=True)
-class AsyncmyHandlerClient:
-    """Database access for async handlers, through asyncmy."""
-
-    begin: Callable[[], AbstractAsyncContextManager[Any]]
-
-    client = "asyncmy"
-    is_async = True
-
-    async def write(self, connection: Any, writes: Sequence[Write]) -> None:
-        """Run the statements in the transaction."""
-        for sql, values in writes:
-            await _run(connection, sql, values)
-
-
 @asynccontextmanager
-async def asyncmy_handler_client(hosts: Hosts) -> AsyncIterator[AsyncmyHandlerClient]:
+async def asyncmy_handler_client(hosts: Hosts) -> AsyncIterator[HandlerClient]:
     """Provide transactions on the current host."""
     transactions = [
         mysql_transactions(partial(_connect, {**arguments, "read_timeout": STATEMENT_TIMEOUT}))
@@ -93,7 +77,7 @@ async def asyncmy_handler_client(hosts: Hosts) -> AsyncIterator[AsyncmyHandlerCl
                 yield connection
 
     try:
-        yield AsyncmyHandlerClient(begin)
+        yield HandlerClient("asyncmy", begin, _run)
     finally:
         for one in transactions:
             one.close()

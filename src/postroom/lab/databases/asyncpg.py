@@ -1,15 +1,13 @@
 """Database access for order services and consumers, with asyncpg."""
 
 import re
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import (
-    AbstractAsyncContextManager,
     AbstractContextManager,
     asynccontextmanager,
     contextmanager,
     suppress,
 )
-from dataclasses import dataclass
 from datetime import timedelta
 from itertools import count
 from typing import Any
@@ -19,7 +17,7 @@ import asyncpg
 from postroom.connections import asyncpg_transactions
 from postroom.errors import NoTransaction
 from postroom.lab.async_helpers import LoopThread
-from postroom.lab.databases.base import Rows, Write, savepoint_block
+from postroom.lab.databases.base import HandlerClient, Rows, savepoint_block
 from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.message import Message
 from postroom.outbox import Outbox
@@ -106,44 +104,33 @@ class AsyncpgConnection:
             raise
 
 
-@dataclass(frozen=True, slots=True)
-class AsyncpgHandlerClient:
-    """Database access for async handlers, through an asyncpg pool."""
+@asynccontextmanager
+async def asyncpg_handler_client(url: str, local: str) -> AsyncIterator[HandlerClient]:
+    """Open a pool; the SQL in `local` runs at the start of each transaction."""
+    pool = await asyncpg.create_pool(
+        url,
+        min_size=0,
+        max_size=_POOL_SIZE,
+        statement_cache_size=0,
+        timeout=CONNECT_TIMEOUT,
+        command_timeout=STATEMENT_TIMEOUT,
+    )
+    transactions = asyncpg_transactions(pool, patience=timedelta(seconds=CONNECT_TIMEOUT))
 
-    begin: Callable[[], AbstractAsyncContextManager[Any]]
-
-    client = "asyncpg"
-    is_async = True
-
-    @staticmethod
     @asynccontextmanager
-    async def opened(url: str, local: str) -> AsyncIterator["AsyncpgHandlerClient"]:
-        """Open a pool; the SQL in `local` runs at the start of each transaction."""
-        pool = await asyncpg.create_pool(
-            url,
-            min_size=0,
-            max_size=_POOL_SIZE,
-            statement_cache_size=0,
-            timeout=CONNECT_TIMEOUT,
-            command_timeout=STATEMENT_TIMEOUT,
-        )
-        transactions = asyncpg_transactions(pool, patience=timedelta(seconds=CONNECT_TIMEOUT))
+    async def begin() -> AsyncIterator[Any]:
+        async with transactions() as connection:
+            await connection.execute(local)
+            yield connection
 
-        @asynccontextmanager
-        async def begin() -> AsyncIterator[Any]:
-            async with transactions() as connection:
-                await connection.execute(local)
-                yield connection
+    try:
+        yield HandlerClient("asyncpg", begin, _run)
+    finally:
+        pool.terminate()
 
-        try:
-            yield AsyncpgHandlerClient(begin)
-        finally:
-            pool.terminate()
 
-    async def write(self, connection: Any, writes: Sequence[Write]) -> None:
-        """Run the statements in the transaction."""
-        for sql, values in writes:
-            await connection.execute(numbered(sql), *values)
+async def _run(connection: Any, sql: str, values: Sequence[object]) -> None:
+    await connection.execute(numbered(sql), *values)
 
 
 async def connect(url: str, **settings: Any) -> Any:

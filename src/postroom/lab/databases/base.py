@@ -2,7 +2,9 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from dataclasses import dataclass
 from datetime import timedelta
+from inspect import iscoroutinefunction
 from typing import Any, Protocol
 
 from postroom.message import Message
@@ -54,29 +56,31 @@ class ShopConnection(Protocol):
         ...
 
 
-class HandlerClient(Protocol):
+@dataclass(frozen=True, slots=True)
+class HandlerClient:
     """A consumer's database access, through one client library."""
 
-    @property
-    def client(self) -> str:
-        """The name of the client library."""
-        ...
-
-    @property
-    def begin(
-        self,
-    ) -> Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]:
-        """The `begin` argument for the consumer."""
-        ...
-
-    def write(self, connection: Any, writes: Sequence[Write]) -> Any:
-        """Run the statements in the transaction. Await the result if `is_async` is true."""
-        ...
+    client: str
+    """The name of the client library."""
+    begin: Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+    """The `begin` argument for the consumer."""
+    run: Callable[[Any, str, tuple[object, ...]], Any]
+    """Runs a statement with its values on a connection."""
 
     @property
     def is_async(self) -> bool:
         """Whether handlers are coroutine functions."""
-        ...
+        return iscoroutinefunction(self.run)
+
+    def write(self, connection: Any, writes: Sequence[Write]) -> None:
+        """Run the statements in the transaction of a synchronous handler."""
+        for sql, values in writes:
+            self.run(connection, sql, values)
+
+    async def write_async(self, connection: Any, writes: Sequence[Write]) -> None:
+        """Run the statements in the transaction of an async handler."""
+        for sql, values in writes:
+            await self.run(connection, sql, values)
 
 
 class Database(Protocol):

@@ -12,7 +12,7 @@ from postroom.lab.async_helpers import LoopThread
 from postroom.lab.databases.asyncpg import (
     CONNECTION_ERRORS,
     AsyncpgConnection,
-    AsyncpgHandlerClient,
+    asyncpg_handler_client,
     connect,
     numbered,
     terminate,
@@ -75,7 +75,7 @@ class PostgresqlDatabase:
             from postroom.lab.databases.psycopg import psycopg_handler_client  # noqa: PLC0415 - an extra
 
             return psycopg_handler_client(self._url, local)
-        return AsyncpgHandlerClient.opened(self._url, local)
+        return asyncpg_handler_client(self._url, local)
 
     def store(self, *, timeout: timedelta | None = TIMEOUT) -> PostgresqlStore:
         """Return Postroom's store for this schema, not opened."""

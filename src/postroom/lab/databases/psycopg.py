@@ -1,13 +1,12 @@
 """Database access for order services and consumers, with psycopg 3."""
 
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import (
     AbstractContextManager,
     asynccontextmanager,
     contextmanager,
     suppress,
 )
-from dataclasses import dataclass
 from typing import Any, cast
 
 import psycopg
@@ -15,7 +14,7 @@ from psycopg_pool import ConnectionPool
 
 from postroom.connections import psycopg_transactions
 from postroom.errors import NoTransaction
-from postroom.lab.databases.base import Rows, Write, savepoint_block
+from postroom.lab.databases.base import HandlerClient, Rows, savepoint_block
 from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
@@ -89,23 +88,8 @@ class PsycopgConnection:
         return self._open
 
 
-@dataclass(frozen=True, slots=True)
-class PsycopgHandlerClient:
-    """Database access for synchronous handlers, through a psycopg pool."""
-
-    begin: Callable[[], AbstractContextManager[psycopg.Connection]]
-
-    client = "psycopg"
-    is_async = False
-
-    def write(self, connection: psycopg.Connection, writes: Sequence[Write]) -> None:
-        """Run the statements in the transaction."""
-        for sql, values in writes:
-            _run(connection, sql, values)
-
-
 @asynccontextmanager
-async def psycopg_handler_client(url: str, local: str) -> AsyncIterator[PsycopgHandlerClient]:
+async def psycopg_handler_client(url: str, local: str) -> AsyncIterator[HandlerClient]:
     """Open a pool; the SQL in `local` runs at the start of each transaction."""
     pool = ConnectionPool(
         url,
@@ -124,7 +108,7 @@ async def psycopg_handler_client(url: str, local: str) -> AsyncIterator[PsycopgH
             yield connection
 
     try:
-        yield PsycopgHandlerClient(begin)
+        yield HandlerClient("psycopg", begin, _run)
     finally:
         pool.close(timeout=CONNECT_TIMEOUT)
 

@@ -1,15 +1,14 @@
 """Database access for order services and consumers, with PyMySQL."""
 
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Any
 
 import pymysql
 
 from postroom.connections import mysql_transactions
-from postroom.lab.databases.base import Rows, Write
+from postroom.lab.databases.base import HandlerClient, Rows
 from postroom.lab.databases.mysql_client import STATEMENT_TIMEOUT, Hosts, dialect
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
@@ -38,23 +37,8 @@ class PymysqlSession:
             self._connection.close()
 
 
-@dataclass(frozen=True, slots=True)
-class PymysqlHandlerClient:
-    """Database access for synchronous handlers, through PyMySQL."""
-
-    begin: Callable[[], AbstractContextManager[Any]]
-
-    client = "pymysql"
-    is_async = False
-
-    def write(self, connection: Any, writes: Sequence[Write]) -> None:
-        """Run the statements in the transaction."""
-        for sql, values in writes:
-            _run(connection, sql, values)
-
-
 @asynccontextmanager
-async def pymysql_handler_client(hosts: Hosts) -> AsyncIterator[PymysqlHandlerClient]:
+async def pymysql_handler_client(hosts: Hosts) -> AsyncIterator[HandlerClient]:
     """Provide transactions on the current host."""
     transactions = [
         mysql_transactions(partial(_connect, arguments)) for arguments in hosts.arguments
@@ -66,7 +50,7 @@ async def pymysql_handler_client(hosts: Hosts) -> AsyncIterator[PymysqlHandlerCl
             yield connection
 
     try:
-        yield PymysqlHandlerClient(begin)
+        yield HandlerClient("pymysql", begin, _run)
     finally:
         for one in transactions:
             one.close()

@@ -1,14 +1,14 @@
 """A shop database in an SQLite file."""
 
 import sqlite3
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
 from postroom.connections import sqlite3_transactions
-from postroom.lab.databases.base import Rows, Write, savepoint_block
+from postroom.lab.databases.base import HandlerClient, Rows, Write, savepoint_block
 from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.lab.shop import TOPIC, routes
 from postroom.message import Message
@@ -45,9 +45,10 @@ class SqliteDatabase:
         return SqliteConnection(self.path, topic)
 
     @asynccontextmanager
-    async def handler_client(self) -> AsyncIterator["SqliteHandlerClient"]:
+    async def handler_client(self) -> AsyncIterator[HandlerClient]:
         """Provide a consumer's database access."""
-        yield SqliteHandlerClient(sqlite3_transactions(self.path, timeout=TIMEOUT.total_seconds()))
+        begin = sqlite3_transactions(self.path, timeout=TIMEOUT.total_seconds())
+        yield HandlerClient("sqlite3", begin, _run)
 
     def store(self, *, timeout: timedelta | None = TIMEOUT) -> SqliteStore:
         """Return Postroom's store for this file, not opened."""
@@ -132,21 +133,6 @@ class SqliteConnection:
         self._connection.close()
 
 
-@dataclass(frozen=True, slots=True)
-class SqliteHandlerClient:
-    """Database access for synchronous handlers, through sqlite3."""
-
-    begin: Callable[[], AbstractContextManager[sqlite3.Connection]]
-
-    client = "sqlite3"
-    is_async = False
-
-    def write(self, connection: sqlite3.Connection, writes: Sequence[Write]) -> None:
-        """Run the statements in the transaction."""
-        for sql, values in writes:
-            connection.execute(sql, values)
-
-
 def connect(path: Path) -> sqlite3.Connection:
     """Open a database in autocommit mode, with foreign keys enforced."""
     connection = sqlite3.connect(path, timeout=10, isolation_level=None)
@@ -162,3 +148,7 @@ def _translated() -> Iterator[None]:
         raise Unavailable(str(error)) from error
     except sqlite3.IntegrityError as error:
         raise ConstraintViolation(str(error)) from error
+
+
+def _run(connection: sqlite3.Connection, sql: str, values: Sequence[object]) -> None:
+    connection.execute(sql, values)

@@ -63,11 +63,11 @@ async def _run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> Non
 
 def _handler(config: ProcessConfig, access: HandlerClient) -> Callable[[Any, Any], Any]:
     async def handle_async(order: shop.OrderPlaced, context: AsyncContext[Any]) -> None:
-        await access.write(context.connection, shop.effect(order, context.message.id))
+        await access.write_async(context.connection, shop.effect(order, context.message.id))
         _check_readable(order, context.attempt or 1)
         for seconds, then in _pauses(config.pause):
             await asyncio.sleep(seconds)
-            await access.write(context.connection, then)
+            await access.write_async(context.connection, then)
 
     def handle(order: shop.OrderPlaced, context: Context[Any]) -> None:
         access.write(context.connection, shop.effect(order, context.message.id))

@@ -50,7 +50,7 @@ async def _run_service(config: ProcessConfig, journal: Journal) -> None:
     async def handle_async(order: shop.OrderPlaced, context: AsyncContext[Any]) -> None:
         while hold.exists():  # noqa: ASYNC110 - another process removes it
             await asyncio.sleep(_POLL_INTERVAL)
-        await access.write(context.connection, shop.effect(order, context.message.id))
+        await access.write_async(context.connection, shop.effect(order, context.message.id))
         await context.put(order, topic=shop.TOPIC)
 
     def handle(order: shop.OrderPlaced, context: Context[Any]) -> None:
