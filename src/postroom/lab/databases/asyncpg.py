@@ -3,7 +3,6 @@
 import re
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import (
-    AbstractContextManager,
     asynccontextmanager,
     contextmanager,
     suppress,
@@ -17,7 +16,7 @@ import asyncpg
 from postroom.connections import asyncpg_transactions
 from postroom.errors import NoTransaction
 from postroom.lab.async_helpers import LoopThread
-from postroom.lab.databases.base import HandlerClient, Rows, savepoint_block
+from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection
 from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.message import Message
 from postroom.outbox import Outbox
@@ -39,7 +38,7 @@ _POOL_SIZE = 8
 """A consumer's pool size, equal to its concurrency."""
 
 
-class AsyncpgConnection:
+class AsyncpgConnection(ShopConnection):
     """Writes orders on an asyncpg connection."""
 
     client = "asyncpg"
@@ -71,10 +70,6 @@ class AsyncpgConnection:
             return
         with suppress(asyncpg.PostgresError, *CONNECTION_ERRORS):
             self._loop_thread.run(connection.execute("ROLLBACK"))
-
-    def savepoint(self) -> AbstractContextManager[None]:
-        """Run a block in a savepoint that is rolled back if the block raises."""
-        return savepoint_block(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
         """Run a statement; return its rows, if it has any."""

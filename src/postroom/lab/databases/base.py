@@ -22,10 +22,8 @@ class ShopConnection(Protocol):
     `ConstraintViolation`; the next `begin` reconnects if necessary.
     """
 
-    @property
-    def client(self) -> str:
-        """The name of the client library."""
-        ...
+    client: str
+    """The name of the client library."""
 
     def begin(self) -> None:
         """Begin a transaction."""
@@ -33,15 +31,23 @@ class ShopConnection(Protocol):
 
     def commit(self) -> None:
         """Commit the transaction."""
-        ...
+        self.rows("COMMIT")
 
     def rollback(self) -> None:
         """Roll back any open transaction; never raises."""
         ...
 
-    def savepoint(self) -> AbstractContextManager[None]:
-        """Run a block in a savepoint that is rolled back if the block raises."""
-        ...
+    @contextmanager
+    def savepoint(self) -> Iterator[None]:
+        """Set a savepoint for the block, and roll back to it if the block raises."""
+        self.rows("SAVEPOINT lab_savepoint")
+        try:
+            yield
+        except BaseException:
+            self.rows("ROLLBACK TO lab_savepoint")
+            self.rows("RELEASE SAVEPOINT lab_savepoint")
+            raise
+        self.rows("RELEASE SAVEPOINT lab_savepoint")
 
     def rows(self, sql: str, *values: object) -> Rows:
         """Run a statement; return its rows, if it has any."""
@@ -138,16 +144,3 @@ class Database(Protocol):
     def close(self) -> None:
         """Disconnect; the object remains usable."""
         ...
-
-
-@contextmanager
-def savepoint_block(run: Callable[[str], object]) -> Iterator[None]:
-    """Set a savepoint for the block, and roll back to it if the block raises."""
-    run("SAVEPOINT lab_savepoint")
-    try:
-        yield
-    except BaseException:
-        run("ROLLBACK TO lab_savepoint")
-        run("RELEASE SAVEPOINT lab_savepoint")
-        raise
-    run("RELEASE SAVEPOINT lab_savepoint")

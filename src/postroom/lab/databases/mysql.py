@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
-    AbstractContextManager,
     closing,
     contextmanager,
     suppress,
@@ -16,7 +15,7 @@ from urllib.parse import urlsplit
 
 from postroom.lab.async_helpers import LoopThread
 from postroom.lab.databases.asyncmy import AsyncmySession, asyncmy_handler_client
-from postroom.lab.databases.base import HandlerClient, Rows, Write, savepoint_block
+from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection, Write
 from postroom.lab.databases.mysql_client import (
     HANDLER_SESSION,
     STATEMENT_TIMEOUT,
@@ -36,7 +35,7 @@ _READER_TIMEOUT = 10
 """Seconds for a statement of the lab itself."""
 
 
-class MysqlConnection:
+class MysqlConnection(ShopConnection):
     """Writes orders at the server's default isolation level, and reconnects after a failure."""
 
     def __init__(
@@ -66,10 +65,6 @@ class MysqlConnection:
             with suppress(Unavailable):
                 self.run("ROLLBACK")
         self._in_transaction = False
-
-    def savepoint(self) -> AbstractContextManager[None]:
-        """Run a block in a savepoint that is rolled back if the block raises."""
-        return savepoint_block(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
         """Run a statement; return its rows, with the store's binary ids and keys as text."""

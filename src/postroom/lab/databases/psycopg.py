@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import (
-    AbstractContextManager,
     asynccontextmanager,
     contextmanager,
     suppress,
@@ -14,7 +13,7 @@ from psycopg_pool import ConnectionPool
 
 from postroom.connections import psycopg_transactions
 from postroom.errors import NoTransaction
-from postroom.lab.databases.base import HandlerClient, Rows, savepoint_block
+from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection
 from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
@@ -26,7 +25,7 @@ CONNECT_TIMEOUT = 3
 _POOL_SIZE = 8
 
 
-class PsycopgConnection:
+class PsycopgConnection(ShopConnection):
     """Writes orders on a psycopg connection."""
 
     client = "psycopg"
@@ -50,20 +49,12 @@ class PsycopgConnection:
                 )
             _run(self._open, self._begin)
 
-    def commit(self) -> None:
-        """Commit the transaction."""
-        self.rows("COMMIT")
-
     def rollback(self) -> None:
         """Roll back any open transaction."""
         connection = self._open
         if connection is not None and not connection.closed:
             with suppress(psycopg.Error):
                 connection.rollback()
-
-    def savepoint(self) -> AbstractContextManager[None]:
-        """Run a block in a savepoint that is rolled back if the block raises."""
-        return savepoint_block(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
         """Run a statement; return its rows, if it has any."""

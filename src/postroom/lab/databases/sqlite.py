@@ -2,13 +2,13 @@
 
 import sqlite3
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, closing, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 
 from postroom.connections import sqlite3_transactions
-from postroom.lab.databases.base import HandlerClient, Rows, Write, savepoint_block
+from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection, Write
 from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.lab.shop import TOPIC, routes
 from postroom.message import Message
@@ -90,7 +90,7 @@ class SqliteDatabase:
         """Do nothing: nothing is kept open."""
 
 
-class SqliteConnection:
+class SqliteConnection(ShopConnection):
     """Writes orders on a sqlite3 connection. The file allows one transaction at a time."""
 
     client = "sqlite3"
@@ -104,18 +104,10 @@ class SqliteConnection:
         """Begin a transaction, taking the write lock immediately."""
         self.rows("BEGIN IMMEDIATE")
 
-    def commit(self) -> None:
-        """Commit the transaction."""
-        self.rows("COMMIT")
-
     def rollback(self) -> None:
         """Roll back any open transaction."""
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
-
-    def savepoint(self) -> AbstractContextManager[None]:
-        """Run a block in a savepoint that is rolled back if the block raises."""
-        return savepoint_block(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
         """Run a statement; return its rows, if it has any."""
