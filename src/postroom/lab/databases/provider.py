@@ -6,7 +6,6 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Protocol
 
 from postroom.lab.brokers.base import BrokerLocation, BrokerServer
 from postroom.lab.cleanup import CleanupManifest, running_server
@@ -47,112 +46,53 @@ def store_capabilities(store: str) -> frozenset[str]:
     )
 
 
-class DatabaseProvider(Protocol):
-    """Provides databases to each shop of a run."""
+@dataclass(frozen=True, slots=True)
+class DatabaseProvider:
+    """Provides databases to each shop of a run; SQLite files unless it has a server or a URL."""
 
-    @property
-    def store(self) -> str:
-        """The name of the store, for the report."""
-        ...
+    manifest: CleanupManifest
+    store: str
+    """The name of the store, for the report."""
+    server: DatabaseServer | None = None
+    """The shared server, if the lab started it. Its schemas are removed with it."""
+    url: str = ""
+    """The URL of a server that the user supplied."""
+    prefix: str = "lab"
+    """The name prefix of the schemas."""
+    kept: str = ""
+    """The same prefix if the schemas are kept on the user's server; else empty."""
 
-    @property
-    def kept(self) -> str:
-        """The name prefix of the schemas kept on a server; empty if none are kept."""
-        ...
-
-    def provide(
+    @asynccontextmanager
+    async def provide(
         self, root: Path, location: BrokerLocation, *, dedicated: bool = False
-    ) -> AbstractAsyncContextManager[Deployment]:
+    ) -> AsyncIterator[Deployment]:
         """Provide the databases of one shop; `dedicated` requests a dedicated server."""
-        ...
-
-
-class SqliteProvider:
-    """SQLite files."""
-
-    store = SQLITE
-    kept = ""
-
-    def __init__(self, manifest: CleanupManifest) -> None:
-        """Use the run's cleanup manifest."""
-        self._manifest = manifest
-
-    @asynccontextmanager
-    async def provide(
-        self, root: Path, location: BrokerLocation, *, dedicated: bool = False
-    ) -> AsyncIterator[Deployment]:
-        """Provide SQLite files in `root`."""
-        del dedicated
-        env = Environment(root, broker_url=location.url)
-        try:
-            yield Deployment(env=env, broker=location.server, manifest=self._manifest)
-        finally:
-            env.close()
-
-
-class ExternalServerProvider:
-    """Separate schemas on a server that the user supplied."""
-
-    def __init__(self, manifest: CleanupManifest, url: str, *, keep: bool = False) -> None:
-        """Use the database at `url`; with `keep`, the schemas are not dropped.
-
-        Raises Unavailable if the server is unreachable, or the user may not create schemas.
-        """
-        self.store = store_of(url)
-        self._manifest = manifest
-        self._url = url
-        self._prefix = f"postroom_lab_{secrets.token_hex(4)}"
-        self.kept = self._prefix if keep else ""
-        run_sql(url, f"CREATE SCHEMA {self._prefix}")
-        run_sql(url, f"DROP SCHEMA {self._prefix}")
-        if not keep:
-            manifest.schemas.append((url, self._prefix))
-            manifest.write()
-
-    @asynccontextmanager
-    async def provide(
-        self, root: Path, location: BrokerLocation, *, dedicated: bool = False
-    ) -> AsyncIterator[Deployment]:
-        """Provide uniquely named schemas."""
-        del dedicated
-        schema = f"{self._prefix}_{_slug(root)}"
-        env = Environment(root, self._url, schema, location.url)
-        try:
-            yield Deployment(env=env, broker=location.server, manifest=self._manifest)
-        finally:
-            try:
-                if not self.kept:
-                    env.remove()
-            finally:
-                env.close()
-
-
-class ManagedServerProvider:
-    """Servers started by the lab: one shared, and dedicated ones on request."""
-
-    kept = ""
-
-    def __init__(self, manifest: CleanupManifest, store: str, server: DatabaseServer) -> None:
-        """Use this running server as the shared one."""
-        self.store = store
-        self._manifest = manifest
-        self._server = server
-
-    @asynccontextmanager
-    async def provide(
-        self, root: Path, location: BrokerLocation, *, dedicated: bool = False
-    ) -> AsyncIterator[Deployment]:
-        """Provide schemas, which are removed with the server."""
         async with AsyncExitStack() as stack:
-            server = self._server
-            if dedicated:
-                server = await stack.enter_async_context(_new_server(self._manifest, self.store))
-            url = server.application_url if isinstance(server, mysql.MysqlServer) else server.url
-            env = Environment(root, url, f"lab_{_slug(root)}", location.url)
+            server, url = self.server, self.url
+            if server is not None and dedicated:
+                server = await stack.enter_async_context(_new_server(self.manifest, self.store))
+            if server is not None:
+                url = (
+                    server.application_url if isinstance(server, mysql.MysqlServer) else server.url
+                )
+            schema = f"{self.prefix}_{_slug(root)}" if url else ""
+            env = Environment(root, url, schema, location.url)
             stack.callback(env.close)
-            yield Deployment(
-                env=env, server=server, broker=location.server, manifest=self._manifest
-            )
+            if self.url and not self.kept:
+                stack.callback(env.remove)
+            yield Deployment(env=env, server=server, broker=location.server, manifest=self.manifest)
+
+
+def _attach(manifest: CleanupManifest, url: str, *, keep: bool) -> DatabaseProvider:
+    """Use a user's server. Raises Unavailable if it is unreachable, or refuses new schemas."""
+    prefix = f"postroom_lab_{secrets.token_hex(4)}"
+    run_sql(url, f"CREATE SCHEMA {prefix}")
+    run_sql(url, f"DROP SCHEMA {prefix}")
+    if not keep:
+        manifest.schemas.append((url, prefix))
+        manifest.write()
+    kept = prefix if keep else ""
+    return DatabaseProvider(manifest, store_of(url), url=url, prefix=prefix, kept=kept)
 
 
 @asynccontextmanager
@@ -165,7 +105,7 @@ async def database_provider(
     unreachable.
     """
     if store == SQLITE:
-        yield SqliteProvider(manifest)
+        yield DatabaseProvider(manifest, store)
         return
     if store_of(store) == POSTGRESQL:
         if find_spec("asyncpg") is None:
@@ -177,10 +117,10 @@ async def database_provider(
             "the lab needs asyncmy for MySQL and MariaDB: install `postroom[mysql]`"
         )
     if store not in SERVERS:
-        yield ExternalServerProvider(manifest, store, keep=keep)
+        yield _attach(manifest, store, keep=keep)
         return
     async with _new_server(manifest, store) as server:
-        yield ManagedServerProvider(manifest, store, server)
+        yield DatabaseProvider(manifest, store, server)
 
 
 def _slug(root: Path) -> str:
