@@ -1,15 +1,15 @@
 """Protocols through which the lab uses, disrupts and inspects any broker."""
 
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from signal import Signals
-from typing import Literal, Protocol, runtime_checkable
+from typing import Literal, Protocol, cast, runtime_checkable
 
 from postroom.broker import Broker
 from postroom.lab.brokers.urls import split_options, with_options
+from postroom.lab.errors import Unavailable
 from postroom.lab.servers.process import PID_FILE
 
 EMBEDDED = "embedded"
@@ -321,65 +321,22 @@ class Cluster(Server, Protocol):
         ...
 
 
-@runtime_checkable
-class ClusterBackend(Protocol):
-    """A `BrokerBackend` that can also start a cluster (capability CLUSTER)."""
+@dataclass(frozen=True, kw_only=True)
+class BrokerBackend:
+    """One kind of broker server. By default, a name prefix isolates each shop."""
 
-    @property
-    def cluster_pid_files(self) -> Sequence[str]:
-        """The PID files of all nodes, relative to the cluster's folder."""
-        ...
-
-    def cluster(self, home: Path) -> Cluster:
-        """Return a cluster in this empty folder, not started."""
-        ...
-
-
-class BrokerBackend(Protocol):
-    """The operations specific to one kind of broker server."""
-
-    @property
-    def pid_files(self) -> Sequence[str]:
-        """The server's PID files, relative to its folder."""
-        ...
-
-    def server(self, home: Path | None = None) -> Server:
-        """Return a server, not started. Raises ServerMissing if none is installed."""
-        ...
-
-    def url_factory(self, url: str) -> UrlFactory:
-        """Return a `UrlFactory` for a server that the lab started. Creates nothing yet."""
-        ...
-
-    def attach(self, url: str) -> tuple[UrlFactory, Sequence[str]]:
-        """Return a `UrlFactory` for a user's server, and the URLs of resources that shops share.
-
-        The caller removes the shared resources after the shops. Raises Unavailable if the server is
-        unreachable or denies access.
-        """
-        ...
-
-    def shop(self, url: str) -> ShopBroker:
-        """Return the `ShopBroker` for a URL from a `UrlFactory`."""
-        ...
-
-
-class PingableBroker(ShopBroker, Protocol):
-    """A `ShopBroker` with a connection check."""
-
-    def ping(self) -> None:
-        """Raise Unavailable if the server is unreachable or denies access."""
-        ...
-
-
-class PrefixBackend(ABC):
-    """The shared part of `BrokerBackend` for brokers on which a name prefix isolates a shop."""
-
-    pid_files = (PID_FILE,)
-
-    @abstractmethod
-    def shop(self, url: str) -> PingableBroker:
-        """Return the `ShopBroker` for this URL."""
+    server: Callable[[Path | None], Server]
+    """Returns a server in a folder, not started. Raises ServerMissing if none is installed."""
+    shop: Callable[[str], ShopBroker]
+    """Returns the `ShopBroker` for a URL from a `UrlFactory`."""
+    pid_files: Sequence[str] = (PID_FILE,)
+    """The server's PID files, relative to its folder."""
+    cluster: Callable[[Path], Cluster] | None = None
+    """Returns a cluster in an empty folder, not started (capability CLUSTER)."""
+    cluster_pid_files: Sequence[str] = ()
+    """The PID files of all nodes, relative to the cluster's folder."""
+    stand_in: str = ""
+    """What replaces a hosted broker; a user's URL is then refused without connecting to it."""
 
     def url_factory(self, url: str) -> UrlFactory:
         """Return a `UrlFactory` that adds the name to the URL and keeps the server's options."""
@@ -389,7 +346,22 @@ class PrefixBackend(ABC):
         )
 
     def attach(self, url: str) -> tuple[UrlFactory, Sequence[str]]:
-        """Check access to a user's server, and return a `UrlFactory` for it."""
+        """Return a `UrlFactory` for a user's server, and the URLs of resources that shops share.
+
+        The caller removes the shared resources after the shops. Raises Unavailable if the server is
+        unreachable or denies access.
+        """
+        if self.stand_in:
+            raise Unavailable(f"the lab's faults need its own {self.stand_in}")
         make_url = self.url_factory(split_options(url)[0])
-        self.shop(make_url("postroom-lab", False)).ping()  # noqa: FBT003 - `UrlFactory` is positional
+        shop = self.shop(make_url("postroom-lab", False))  # noqa: FBT003 - `UrlFactory` is positional
+        cast("PingableBroker", shop).ping()
         return make_url, ()
+
+
+class PingableBroker(ShopBroker, Protocol):
+    """A `ShopBroker` with a connection check."""
+
+    def ping(self) -> None:
+        """Raise Unavailable if the server is unreachable or denies access."""
+        ...

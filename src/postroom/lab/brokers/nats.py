@@ -4,7 +4,6 @@ import math
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from pathlib import Path
 from typing import TypeVar
 
 from nats import connect
@@ -16,10 +15,10 @@ from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
 from postroom.lab.async_helpers import LoopThread, connected
-from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter, PrefixBackend
+from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter
 from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
 from postroom.lab.errors import Unavailable
-from postroom.lab.servers.nats import NatsServer, any_server
+from postroom.lab.servers.nats import any_server
 
 T = TypeVar("T")
 _PORT = 4222
@@ -229,16 +228,4 @@ def _id(headers: Headers) -> str:
     return headers.get("postroom-id") or headers.get("Nats-Msg-Id", "")
 
 
-class NatsBackend(PrefixBackend):
-    """Isolates each shop with its own stream."""
-
-    def server(self, home: Path | None = None) -> NatsServer:
-        """Return a server, not started."""
-        return any_server(home=home)
-
-    def shop(self, shop_url: str) -> NatsShop:
-        """Return the `ShopBroker` for this URL."""
-        return NatsShop(shop_url)
-
-
-BACKEND: BrokerBackend = NatsBackend()
+BACKEND = BrokerBackend(server=lambda home: any_server(home=home), shop=NatsShop)

@@ -14,7 +14,6 @@ from postroom.lab.brokers.base import (
     BrokerBackend,
     BrokerLocation,
     BrokerProvider,
-    ClusterBackend,
     Server,
     UrlFactory,
 )
@@ -58,7 +57,7 @@ class ManagedServerProvider:
     ) -> AsyncIterator[BrokerLocation]:
         """Provide a cluster for one shop, and remove it after the block."""
         backend = self._backend
-        if not isinstance(backend, ClusterBackend):
+        if backend.cluster is None:
             raise TypeError(f"the lab cannot start a cluster of {self.name}")
         pid_files = backend.cluster_pid_files
         async with running_server(self._manifest, self.name, pid_files, backend.cluster) as cluster:
@@ -137,7 +136,7 @@ async def broker_provider(choice: str, manifest: CleanupManifest) -> AsyncIterat
     backend = load_backend(name)
     async with AsyncExitStack() as stack:
         if choice == name:
-            backend.server()  # fail early if none is installed
+            backend.server(None)  # fail early if none is installed
             yield ManagedServerProvider(name, backend, manifest, stack)
             return
         try:

@@ -4,7 +4,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
 from itertools import product
-from pathlib import Path
 from typing import Any
 
 from redis import Redis
@@ -13,11 +12,11 @@ from redis.exceptions import RedisError
 from postroom.brokers.redis import RedisBroker
 from postroom.brokers.redis.url import SentinelUrl, parse
 from postroom.lab.async_helpers import connected
-from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter, PrefixBackend
+from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter
 from postroom.lab.brokers.urls import split_options, via_proxy
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers import sentinel
-from postroom.lab.servers.redis import RedisServer, any_server
+from postroom.lab.servers.redis import any_server
 from postroom.lab.shop import TOPIC
 
 _SIZE_LIMIT = 400_000
@@ -172,22 +171,9 @@ def _text(fields: Fields, name: str) -> str:
     return fields.get(name.encode(), b"").decode()
 
 
-class RedisBackend(PrefixBackend):
-    """Isolates each shop with a key prefix."""
-
-    cluster_pid_files = sentinel.PID_FILES
-
-    def cluster(self, home: Path) -> sentinel.SentinelCluster:
-        """Return three servers and their sentinels, not started."""
-        return sentinel.SentinelCluster(any_server().program, home)
-
-    def server(self, home: Path | None = None) -> RedisServer:
-        """Return a server with `appendonly` enabled, not started."""
-        return any_server(home=home, persistent=True)
-
-    def shop(self, shop_url: str) -> RedisShop:
-        """Return the `ShopBroker` for this URL."""
-        return RedisShop(shop_url)
-
-
-BACKEND: BrokerBackend = RedisBackend()
+BACKEND = BrokerBackend(
+    server=lambda home: any_server(home=home, persistent=True),
+    shop=RedisShop,
+    cluster=lambda home: sentinel.SentinelCluster(any_server().program, home),
+    cluster_pid_files=sentinel.PID_FILES,
+)

@@ -4,22 +4,19 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
-from pathlib import Path
-from typing import NoReturn
 
 from azure.core.exceptions import AzureError, ResourceExistsError, ResourceNotFoundError
 from azure.servicebus.management import ServiceBusAdministrationClient
 
 from postroom.brokers.servicebus import ServiceBusBroker
 from postroom.lab.async_helpers import connected, run_shielded
-from postroom.lab.brokers.base import BrokerBackend, DeadLetter, FaultCounters, PrefixBackend
+from postroom.lab.brokers.base import BrokerBackend, DeadLetter, FaultCounters
 from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.servicebus import (
     Arrival,
     Control,
     HeldMessage,
-    ServiceBusServer,
     any_server,
 )
 from postroom.lab.servers.servicebus.administration import administration
@@ -51,11 +48,6 @@ class ServiceBusShop:
         """Off by default, so that duplicates reach the inbox."""
         self._groups: tuple[str, ...] = ()
         self._arrived: list[str] = []
-
-    def ping(self) -> None:
-        """Raise Unavailable if the stand-in is not running."""
-        with _requesting():
-            self.control.counters(self.topic)
 
     def proxied_url(self, port: int) -> str:
         """Return the URL through a proxy on this port."""
@@ -186,21 +178,8 @@ def _dead_letter(group: str, message: HeldMessage) -> DeadLetter:
     )
 
 
-class ServiceBusBackend(PrefixBackend):
-    """Isolates each shop with its own topic."""
-
-    def server(self, home: Path | None = None) -> ServiceBusServer:
-        """Return a stand-in, not started."""
-        return any_server(home, size_limit=_SIZE_LIMIT)
-
-    def attach(self, url: str) -> NoReturn:
-        """Refuse a user's namespace without connecting to it."""
-        del url
-        raise Unavailable("the lab's faults need its own stand-in")
-
-    def shop(self, shop_url: str) -> ServiceBusShop:
-        """Return the `ShopBroker` for this URL."""
-        return ServiceBusShop(shop_url)
-
-
-BACKEND: BrokerBackend = ServiceBusBackend()
+BACKEND = BrokerBackend(
+    server=lambda home: any_server(home, size_limit=_SIZE_LIMIT),
+    shop=ServiceBusShop,
+    stand_in="stand-in",
+)

@@ -5,8 +5,6 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from pathlib import Path
-from typing import NoReturn
 
 from postroom.brokers.sqs import SqsBroker
 from postroom.lab.async_helpers import run_shielded
@@ -19,9 +17,8 @@ from postroom.lab.brokers.base import (
 )
 from postroom.lab.brokers.urls import host_and_port, split_options, with_options
 from postroom.lab.errors import Unavailable
-from postroom.lab.servers.elasticmq import ElasticmqServer, any_server
+from postroom.lab.servers.elasticmq import any_server
 from postroom.lab.servers.postgresql import free_port
-from postroom.lab.servers.process import PID_FILE
 from postroom.lab.servers.sqs_proxy.protocol import ACCOUNT, ErrorReply, Fields, Upstream, metadata
 from postroom.lab.servers.sqs_proxy.server import SqsProxy
 from postroom.lab.servers.sqs_proxy.topic import Queue
@@ -209,28 +206,13 @@ class SqsShop:
         return messages
 
 
-class SqsBackend:
+class SqsBackend(BrokerBackend):
     """Isolates each shop with its own name prefix and proxy."""
-
-    pid_files = (PID_FILE,)
-
-    def server(self, home: Path | None = None) -> ElasticmqServer:
-        """Return an ElasticMQ, not started."""
-        return any_server(home=home)
 
     def url_factory(self, url: str) -> UrlFactory:
         """Return a `UrlFactory` that adds the name and a port for the shop's proxy."""
         server, options = split_options(url)
         return lambda name, _: with_options(server, name=name, port=str(free_port()), **options)
 
-    def attach(self, url: str) -> NoReturn:
-        """Refuse a user's account without connecting to it."""
-        del url
-        raise Unavailable("the lab's faults need its own ElasticMQ")
 
-    def shop(self, url: str) -> SqsShop:
-        """Return the `ShopBroker` for this URL."""
-        return SqsShop(url)
-
-
-BACKEND: BrokerBackend = SqsBackend()
+BACKEND = SqsBackend(server=lambda home: any_server(home=home), shop=SqsShop, stand_in="ElasticMQ")

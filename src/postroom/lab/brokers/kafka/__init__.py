@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from postroom.lab.brokers.base import BrokerBackend, PrefixBackend
+from postroom.lab.brokers.base import BrokerBackend
 from postroom.lab.brokers.kafka.cluster import PID_FILES, KafkaCluster
 from postroom.lab.brokers.kafka.shop import KafkaShop
 from postroom.lab.brokers.urls import with_options
@@ -32,22 +32,6 @@ class ProxiedServer(KafkaServer):
         return with_options(super().url, session=_SESSION, **ports)
 
 
-class KafkaBackend(PrefixBackend):
-    """Isolates each shop with a uniquely named topic and groups."""
-
-    cluster_pid_files = PID_FILES
-
-    def cluster(self, home: Path) -> KafkaCluster:
-        """Return a cluster, not started."""
-        return KafkaCluster(home)
-
-    def server(self, home: Path | None = None) -> ProxiedServer:
-        """Return a server, not started."""
-        return ProxiedServer(home)
-
-    def shop(self, shop_url: str) -> KafkaShop:
-        """Return the `ShopBroker` for this URL."""
-        return KafkaShop(shop_url)
-
-
-BACKEND: BrokerBackend = KafkaBackend()
+BACKEND = BrokerBackend(
+    server=ProxiedServer, shop=KafkaShop, cluster=KafkaCluster, cluster_pid_files=PID_FILES
+)

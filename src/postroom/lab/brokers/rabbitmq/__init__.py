@@ -2,33 +2,21 @@
 
 import secrets
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 
 from postroom.lab.brokers.base import BrokerBackend, UrlFactory
 from postroom.lab.brokers.rabbitmq import cluster
 from postroom.lab.brokers.rabbitmq.cluster import RabbitmqCluster
 from postroom.lab.brokers.rabbitmq.shop import DELAYS, NAMES, VHOST, RabbitmqShop, build_url
 from postroom.lab.brokers.urls import split_options
-from postroom.lab.servers.rabbitmq import PID_FILES, RabbitmqServer, any_server, ask, make_vhost
+from postroom.lab.servers.rabbitmq import PID_FILES, any_server, ask, make_vhost
 
 _MANAGEMENT = "15672"
 SETTINGS: Mapping[str, str] = {"max_message_size": "400000"}
 """The server's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
 
 
-class RabbitmqBackend:
+class RabbitmqBackend(BrokerBackend):
     """Isolates each shop with a virtual host, or with unique names if it cannot create one."""
-
-    pid_files = PID_FILES
-    cluster_pid_files = cluster.PID_FILES
-
-    def cluster(self, home: Path) -> RabbitmqCluster:
-        """Return a cluster, not started."""
-        return RabbitmqCluster(home)
-
-    def server(self, home: Path | None = None) -> RabbitmqServer:
-        """Return a server, not started."""
-        return any_server(home=home, settings=SETTINGS)
 
     def url_factory(self, url: str) -> UrlFactory:
         """Return a `UrlFactory` that maps each name to a virtual host."""
@@ -55,10 +43,6 @@ class RabbitmqBackend:
         delays = build_url(server, cleanup=DELAYS, management=management)
         return names, () if RabbitmqShop(delays).has_delays() else (delays,)
 
-    def shop(self, shop_url: str) -> RabbitmqShop:
-        """Return the `ShopBroker` for this URL."""
-        return RabbitmqShop(shop_url)
-
 
 def _split_options(url: str) -> tuple[str, str]:
     """Return the URL with its virtual host, and the management plugin's port."""
@@ -80,4 +64,10 @@ def _can_create_vhosts(url: str, management: str) -> bool:
     return True
 
 
-BACKEND: BrokerBackend = RabbitmqBackend()
+BACKEND = RabbitmqBackend(
+    server=lambda home: any_server(home=home, settings=SETTINGS),
+    shop=RabbitmqShop,
+    pid_files=PID_FILES,
+    cluster=RabbitmqCluster,
+    cluster_pid_files=cluster.PID_FILES,
+)
