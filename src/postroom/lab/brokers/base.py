@@ -8,7 +8,7 @@ from signal import Signals
 from typing import Literal, Protocol, cast, runtime_checkable
 
 from postroom.broker import Broker
-from postroom.lab.brokers.urls import split_options, with_options
+from postroom.lab.brokers.urls import split_options, via_proxy, with_options
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.process import PID_FILE
 
@@ -113,28 +113,18 @@ class ShopBroker(Protocol):
         ...
 
 
-@runtime_checkable
-class Proxyable(Protocol):
-    """A broker that is reached over TCP (capability PROXY)."""
+class Proxyable:
+    """The base of brokers that are reached over TCP (capability PROXY)."""
 
-    @property
-    def port(self) -> int:
-        """The broker's port."""
-        ...
-
-    @property
-    def host(self) -> str:
-        """The broker's host."""
-        ...
-
-    @property
-    def proxy_port(self) -> int:
-        """The port on which a proxy must listen; 0 for any."""
-        ...
+    host: str
+    port: int
+    proxy_port = 0
+    """The port on which a proxy must listen; 0 for any."""
+    _shop_url: str
 
     def proxied_url(self, port: int) -> str:
         """Return the shop's broker URL through a proxy on this loopback port."""
-        ...
+        return via_proxy(self._shop_url, port)
 
 
 @runtime_checkable

@@ -15,8 +15,8 @@ from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
 from postroom.lab.async_helpers import LoopThread, connected
-from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter
-from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
+from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter, Proxyable
+from postroom.lab.brokers.urls import host_and_port, split_options
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.nats import any_server
 
@@ -31,12 +31,11 @@ _TIMEOUT = 5.0
 Headers = Mapping[str, str]
 
 
-class NatsShop:
+class NatsShop(Proxyable):
     """The `ShopBroker` for NATS."""
 
     reports_unacked = True
     lease = LEASE
-    proxy_port = 0
 
     def __init__(self, shop_url: str) -> None:
         """Use the server and stream name in this URL."""
@@ -55,10 +54,6 @@ class NatsShop:
     def ping(self) -> None:
         """Raise Unavailable if JetStream is unreachable or denies access."""
         self._request(lambda stream: stream.account_info())
-
-    def proxied_url(self, port: int) -> str:
-        """Return the URL through a proxy on this port."""
-        return via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> NatsBroker:
         """Return the driver."""

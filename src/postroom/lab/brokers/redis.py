@@ -12,8 +12,8 @@ from redis.exceptions import RedisError
 from postroom.brokers.redis import RedisBroker
 from postroom.brokers.redis.url import SentinelUrl, parse
 from postroom.lab.async_helpers import connected
-from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter
-from postroom.lab.brokers.urls import split_options, via_proxy
+from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter, Proxyable
+from postroom.lab.brokers.urls import split_options
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers import sentinel
 from postroom.lab.servers.redis import any_server
@@ -28,13 +28,12 @@ _TIMEOUTS: Mapping[str, Any] = {"socket_timeout": 5, "socket_connect_timeout": 2
 Fields = Mapping[bytes, bytes]
 
 
-class RedisShop:
+class RedisShop(Proxyable):
     """The `ShopBroker` for Redis."""
 
     topic = TOPIC
     reports_unacked = True
     lease = LEASE
-    proxy_port = 0
 
     def __init__(self, shop_url: str) -> None:
         """Use the server and key prefix in this URL."""
@@ -62,10 +61,6 @@ class RedisShop:
         """Raise Unavailable if the server is unreachable or denies access."""
         with self._requesting() as redis:
             redis.ping()
-
-    def proxied_url(self, port: int) -> str:
-        """Return the URL through a proxy on this port."""
-        return via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> RedisBroker:
         """Return the driver."""

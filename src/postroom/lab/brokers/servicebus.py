@@ -10,8 +10,8 @@ from azure.servicebus.management import ServiceBusAdministrationClient
 
 from postroom.brokers.servicebus import ServiceBusBroker
 from postroom.lab.async_helpers import connected, run_shielded
-from postroom.lab.brokers.base import BrokerBackend, DeadLetter, FaultCounters
-from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
+from postroom.lab.brokers.base import BrokerBackend, DeadLetter, FaultCounters, Proxyable
+from postroom.lab.brokers.urls import host_and_port, split_options
 from postroom.lab.errors import Unavailable
 from postroom.lab.servers.servicebus import (
     Arrival,
@@ -27,14 +27,13 @@ _TIMEOUT = timedelta(seconds=5)
 _REJECTED_AT = re.compile(r", at (\S+)\)$")
 
 
-class ServiceBusShop:
+class ServiceBusShop(Proxyable):
     """The `ShopBroker` for Service Bus: one topic, whose subscriptions use sessions."""
 
     reports_unacked = True
     lease = 4.0
     """The first publish has to open a sender, which takes the SDK half a second."""
     lock_duration = 4.0
-    proxy_port = 0
 
     def __init__(self, shop_url: str) -> None:
         """Use the stand-in and name in this URL."""
@@ -48,10 +47,6 @@ class ServiceBusShop:
         """Off by default, so that duplicates reach the inbox."""
         self._groups: tuple[str, ...] = ()
         self._arrived: list[str] = []
-
-    def proxied_url(self, port: int) -> str:
-        """Return the URL through a proxy on this port."""
-        return via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> ServiceBusBroker:
         """Return the driver."""

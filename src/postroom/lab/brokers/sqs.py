@@ -12,6 +12,7 @@ from postroom.lab.brokers.base import (
     BrokerBackend,
     DeadLetter,
     FaultCounters,
+    Proxyable,
     RequestFault,
     UrlFactory,
 )
@@ -27,7 +28,7 @@ from postroom.lab.shop import CONSUMERS, TOPIC
 _COUNTS = ("ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible")
 
 
-class SqsShop:
+class SqsShop(Proxyable):
     """The `ShopBroker` for SQS: one topic, and a FIFO queue for each group."""
 
     topic = TOPIC
@@ -36,7 +37,6 @@ class SqsShop:
     """The first publish has to load the SDK's service models."""
     lock_duration = 3.0
     host = "127.0.0.1"
-    proxy_port = 0
 
     def __init__(self, shop_url: str) -> None:
         """Use the server, name and proxy port in this URL."""

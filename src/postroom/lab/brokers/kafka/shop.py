@@ -15,9 +15,9 @@ from confluent_kafka.admin import (
 
 from postroom.brokers.kafka import KafkaBroker
 from postroom.lab.async_helpers import connected
-from postroom.lab.brokers.base import DeadLetter
+from postroom.lab.brokers.base import DeadLetter, Proxyable
 from postroom.lab.brokers.kafka.reader import Reader, TopicReader, nodes_of, result_of
-from postroom.lab.brokers.urls import split_options, via_proxy
+from postroom.lab.brokers.urls import split_options
 from postroom.lab.shop import CONSUMERS
 
 _PARTITIONS = 4
@@ -30,7 +30,7 @@ _SESSION = 6
 _CONNECT = timedelta(seconds=3)
 
 
-class KafkaShop:
+class KafkaShop(Proxyable):
     """The `ShopBroker` for Kafka."""
 
     reports_unacked = True
@@ -56,10 +56,6 @@ class KafkaShop:
         """Raise Unavailable if the server is unreachable or denies access."""
         with self._reader.requesting() as admin:
             admin.list_topics(timeout=5)
-
-    def proxied_url(self, port: int) -> str:
-        """Return the URL through a proxy on this port, which the server must advertise."""
-        return via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> KafkaBroker:
         """Return the driver."""

@@ -46,7 +46,6 @@ class AmqpClient:
         parts = urlsplit(url)
         places = [urlsplit(f"//{one}") for one in parts.netloc.rpartition("@")[2].split(",")]
         self.nodes = [(one.hostname or "", one.port or 5672) for one in places]
-        self.host, self.port = self.nodes[0]
         self._vhost = unquote(parts.path[1:]) or "/"
         self._login = (
             f"\0{unquote(parts.username or 'guest')}\0{unquote(parts.password or 'guest')}"

@@ -14,7 +14,7 @@ from pamqp.base import Frame
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.lab.async_helpers import connected
 from postroom.lab.brokers import urls
-from postroom.lab.brokers.base import LEASE, DeadLetter
+from postroom.lab.brokers.base import LEASE, DeadLetter, Proxyable
 from postroom.lab.brokers.rabbitmq.amqp import AmqpClient, Delivered, NotFound
 from postroom.lab.brokers.rabbitmq.reader import (
     MAX_PREFETCH,
@@ -54,13 +54,12 @@ def build_url(
     )
 
 
-class RabbitmqShop:
+class RabbitmqShop(Proxyable):
     """The `ShopBroker` for RabbitMQ."""
 
     topic = TOPIC
     reports_unacked = False
     lease = LEASE
-    proxy_port = 0
 
     def __init__(self, shop_url: str) -> None:
         """Use the server, virtual host and exchange in this URL."""
@@ -73,22 +72,9 @@ class RabbitmqShop:
         self._partitions = int(options["partitions"]) if "partitions" in options else None
         self._groups: tuple[str, ...] = ()
         self._amqp = AmqpClient(self.url)
+        self.host, self.port = self._amqp.nodes[0]
         self._clustered = len(self._amqp.nodes) > 1
         self._reader = AuditReader(self.url, self._audit, quorum=self._clustered)
-
-    @property
-    def host(self) -> str:
-        """The broker's host."""
-        return self._amqp.host
-
-    @property
-    def port(self) -> int:
-        """The broker's port."""
-        return self._amqp.port
-
-    def proxied_url(self, port: int) -> str:
-        """Return the URL through a proxy on this port."""
-        return urls.via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> RabbitmqBroker:
         """Return the driver."""
