@@ -12,11 +12,12 @@ from postroom.errors import NoTransaction
 from postroom.lab import shop
 from postroom.lab.errors import DeliberateFailure
 from postroom.lab.faults import planted_bugs
+from postroom.lab.faults.kill_points import Trigger
 from postroom.lab.journal import Journal
 from postroom.lab.roles.config import ProcessConfig
 
 
-def run(config: ProcessConfig, journal: Journal) -> None:
+def run(config: ProcessConfig, journal: Journal, _: Trigger) -> None:
     """Write orders with sqlite3 and, if installed, SQLAlchemy; roll back every second one."""
     journal.write("ready")
     with closing(sqlite3.connect(config.env.file("shop"), timeout=10)) as connection:

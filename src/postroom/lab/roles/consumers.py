@@ -26,12 +26,8 @@ _MAX_IDLE = 1.0
 _NO_CHANGE: Sequence[Write] = (("DELETE FROM served WHERE 1 = ?", (0,)),)
 
 
-def run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+async def run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
     """Consume until SIGTERM."""
-    asyncio.run(_run(config, journal, trigger))
-
-
-async def _run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
     stop = stop_on_sigterm()
     store = planted_bugs.inbox(config)
     if not await open_store(store, stop):

@@ -5,6 +5,7 @@ import signal
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
+from functools import partial
 
 from postroom.broker import Broker
 from postroom.lab.async_helpers import connected
@@ -29,16 +30,7 @@ def _orders(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
     OrderService(config, journal, trigger).run()
 
 
-def _autocommit(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
-    del trigger
-    autocommit.run(config, journal)
-
-
-def _relay(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
-    asyncio.run(_run_relay(config, journal, trigger))
-
-
-async def _run_relay(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+async def _relay(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
     stop = stop_on_sigterm()
     store = _relay_store(config, trigger)
     broker = make_broker(config)
@@ -82,19 +74,10 @@ def _locker(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
         journal.write("refused", error=str(error))
 
 
-def _naive_orders(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
-    del trigger
-    asyncio.run(_with_broker(config, journal, naive_orders))
-
-
-def _naive_consumer(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
-    del trigger
-    asyncio.run(_with_broker(config, journal, naive_consumer))
-
-
 async def _with_broker(
     config: ProcessConfig,
     journal: Journal,
+    _: Trigger,
     work: Callable[[ProcessConfig, Journal, Broker], Awaitable[None]],
 ) -> None:
     async with connected(make_broker(config)) as broker:
@@ -120,16 +103,16 @@ def _relay_options(config: ProcessConfig) -> RelayOptions:
     )
 
 
-ROLES: Mapping[str, Callable[[ProcessConfig, Journal, Trigger], None]] = {
+ROLES: Mapping[str, Callable[[ProcessConfig, Journal, Trigger], object]] = {
     "orders": _orders,
-    "autocommit": _autocommit,
+    "autocommit": autocommit.run,
     "relay": _relay,
     "consumer": consumers.run,
     "service": services.run_service,
     "ledger": services.run_ledger,
     "locker": _locker,
-    "naive-orders": _naive_orders,
-    "naive-consumer": _naive_consumer,
+    "naive-orders": partial(_with_broker, work=naive_orders),
+    "naive-consumer": partial(_with_broker, work=naive_consumer),
 }
 
 
@@ -142,4 +125,6 @@ def run_role(text: str) -> None:
     if config.longest_rejection:
         journal.health = Health(longest_rejection=timedelta(seconds=config.longest_rejection))
     journal.write("started", role=config.role)
-    ROLES[config.role](config, journal, Trigger(config.point))
+    result = ROLES[config.role](config, journal, Trigger(config.point))
+    if asyncio.iscoroutine(result):
+        asyncio.run(result)

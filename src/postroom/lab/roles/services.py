@@ -30,19 +30,8 @@ def hold_file(env: Environment) -> Path:
     return env.root / "hold"
 
 
-def run_service(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+async def run_service(config: ProcessConfig, journal: Journal, _: Trigger) -> None:
     """Handle orders and relay a follow-up for each, until SIGTERM."""
-    del trigger
-    asyncio.run(_run_service(config, journal))
-
-
-def run_ledger(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
-    """Write an effect for each follow-up of a consumer, until SIGTERM."""
-    del trigger
-    asyncio.run(_run_ledger(config, journal))
-
-
-async def _run_service(config: ProcessConfig, journal: Journal) -> None:
     stop = stop_on_sigterm()
     database = config.env.effects(config.consumer)
     hold = hold_file(config.env)
@@ -83,7 +72,8 @@ async def _run_service(config: ProcessConfig, journal: Journal) -> None:
         journal.write("ready", client=access.client)
 
 
-async def _run_ledger(config: ProcessConfig, journal: Journal) -> None:
+async def run_ledger(config: ProcessConfig, journal: Journal, _: Trigger) -> None:
+    """Write an effect for each follow-up of a consumer, until SIGTERM."""
     stop = stop_on_sigterm()
     database = config.env.effects(ledger_of(config.consumer))
 
