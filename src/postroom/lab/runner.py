@@ -8,8 +8,8 @@ from pathlib import Path
 
 from postroom._internal.tasks import task_group
 from postroom.lab import brokers, inspection, verification
-from postroom.lab.brokers.base import CLUSTER, EMBEDDED, SKIP_REASONS, STAND_IN, BrokerProvider
-from postroom.lab.brokers.provider import ManagedServerProvider, broker_provider
+from postroom.lab.brokers.base import EMBEDDED, SKIP_REASONS, STAND_IN
+from postroom.lab.brokers.provider import BrokerProvider, broker_provider
 from postroom.lab.cleanup import CleanupManifest
 from postroom.lab.databases.provider import (
     DatabaseProvider,
@@ -164,7 +164,7 @@ class _Run:
         return Report(
             seed=plan.seed,
             store=self.database_provider.store,
-            broker=self.broker_provider.name,
+            broker=brokers.name_of(plan.broker) or EMBEDDED,
             note=brokers.note(plan.broker),
             kept=self.database_provider.kept,
             plant=plan.plant,
@@ -197,16 +197,8 @@ class _Run:
         self.progress(Started(scenario.name))
         began = time.monotonic()
         root = self.root / scenario.name
-        provider = self.broker_provider
         async with (
-            provider.provide_cluster(root, partitions=scenario.partitions)
-            if scenario.needs_broker == CLUSTER and isinstance(provider, ManagedServerProvider)
-            else self.broker_provider.provide(
-                root,
-                dedicated=scenario.dedicated_broker,
-                shared=scenario.shared,
-                partitions=scenario.partitions,
-            ) as location,
+            self.broker_provider(root, scenario) as location,
             self.database_provider.provide(
                 root, location, dedicated=scenario.dedicated_database
             ) as deployment,

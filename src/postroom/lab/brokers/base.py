@@ -1,7 +1,6 @@
 """Protocols through which the lab uses, disrupts and inspects any broker."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from pathlib import Path
 from signal import Signals
@@ -251,26 +250,6 @@ class BrokerLocation:
     """The `broker_url` for `Environment`; empty for the embedded broker."""
     server: BrokerServer | None = None
     """Its server, if the lab started it."""
-
-
-class BrokerProvider(Protocol):
-    """Provides a broker to each shop of a run."""
-
-    @property
-    def name(self) -> str:
-        """The name of the broker, for the report."""
-        ...
-
-    def provide(
-        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
-    ) -> AbstractAsyncContextManager[BrokerLocation]:
-        """Provide a broker for one shop.
-
-        `dedicated` requests a dedicated server, if the lab starts the servers. `shared` lets
-        several processes of a consumer receive at once. `partitions`, unless 0, becomes an option
-        of the URL.
-        """
-        ...
 
 
 UrlFactory = Callable[[str, bool], str]

@@ -1,13 +1,12 @@
 """The embedded broker as a shop's broker, inspected with SQL."""
 
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 from pathlib import Path
 
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.lab.async_helpers import connected
-from postroom.lab.brokers.base import EMBEDDED, LEASE, BrokerLocation, DeadLetter
+from postroom.lab.brokers.base import LEASE, DeadLetter
 from postroom.lab.databases.sqlite import SqliteDatabase
 from postroom.lab.shop import TOPIC
 
@@ -86,17 +85,3 @@ class EmbeddedShop:
 
     def close(self) -> None:
         """Do nothing: nothing is kept open."""
-
-
-class EmbeddedProvider:
-    """Provides each shop with an embedded broker in its own folder."""
-
-    name = EMBEDDED
-
-    @asynccontextmanager
-    async def provide(
-        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
-    ) -> AsyncIterator[BrokerLocation]:
-        """Yield an empty location: the embedded broker needs no server and is always shared."""
-        del root, dedicated, shared, partitions
-        yield BrokerLocation()

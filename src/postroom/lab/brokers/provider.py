@@ -2,25 +2,34 @@
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from pathlib import Path
 
 from postroom._internal.redact import redacted
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.brokers import BROKERS, load_backend, name_of
 from postroom.lab.brokers.base import (
+    CLUSTER,
     EMBEDDED,
     BrokerBackend,
     BrokerLocation,
-    BrokerProvider,
     Server,
-    UrlFactory,
 )
-from postroom.lab.brokers.embedded import EmbeddedProvider
 from postroom.lab.brokers.urls import with_partitions
 from postroom.lab.cleanup import CleanupManifest, running_server
 from postroom.lab.errors import BrokerUnreachable, DriverMissing, Unavailable
+from postroom.lab.scenario import Scenario
+
+BrokerProvider = Callable[[Path, Scenario], AbstractAsyncContextManager[BrokerLocation]]
+"""Provides a broker to the shop in a folder, as its scenario requires."""
 
 
 class ManagedServerProvider:
@@ -39,30 +48,24 @@ class ManagedServerProvider:
         self._spare: Server | None = None
 
     @asynccontextmanager
-    async def provide(
-        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
-    ) -> AsyncIterator[BrokerLocation]:
-        """Provide an isolated namespace on a server."""
-        async with self._dedicated_server() if dedicated else self._common_server() as server:
-            url = self._backend.url_factory(server.url)(f"lab-{root.name}", shared)
-            url = with_partitions(url, partitions)
+    async def provide(self, root: Path, scenario: Scenario) -> AsyncIterator[BrokerLocation]:
+        """Provide an isolated namespace on a server, or a cluster for this shop alone."""
+        is_cluster = scenario.needs_broker == CLUSTER
+        acquire = self._dedicated_server if scenario.dedicated_broker else self._common_server
+        async with self._cluster() if is_cluster else acquire() as server:
+            url = self._backend.url_factory(server.url)(f"lab-{root.name}", scenario.shared)
+            url = with_partitions(url, scenario.partitions)
             yield BrokerLocation(url=url, server=server)
-            with suppress(Unavailable):  # the server is removed at the end anyway
-                # In a thread: it can take seconds, and other scenarios share the event loop.
-                await run_shielded(self._backend.shop(url).remove)
+            if not is_cluster:
+                with suppress(Unavailable):  # the server is removed at the end anyway
+                    # In a thread: it can take seconds, and other scenarios share the event loop.
+                    await run_shielded(self._backend.shop(url).remove)
 
-    @asynccontextmanager
-    async def provide_cluster(
-        self, root: Path, *, partitions: int
-    ) -> AsyncIterator[BrokerLocation]:
-        """Provide a cluster for one shop, and remove it after the block."""
+    def _cluster(self) -> AbstractAsyncContextManager[Server]:
         backend = self._backend
         if backend.cluster is None:
             raise TypeError(f"the lab cannot start a cluster of {self.name}")
-        pid_files = backend.cluster_pid_files
-        async with running_server(self._manifest, self.name, pid_files, backend.cluster) as cluster:
-            url = self._backend.url_factory(cluster.url)(f"lab-{root.name}", False)  # noqa: FBT003 - `UrlFactory` is positional
-            yield BrokerLocation(url=with_partitions(url, partitions), server=cluster)
+        return running_server(self._manifest, self.name, backend.cluster_pid_files, backend.cluster)
 
     @asynccontextmanager
     async def _common_server(self) -> AsyncIterator[Server]:
@@ -84,30 +87,6 @@ class ManagedServerProvider:
         return await self._stack.enter_async_context(server)
 
 
-class ExternalServerProvider:
-    """A server that the user supplied. Everything created on it is removed afterwards."""
-
-    def __init__(
-        self, name: str, backend: BrokerBackend, manifest: CleanupManifest, make_url: UrlFactory
-    ) -> None:
-        """Use `make_url` to isolate the shops."""
-        self.name = name
-        self._backend = backend
-        self._manifest = manifest
-        self._make_url = make_url
-        self._prefix = f"postroom-lab-{secrets.token_hex(4)}"
-
-    @asynccontextmanager
-    async def provide(
-        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
-    ) -> AsyncIterator[BrokerLocation]:
-        """Provide an isolated namespace on the server; `dedicated` is ignored."""
-        del dedicated
-        url = with_partitions(self._make_url(f"{self._prefix}-{root.name}", shared), partitions)
-        with _removed(self._backend, self._manifest, url):
-            yield BrokerLocation(url=url)
-
-
 @contextmanager
 def _removed(backend: BrokerBackend, manifest: CleanupManifest, url: str) -> Iterator[None]:
     """Remove what was created at this URL after the block, even if the lab is killed."""
@@ -127,7 +106,7 @@ async def broker_provider(choice: str, manifest: CleanupManifest) -> AsyncIterat
     URL is unreachable or denies access.
     """
     if choice == EMBEDDED:
-        yield EmbeddedProvider()
+        yield lambda _root, _scenario: nullcontext(BrokerLocation())
         return
     name = name_of(choice)
     info = BROKERS[name]
@@ -137,7 +116,7 @@ async def broker_provider(choice: str, manifest: CleanupManifest) -> AsyncIterat
     async with AsyncExitStack() as stack:
         if choice == name:
             backend.server(None)  # fail early if none is installed
-            yield ManagedServerProvider(name, backend, manifest, stack)
+            yield ManagedServerProvider(name, backend, manifest, stack).provide
             return
         try:
             make_url, shared = backend.attach(choice)
@@ -145,4 +124,13 @@ async def broker_provider(choice: str, manifest: CleanupManifest) -> AsyncIterat
             raise BrokerUnreachable(f"{redacted(choice)} cannot be used: {error}") from error
         for one in shared:
             stack.enter_context(_removed(backend, manifest, one))
-        yield ExternalServerProvider(name, backend, manifest, make_url)
+        prefix = f"postroom-lab-{secrets.token_hex(4)}"
+
+        @asynccontextmanager
+        async def on_users_server(root: Path, scenario: Scenario) -> AsyncIterator[BrokerLocation]:
+            url = make_url(f"{prefix}-{root.name}", scenario.shared)
+            url = with_partitions(url, scenario.partitions)
+            with _removed(backend, manifest, url):
+                yield BrokerLocation(url=url)
+
+        yield on_users_server
