@@ -1,7 +1,8 @@
 """Record events and backlog samples for the timeline."""
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 
@@ -55,6 +56,16 @@ class Timeline:
         span = self._open.pop((track, kind), None)
         if span is not None:
             span.end = self.now
+
+    @contextmanager
+    def fault(self, track: str, text: str, undo: Callable[[], None]) -> Iterator[None]:
+        """Show a fault during the block, and undo it afterwards."""
+        self.begin(track, "fault", text)
+        try:
+            yield
+        finally:
+            undo()
+            self.end(track, "fault")
 
     def instant(self, track: str, kind: str, text: str = "") -> None:
         """Record an instant."""

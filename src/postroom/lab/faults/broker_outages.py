@@ -78,12 +78,8 @@ async def unbound(harness: Harness) -> AsyncIterator[None]:
     if not isinstance(broker, Unbindable):
         raise TypeError("this broker's routing cannot be removed")
     broker.unbind()
-    harness.timeline.begin(_TRACK, "fault", "routing removed")
-    try:
+    with harness.timeline.fault(_TRACK, "routing removed", broker.bind):
         yield
-    finally:
-        broker.bind()
-        harness.timeline.end(_TRACK, "fault")
 
 
 def _blockable(harness: Harness) -> Blockable:

@@ -138,12 +138,8 @@ def terminate_sessions(harness: Harness, limit: int) -> tuple[int, int]:
 async def read_only(harness: Harness) -> AsyncIterator[None]:
     """Make the server refuse writes during the block, in existing sessions too."""
     _set_read_only(harness, on=True)
-    harness.timeline.begin(_TRACK, "fault", "read-only")
-    try:
+    with harness.timeline.fault(_TRACK, "read-only", lambda: _set_read_only(harness, on=False)):
         yield
-    finally:
-        _set_read_only(harness, on=False)
-        harness.timeline.end(_TRACK, "fault")
 
 
 def _set_read_only(harness: Harness, *, on: bool) -> None:
@@ -157,10 +153,7 @@ def _set_read_only(harness: Harness, *, on: bool) -> None:
 @contextmanager
 def frozen(harness: Harness) -> Iterator[None]:
     """Freeze the MySQL server during the block; its connections stay open."""
-    server_of(harness, MysqlServer).signal(signal.SIGSTOP)
-    harness.timeline.begin(_TRACK, "fault", "frozen")
-    try:
+    mysql = server_of(harness, MysqlServer)
+    mysql.signal(signal.SIGSTOP)
+    with harness.timeline.fault(_TRACK, "frozen", lambda: mysql.signal(signal.SIGCONT)):
         yield
-    finally:
-        server_of(harness, MysqlServer).signal(signal.SIGCONT)
-        harness.timeline.end(_TRACK, "fault")

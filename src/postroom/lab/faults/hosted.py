@@ -48,12 +48,12 @@ async def refuse_requests(harness: Harness, seconds: float) -> int:
 def throttled(harness: Harness, per_second: int) -> Iterator[None]:
     """Limit the messages that are sent and delivered per second during the block."""
     stand_in(harness).throttle(per_second)
-    harness.timeline.begin(_TRACK, "fault", f"throttled to {per_second} messages a second")
-    try:
+    with harness.timeline.fault(
+        _TRACK,
+        f"throttled to {per_second} messages a second",
+        lambda: stand_in(harness).throttle(None),
+    ):
         yield
-    finally:
-        stand_in(harness).throttle(None)
-        harness.timeline.end(_TRACK, "fault")
 
 
 async def _repeat(harness: Harness, what: str, fault: Callable[[], int]) -> int:

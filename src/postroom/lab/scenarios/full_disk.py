@@ -28,15 +28,11 @@ async def full_disk(harness: Harness) -> None:
     services = await open_shop(harness, per_second=30)
     await harness.wait_for_effects(100)
     disk.fill()
-    harness.timeline.begin("server", "fault", "disk full")
-    try:
+    with harness.timeline.fault("server", "disk full", disk.free):
         await harness.wait_until("a put is refused", lambda: bool(services[0].logged("refused")))
         await harness.stop(*services)
         advice = await _prune(harness)
         harness.check("the prune says what makes room", "VACUUM" in advice)
-    finally:
-        disk.free()
-        harness.timeline.end("server", "fault")
     harness.start_recovery()
     await check_no_attempts(harness)
     await _prune(harness)
