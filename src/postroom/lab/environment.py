@@ -140,12 +140,6 @@ class Environment:
         )
 
 
-async def prepare(env: Environment, customers: int) -> None:
-    """Create all tables and the broker topology, and start recording arrivals at the broker."""
-    await create_tables(env, customers)
-    await create_topology(env)
-
-
 async def create_tables(env: Environment, customers: int) -> None:
     """Create Postroom's tables and the shop's."""
     databases = [env.shop, *(env.effects(consumer) for consumer in env.consumers)]

@@ -17,8 +17,7 @@ import traceback
 from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
 from postroom.lab.brokers import BROKERS, load_backend
 from postroom.lab.cleanup import clean_up
@@ -46,16 +45,7 @@ class ForkServer:
         self._started: list[int] = []
         self._exit_codes: dict[int, int] = {}
 
-    def __enter__(self) -> Self:
-        """Return self."""
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def close(self) -> None:
         """Stop the fork server and all remaining processes."""
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:

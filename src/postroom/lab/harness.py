@@ -5,6 +5,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -14,7 +15,7 @@ from postroom.lab import inspection, shop
 from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import LEASE
 from postroom.lab.databases.provider import Deployment
-from postroom.lab.environment import prepare
+from postroom.lab.environment import create_tables, create_topology
 from postroom.lab.errors import Unavailable, WaitTimeout
 from postroom.lab.faults.faulty_broker import Faults
 from postroom.lab.fork_server import ForkServer
@@ -93,7 +94,8 @@ class Harness:
     async def open(self) -> None:
         """Create the files, tables and topology, and start monitoring processes."""
         self.env.create()
-        await prepare(self.env, self.customers)
+        await create_tables(self.env, self.customers)
+        await create_topology(self.env)
         self._monitor_task = asyncio.create_task(self._monitor())
 
     async def stop_all(self) -> None:
@@ -145,7 +147,7 @@ class Harness:
             publish_timeout=self.env.broker.lease / 2,
         )
         process = Process(
-            config.replace(**fields),
+            replace(config, **fields),
             self._fork_server,
             Timeline() if role == "locker" else self.timeline,
         )

@@ -7,7 +7,9 @@ import subprocess
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from postroom.lab.fork_server import ForkServer
 from postroom.lab.journal import JournalReader, Record
@@ -46,9 +48,9 @@ class Process:
         """Whether the process is alive, even if frozen."""
         return self._pid is not None and self.exit_code is None
 
-    def start(self, **changes: object) -> None:
+    def start(self, **changes: Any) -> None:
         """Start the process, with these changes to its `ProcessConfig`."""
-        self.config = self.config.replace(**changes)
+        self.config = replace(self.config, **changes)
         self.exit_code = None
         self.frozen = False
         self._pid = self._fork_server.start(self.config.to_json(), self._stderr)

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -126,7 +127,7 @@ async def run(plan: Plan, root: Path, progress: Progress, *, keep: bool = False)
     """
     manifest = CleanupManifest(root / "cleanup.json", folders=[] if keep else [str(root)])
     manifest.write()
-    with ForkServer(manifest.path, brokers.name_of(plan.broker)) as fork_server:
+    with closing(ForkServer(manifest.path, brokers.name_of(plan.broker))) as fork_server:
         async with (
             broker_provider(plan.broker, manifest) as broker,
             database_provider(plan.store, manifest, keep=keep) as database,

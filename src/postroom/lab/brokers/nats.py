@@ -2,8 +2,10 @@
 
 import math
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import TypeVar
 
 from nats import connect
@@ -110,7 +112,7 @@ class NatsShop(Proxyable):
                 died_at=int(headers.get("postroom-died-at", 0)) / 1_000_000,
             )
             for group in self._groups
-            for _, headers in self._request(_reads(dead, f"{dead}.{group}"))
+            for _, headers in self._request(partial(_read, name=dead, subject=f"{dead}.{group}"))
         ]
 
     def unbind(self) -> None:
@@ -124,7 +126,7 @@ class NatsShop(Proxyable):
     def remove(self) -> None:
         """Delete the streams."""
         for name in (self._name, f"{self._name}-dead", f"{self._name}-tries"):
-            self._request(_deletes(name))
+            self._request(partial(_delete, name=name))
         self._arrived, self._groups = [], ()
         self.close()
 
@@ -175,7 +177,7 @@ async def _ignore_error(_: Exception) -> None:
 
 
 async def _read(
-    stream: JetStreamContext, name: str, subject: str, after: int
+    stream: JetStreamContext, name: str, subject: str, after: int = 0
 ) -> Sequence[tuple[int, Headers]]:
     """Return the messages after sequence number `after`, using an ephemeral consumer."""
     config = ConsumerConfig(
@@ -195,20 +197,9 @@ async def _read(
         await subscription.unsubscribe()
 
 
-def _reads(
-    name: str, subject: str
-) -> Callable[[JetStreamContext], Awaitable[Sequence[tuple[int, Headers]]]]:
-    return lambda stream: _read(stream, name, subject, 0)
-
-
-def _deletes(name: str) -> Callable[[JetStreamContext], Awaitable[None]]:
-    async def delete(stream: JetStreamContext) -> None:
-        try:
-            await stream.delete_stream(name)
-        except NotFoundError:
-            return
-
-    return delete
+async def _delete(stream: JetStreamContext, name: str) -> None:
+    with suppress(NotFoundError):
+        await stream.delete_stream(name)
 
 
 def _floor(state: ConsumerInfo) -> int:

@@ -2,9 +2,9 @@
 
 import json
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Literal
+from typing import Literal
 
 from postroom.consumer import Mode
 from postroom.lab.environment import Environment
@@ -82,10 +82,6 @@ class ProcessConfig:
         return Environment(
             Path(self.root), self.database_url, self.schema, self.broker_url, self.on_sqlite
         )
-
-    def replace(self, **changes: Any) -> "ProcessConfig":
-        """Return a copy with some fields changed."""
-        return replace(self, **changes)
 
     def to_json(self) -> str:
         """Serialize the configuration for the child process."""

@@ -4,6 +4,7 @@ import asyncio
 import signal
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
@@ -120,7 +121,7 @@ def run_role(text: str) -> None:
     """Run the role that a JSON-encoded `ProcessConfig` describes, until it finishes."""
     config = ProcessConfig.from_json(text)
     if config.clock_skew:
-        wrong_clock.restart_shifted(config.replace(clock_skew=0).to_json(), config.clock_skew)
+        wrong_clock.restart_shifted(replace(config, clock_skew=0).to_json(), config.clock_skew)
     journal = Journal(config.env.journals / f"{config.name}.jsonl")
     if config.longest_rejection:
         journal.health = Health(longest_rejection=timedelta(seconds=config.longest_rejection))

@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from postroom.lab import inspection, shop
+from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import StandIn
 from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.faults.planted_bugs import INBOX_MARK_FIRST, INBOX_NO_HOLD, INBOX_OUTSIDE
@@ -63,15 +64,13 @@ async def twice_in_parallel(harness: Harness) -> None:
     ids = [harness.place_order(number) for number in range(40)]
     async with harness.desk() as desk:
         entries = await desk.find(Query(states=[State.READY]), limit=100)
-    broker = harness.env.broker.client()
-    await broker.open()
     results: list[object] = []
-    for copy in range(3):
-        # A distinct key per duplicate lets the broker deliver them concurrently.
-        copies = [replace(one.message, key=f"{one.message.id}/{copy}") for one in entries]
-        results += await broker.publish(copies, timeout=timedelta(seconds=10))
-        await asyncio.sleep(_DUPLICATE_INTERVAL)
-    await broker.close()
+    async with connected(harness.env.broker.client()) as broker:
+        for copy in range(3):
+            # A distinct key per duplicate lets the broker deliver them concurrently.
+            copies = [replace(one.message, key=f"{one.message.id}/{copy}") for one in entries]
+            results += await broker.publish(copies, timeout=timedelta(seconds=10))
+            await asyncio.sleep(_DUPLICATE_INTERVAL)
     harness.check("the broker accepted the duplicates", results == [None] * 3 * len(ids))
     harness.start("relay", **LONG_LEASE)
     consumers = harness.start_consumers(2)

@@ -89,11 +89,10 @@ class KafkaServer(ServerProcess):
         self._write_files(self._folder())
         if first_start:
             formatting = ("format", "-t", _CLUSTER, "-c", str(config))
-            if self._spawn(self._java("kafka.tools.StorageTool", *formatting)).wait(
-                _FORMAT_TIMEOUT
-            ):
+            command = java.command(self._libraries, "kafka.tools.StorageTool", *formatting)
+            if self._spawn(command).wait(_FORMAT_TIMEOUT):
                 raise RuntimeError(f"Kafka's storage could not be formatted:\n{self._output()}")
-        self._serve(self._java("kafka.Kafka", str(config)))
+        self._serve(java.command(self._libraries, "kafka.Kafka", str(config)))
 
     def wait(self) -> None:
         """Wait until the server is ready. Raises RuntimeError with its output on failure."""
@@ -150,9 +149,6 @@ class KafkaServer(ServerProcess):
             "ssl.truststore.location": str(certificates / "ca.pem"),
             "ssl.client.auth": "requested",
         }
-
-    def _java(self, main: str, *arguments: str) -> list[str]:
-        return java.command(self._libraries, main, *arguments)
 
 
 def installed() -> Path | None:

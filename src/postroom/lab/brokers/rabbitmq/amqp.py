@@ -107,18 +107,15 @@ class AmqpClient:
 
     def _answer(self, methods: Sequence[Frame], answer: type[F], channel: int = _CHANNEL) -> F:
         self._send(methods, channel)
-        found = self._await(answer)
-        if not isinstance(found, answer):  # only narrows the type
-            raise Unavailable("RabbitMQ: unexpected reply")
-        return found
+        return self._await(answer)
 
     def _send(self, methods: Sequence[Frame], channel: int = _CHANNEL) -> None:
         if self._socket is not None:
             self._socket.sendall(b"".join(codec.marshal(each, channel) for each in methods))
 
-    def _await(self, *answers: type[Frame]) -> Frame:
+    def _await(self, answer: type[F]) -> F:
         deadline = time.monotonic() + _TIMEOUT
-        found: deque[Frame] = deque()
+        found: deque[F] = deque()
         while not found:
             for frame in self._read(deadline):
                 match frame:
@@ -128,7 +125,7 @@ class AmqpClient:
                         raise NotFound(frame.reply_text)
                     case commands.Connection.Close():
                         raise OSError(frame.reply_text)
-                    case _ if isinstance(frame, answers):
+                    case _ if isinstance(frame, answer):
                         found.append(frame)
         return found[0]
 

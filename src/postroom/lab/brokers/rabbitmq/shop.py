@@ -111,7 +111,9 @@ class RabbitmqShop(Proxyable):
 
     def left(self) -> tuple[int, str]:
         """Count the ready messages."""
-        counts = [self._count(queue) for group in self._groups for queue in self._queues(group)]
+        counts = [
+            ready(self._amqp, queue) for group in self._groups for queue in self._queues(group)
+        ]
         return sum(counts), repr(counts)
 
     def waiting(self) -> Mapping[str, Collection[str]]:
@@ -192,7 +194,7 @@ class RabbitmqShop(Proxyable):
     def has_delays(self) -> bool:
         """Return whether the delay queues exist."""
         try:
-            self._count(f"{_DELAY}00")
+            ready(self._amqp, f"{_DELAY}00")
         except NotFound:
             return False
         return True
@@ -232,10 +234,6 @@ class RabbitmqShop(Proxyable):
         if not self._partitions:
             return [self._queue(group)]
         return [f"{self._router(group)}.{number}" for number in range(self._partitions)]
-
-    def _count(self, queue: str) -> int:
-        """Count the ready messages in a queue."""
-        return ready(self._amqp, queue)
 
     def _call(self, *methods: Frame) -> None:
         """Call AMQP methods, waiting for the `Ok` of each."""
