@@ -356,12 +356,7 @@ class PostgresqlStore(ServerStore):
         max_bytes: int,
         skip: Collection[int] = (),
     ) -> Sequence[Entry]:
-        """Return ready rows of these lanes, oldest first. Locks nothing.
-
-        Every lane with ready rows gets a share of `limit`. A row that cannot be decoded does not
-        block the others: it is returned with its readable fields, no headers, and the reason in
-        `unreadable`.
-        """
+        """Return ready rows, oldest first; each lane that has any gets a share of `limit`."""
         if not lanes:
             return []
         read = partial(

@@ -161,12 +161,7 @@ class SqliteStore(SqlStore):
         max_bytes: int,
         skip: Collection[int] = (),
     ) -> Sequence[Entry]:
-        """Return ready rows of these lanes, oldest first. Locks nothing.
-
-        Every lane with ready rows gets a share of `limit`. A row that cannot be decoded does not
-        block the others: it is returned with its readable fields, no headers, and the reason in
-        `unreadable`.
-        """
+        """Return ready rows, oldest first; each lane that has any gets a share of `limit`."""
         in_flight = frozenset(skip)
         return await self._file.run(
             lambda session: reading.read(
