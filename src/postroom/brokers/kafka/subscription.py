@@ -2,9 +2,9 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from datetime import timedelta
-from typing import Any, Self
+from typing import Any
 
 from postroom._internal.clock import LONGEST
 from postroom.brokers.kafka.partition import Partition, Received
@@ -22,7 +22,7 @@ DeadLetterCallback = Callable[[Partition, Received, str], Awaitable[None]]
 Probe = Callable[[], Awaitable[None]]
 
 
-class Subscription:
+class Subscription(AsyncIterator["KafkaDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the broker is lost."""
 
     def __init__(
@@ -89,10 +89,6 @@ class Subscription:
         """Make iteration raise BrokerUnavailable from now on."""
         self._failure = self._failure or reason
         self._changed.set()
-
-    def __aiter__(self) -> Self:
-        """Return itself."""
-        return self
 
     async def __anext__(self) -> "KafkaDelivery":
         """Wait for the next message."""

@@ -1,9 +1,8 @@
 """Subscriptions and deliveries of the memory broker."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from datetime import timedelta
-from typing import Self
 
 from postroom._internal.clock import LONGEST, Clock, to_micros
 from postroom._internal.store_clock import store_now
@@ -13,7 +12,7 @@ from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.message import Message
 
 
-class Subscription:
+class Subscription(AsyncIterator["MemoryDelivery"]):
     """Iterates over deliveries; stops after `leave`, and raises once the broker is closed."""
 
     def __init__(
@@ -36,10 +35,6 @@ class Subscription:
         self._woken = asyncio.Event()
         self._closed = False
         self._failure: BrokerUnavailable | None = None
-
-    def __aiter__(self) -> Self:
-        """Return itself."""
-        return self
 
     async def __anext__(self) -> "MemoryDelivery":
         """Wait for the next message."""

@@ -2,12 +2,11 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future
 from datetime import timedelta
 from functools import partial
 from sqlite3 import Connection
-from typing import Self
 
 from postroom._internal.clock import LONGEST, Clock, to_micros
 from postroom._internal.store_clock import store_now
@@ -25,7 +24,7 @@ _PAUSE = 0.01
 """Seconds between polls while little of the prefetch is free."""
 
 
-class Subscription:
+class Subscription(AsyncIterator["EmbeddedDelivery"]):
     """Iterates over deliveries; stops after `leave`, and raises if the file cannot be used."""
 
     def __init__(
@@ -54,10 +53,6 @@ class Subscription:
         self._notified = False
         self._closed = False
         self._failure: BaseException | None = None
-
-    def __aiter__(self) -> Self:
-        """Return itself."""
-        return self
 
     async def __anext__(self) -> "EmbeddedDelivery":
         """Wait for the next message."""
