@@ -258,3 +258,11 @@ def _moment_or_none(value: Any) -> datetime | None:
         return from_micros(value)
     except (ValueError, TypeError, OverflowError, OSError):
         return None
+
+
+def text_or_bytes(data: bytes) -> str | bytes:
+    """Decode UTF-8, or return the bytes if they are invalid."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data

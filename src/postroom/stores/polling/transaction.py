@@ -9,7 +9,7 @@ from functools import lru_cache
 from typing import Any
 
 from postroom.stores.polling.server import Connection, Result
-from postroom.stores.rows import text_of
+from postroom.stores.rows import text_of, text_or_bytes
 
 _BINARY = {"payload", "message_key"}
 """The columns whose bytes are not text."""
@@ -127,11 +127,4 @@ def _decoded(cells: Sequence[Any]) -> Sequence[Any]:
     try:
         return list(map(bytes.decode, cells))
     except (TypeError, UnicodeDecodeError):  # a null, or invalid text
-        return [_text(cell) if isinstance(cell, bytes) else cell for cell in cells]
-
-
-def _text(cell: bytes) -> str | bytes:
-    try:
-        return cell.decode()
-    except UnicodeDecodeError:
-        return cell
+        return [text_or_bytes(cell) if isinstance(cell, bytes) else cell for cell in cells]

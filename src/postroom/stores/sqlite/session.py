@@ -8,6 +8,7 @@ from typing import Any
 
 from postroom._internal.clock import Clock, to_micros
 from postroom.connections.sqlite import begin_writing
+from postroom.stores.rows import text_or_bytes
 from postroom.stores.sqlite.errors import code_of
 
 
@@ -57,7 +58,7 @@ class Session:
                 raise
         else:
             return
-        self.connection.text_factory = _text_or_bytes
+        self.connection.text_factory = text_or_bytes
         try:
             rows = self.connection.execute(sql, values).fetchall()
         finally:
@@ -100,10 +101,3 @@ class Session:
         finally:
             if self.connection.in_transaction:
                 self.connection.rollback()
-
-
-def _text_or_bytes(data: bytes) -> str | bytes:
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data

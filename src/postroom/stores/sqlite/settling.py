@@ -38,11 +38,11 @@ def settle(
                 sent.append(entry)
                 passed.append(entry)
             case Retry():
-                _retry(session, entry, outcome, now)
+                _fail(session, "retry", entry, outcome, due_at=now + span_micros(outcome.delay))
                 if not outcome.blocks:
                     passed.append(entry)
             case Dead():
-                _mark_dead(session, entry, outcome, now)
+                _fail(session, "dead", entry, outcome, settled_at=now)
                 if not outcome.blocks:
                     passed.append(entry)
             case _:
@@ -125,23 +125,12 @@ def _release_after(session: Session, key: Key, passed: Entry) -> None:
         release(session, lane_id, first[0], after=passed.seq, limit=CHUNK)
 
 
-def _retry(session: Session, entry: Entry, outcome: Retry, now: int) -> None:
+def _fail(session: Session, query: str, entry: Entry, outcome: Retry | Dead, **more: int) -> None:
     session.change(
-        "retry",
-        seq=entry.seq,
-        blocks=int(outcome.blocks),
-        attempts=int(outcome.attempted),
-        due_at=now + span_micros(outcome.delay),
-        error=marked_error(entry, outcome.error),
-    )
-
-
-def _mark_dead(session: Session, entry: Entry, outcome: Dead, now: int) -> None:
-    session.change(
-        "dead",
+        query,
         seq=entry.seq,
         blocks=int(outcome.blocks),
         attempts=int(outcome.attempted),
         error=marked_error(entry, outcome.error),
-        settled_at=now,
+        **more,
     )
