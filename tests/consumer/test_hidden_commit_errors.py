@@ -96,7 +96,8 @@ async def test_the_option_overrides_the_origin_of_begin(
     consumer = replace(simple.consumer(), begin=begin, confirm_commits=confirm)
     await simple.consume(consumer, until=simple.done(1))
 
-    assert sum(call.args[1] != ["postroom-probe"] for call in count_marked.mock_calls) == lookups
+    first_ids = [call.args[1][0] for call in count_marked.mock_calls]
+    assert sum("postroom-probe" not in message_id for message_id in first_ids) == lookups
 
 
 @pytest.mark.parametrize("server", SERVERS)

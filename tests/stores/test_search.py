@@ -167,7 +167,8 @@ async def test_sqlite_works_before_its_optional_migrations(sqlite_store, clock):
 
 
 async def test_postgresql_works_before_its_optional_migrations(sandbox):
-    for statement in (*DOWNGRADE, FILL):
+    advance = "select setval(pg_get_serial_sequence('postroom_outbox', 'seq'), 2000000000)"
+    for statement in (*DOWNGRADE, FILL, advance):
         await sandbox.sql(statement)
 
     await check_without_migrations(await sandbox.store(), sandbox.clock)
