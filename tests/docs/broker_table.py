@@ -24,15 +24,26 @@ BROKERS: Mapping[str, str] = {
     "Service Bus": "servicebus://shop",
     "SQS": "sqs://eu-west-1",
 }
+# The generated reference describes the others, which matter mainly to the authors of drivers.
+SHOWN = (
+    "ordered_by_key",
+    "spreads_keys",
+    "ordered_across_topics",
+    "retry_holds_key",
+    "counts_attempts",
+    "reports_unroutable",
+    "max_message_bytes",
+)
 
 
 def table() -> str:
-    """Return the table, one row for each feature."""
+    """Return the table, one row for each shown feature."""
     features = {name: open_broker(url).features for name, url in BROKERS.items()}
     lines = ["| | " + " | ".join(features) + " |", "|---" * (len(features) + 1) + "|"]
-    for field, meaning in _meanings().items():
+    meanings = _meanings()
+    for field in SHOWN:
         cells = " | ".join(_cell(getattr(one, field)) for one in features.values())
-        lines.append(f"| `{field}`: {meaning} | {cells} |")
+        lines.append(f"| `{field}`: {meanings[field]} | {cells} |")
     return "\n".join(lines) + "\n"
 
 
@@ -61,7 +72,7 @@ def _cell(value: object) -> str:
         case False:
             return "no"
         case None:
-            return "no limit, or the server's own"
+            return "None"
         case int():
             return f"{value:,}"
     return str(value)

@@ -1,9 +1,8 @@
 """The performance tables, from bench/results/.
 
-`python -m tests.docs.performance_tables` writes them into the pages.
+`python -m tests.docs.performance_tables` writes them into the page.
 """
 
-import re
 import tomllib
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import NamedTuple
 from tests.docs.generated import ROOT, filled, markdown_table
 
 RESULTS = ROOT / "bench/results"
-PAGES = [ROOT / "docs/explain/performance.md", ROOT / "docs/contributing/benchmarks.md"]
+PAGE = ROOT / "docs/explain/performance.md"
 LAYOUT = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 UNITS = {"messages/s": "/s", "us/transaction": " µs", "us/message": " µs", "messages": ""}
 
@@ -61,17 +60,14 @@ def lookup(files: str, name: str) -> Result | None:
 
 
 def table(name: str) -> str:
-    if name == "hardware":
-        return _hardware()
     layout = LAYOUT["tables"][name]
     columns = layout["columns"]
-    sources = list(zip(columns.values(), layout.get("suffixes", [""] * len(columns)), strict=True))
     rows = []
-    for option, label, pattern in layout["rows"]:
-        results = [lookup(files, pattern + suffix) for files, suffix in sources]
+    for label, pattern in layout["rows"]:
+        results = [lookup(files, pattern) for files in columns.values()]
         assert any(results), f"no result matches {pattern!r}: edit performance_tables.toml"
-        rows.append([option and f"`{option}`", label, *_cells(results)])
-    return markdown_table(["`--only`", "Measurement", *columns, "Baseline", "Ratio", "Goal"], rows)
+        rows.append([label, *_cells(results)])
+    return markdown_table(["Measurement", *columns, "Baseline", "Ratio", "Goal"], rows)
 
 
 def _cells(results: list[Result | None]) -> list[str]:
@@ -82,20 +78,5 @@ def _cells(results: list[Result | None]) -> list[str]:
     return [*(result.summary if result else "" for result in results), "", "", " or ".join(goals)]
 
 
-def _hardware() -> str:
-    rows = []
-    for path in sorted(RESULTS.glob("*.md")):
-        assert path.stem in LAYOUT["suites"], f"add {path.stem} to performance_tables.toml"
-        arguments, system = LAYOUT["suites"][path.stem]
-        text = path.read_text("utf-8")
-        (processor,) = re.findall(r"^- (.+), \d+ cores", text, re.MULTILINE)
-        (fsync,) = re.findall(r"(\S+ ms) for a write and fsync", text)
-        processor = re.sub(r"\(R\)| Processor", "", processor)
-        rows.append([f"`{path.stem}`", f"`{arguments}`", processor, fsync, system])
-    headings = ["Result file", "`python -m bench`", "CPU", "Write and fsync", "Tested system"]
-    return markdown_table(headings, rows)
-
-
 if __name__ == "__main__":
-    for page in PAGES:
-        page.write_text(filled(page, table), "utf-8")
+    PAGE.write_text(filled(PAGE, table), "utf-8")

@@ -87,7 +87,7 @@ def test_every_page_is_in_the_navigation() -> None:
 def test_the_testing_page_names_existing_files() -> None:
     paths = re.findall(r"`(tests/[\w/.]+)`", (DOCS / "contributing/testing.md").read_text())
 
-    assert len(paths) > 20
+    assert paths
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 

@@ -1,4 +1,4 @@
-"""The pages and the README show the figures of bench/results/."""
+"""The performance page and the README show the figures of bench/results/."""
 
 import re
 
@@ -6,21 +6,20 @@ import pytest
 
 from tests.docs import performance_tables
 from tests.docs.generated import ROOT, filled
-from tests.docs.performance_tables import PAGES, lookup, table
+from tests.docs.performance_tables import PAGE, lookup, table
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_the_tables_are_current(page):
-    expected = filled(page, table)
+def test_the_tables_are_current():
+    expected = filled(PAGE, table)
 
-    assert page.read_text("utf-8") == expected, "run: python -m tests.docs.performance_tables"
+    assert PAGE.read_text("utf-8") == expected, "run: python -m tests.docs.performance_tables"
 
 
 def test_a_missing_result_is_an_error(tmp_path, monkeypatch):
     monkeypatch.setattr(performance_tables, "RESULTS", tmp_path)
 
     with pytest.raises(AssertionError, match="no result matches"):
-        table("sqlite")
+        table("postgresql")
 
 
 @pytest.mark.parametrize(
@@ -57,6 +56,6 @@ def test_the_readme_repeats_the_comparison_with_debezium():
     """That run has no result file, so the performance page is its record."""
     row = r"to Kafka \| (\d+,\d+)\D+(\d+) MB.*Debezium.* (\d+,\d+)\D+(\d+) MB"
 
-    (figures,) = re.findall(row, PAGES[0].read_text("utf-8"))
+    (figures,) = re.findall(row, PAGE.read_text("utf-8"))
 
     assert re.findall(row, (ROOT / "README.md").read_text("utf-8")) == [figures]
