@@ -221,8 +221,6 @@ def test_the_tests_of_a_guide_pass(page: str, tmp_path: Path) -> None:
         "docs/guides/slow-handlers.md",
         "docs/guides/sqlalchemy.md",
         "docs/guides/testing.md",
-        "docs/reference/api.md",
-        "docs/reference/events.md",
     ],
 )
 def test_every_python_block_is_python(page: str) -> None:

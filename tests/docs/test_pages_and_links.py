@@ -1,6 +1,6 @@
 """Links resolve, the reference is complete, and the package needs no extra to be imported."""
 
-import dataclasses
+import ast
 import inspect
 import re
 import subprocess
@@ -127,14 +127,13 @@ def test_every_error_has_its_place_on_the_errors_page() -> None:
     assert described == classes
 
 
-def test_every_event_is_on_the_events_page_with_its_fields() -> None:
-    page = (DOCS / "reference" / "events.md").read_text()
-    for _, cls in inspect.getmembers(events, inspect.isclass):
-        if issubclass(cls, events.Event) and cls is not events.Event:
-            own = (field for field in dataclasses.fields(cls) if field.name != "outbox")
-            fields = ", ".join(f"`{field.name}`" for field in own)
+def test_every_event_has_a_docstring_for_the_generated_page() -> None:
+    module = ast.parse(inspect.getsource(events))
+    classes = [node for node in module.body if isinstance(node, ast.ClassDef)]
 
-            assert f"| `{cls.__name__}` | {fields} |" in page
+    assert "\n::: postroom.events\n" in (DOCS / "reference" / "events.md").read_text()
+    assert classes
+    assert [node.name for node in classes if not ast.get_docstring(node)] == []
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name)
