@@ -200,6 +200,9 @@ async def relay(staff: RestrictedRole) -> None:
     await store.stats()
     await store.take_tokens(name, interval=SECOND, burst=1, wanted=1)
     await store.record_failures([failure(sandbox)])
+    server = await store.server(max_age=0)
+    await store.record_server(name, server, previous=name, pause=False)
+    assert await sandbox.sql("select from postroom_server where previous = $1", name)
     await store.give(lanes[:1])
     await store.leave(name)
     await prune_automatically(sandbox, store)
@@ -234,6 +237,8 @@ async def attend(staff: RestrictedRole) -> None:
     desk = await staff.store()
     await desk.stats()
     await desk.retention_of("shipping")
+    await owner.record_server("shipping", await owner.server(max_age=0), previous=None, pause=False)
+    assert await desk.server_records()
     assert await desk.replay(Query(ids=[entries[0].message.id]), limit=1, **ADA) == 1
     assert await desk.release(Query(ids=[entries[1].message.id]), limit=1, **ADA) == 1
     assert await desk.replay(Query(ids=[entries[2].message.id]), limit=1, **ADA) == 1

@@ -155,7 +155,7 @@ async def test_read(store: PostgresqlStore, sandbox: StoreFixture, seen: Seen) -
 
     assert len(await read(store, lanes)) == 100
 
-    check(seen, "read", READ, "outbox_ready", "outbox_blockers")
+    check(seen, "read", READ, "outbox_ready", "outbox_blockers", "outbox_pkey")
 
 
 async def test_read_and_look_that_were_planned_for_no_values(
@@ -171,7 +171,7 @@ async def test_read_and_look_that_were_planned_for_no_values(
 
     plan, look = [await generic(store, lanes, query) for query in ("read", "look")]
 
-    check({"read": [plan]}, "read", READ, "outbox_ready", "outbox_blockers")
+    check({"read": [plan]}, "read", READ, "outbox_ready", "outbox_blockers", "outbox_pkey")
     check({"look": [look]}, "look", 500, "outbox_due", "outbox_parked", "outbox_dead")
     assert plan["Actual Rows"] >= 100
 
@@ -218,7 +218,7 @@ async def test_read_with_nothing_ready(
 
     assert await read(store, lanes) == []
 
-    check(seen, "read", READ, "outbox_ready", "outbox_blockers")
+    check(seen, "read", READ, "outbox_ready", "outbox_blockers", "outbox_pkey")
 
 
 @pytest.mark.parametrize("keep", [True, False])
@@ -333,7 +333,7 @@ async def test_a_key_with_many_held_rows_costs_the_others_nothing(
     entries = await read(store, lanes)
     await store.settle(lanes, sent(*entries), keep=False)
 
-    check(seen, "read", READ, "outbox_ready", "outbox_blockers")
+    check(seen, "read", READ, "outbox_ready", "outbox_blockers", "outbox_pkey")
     check(seen, "settle-gone", 100 * WRITTEN, "outbox_pkey", "outbox_blockers")
 
 
