@@ -20,73 +20,74 @@ class Bug(NamedTuple):
 
     def plant(self, folder):
         """Write the package with this bug into the folder."""
-        path = shutil.copytree(SOURCE, folder / "postroom") / self.file
+        unfinished_files = shutil.ignore_patterns("*.pyc.*")  # of other processes
+        path = shutil.copytree(SOURCE, folder / "postroom", ignore=unfinished_files) / self.file
         path.write_text(path.read_text().replace(self.right, self.wrong))
 
 
 BUGS = {
     "relay-deletes-before-publishing": Bug(
-        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost", seed=31
+        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost", seed=12
     ),
     "relay-publishes-newest-first": Bug(
         "relay/dispatcher.py",
         "send(todo.send, batch.lanes)",
         "send(todo.send[::-1], batch.lanes)",
         "reordered",
-        seed=6,
+        seed=1,
     ),
     "rows-pass-a-waiting-head": Bug(
-        "relay/plan.py", "if entry.behind or (", "if (", "reordered", seed=5
+        "relay/plan.py", "if entry.behind or (", "if (", "reordered", seed=18
     ),
     "delivery-passes-a-stored-message": Bug(
         "consumer/attempts/deduplication.py",
         "key = None if is_head else message.key",
         "key = None",
         "lost",
-        seed=143,
+        seed=162,
     ),
     "no-inbox-row": Bug(
         "consumer/attempts/deduplication.py",
         "if self._options.handlers.uses_inbox(message):",
         "if False:",
         "repeated",
-        seed=12,
+        seed=1,
     ),
     "acknowledge-in-an-outage": Bug(
-        "consumer/receiving/ack.py", "delivery.release()", "delivery.ack()", "lost", seed=12
+        "consumer/receiving/ack.py", "delivery.release()", "delivery.ack()", "lost", seed=127
     ),
     "no-suspects-after-a-takeover": Bug(
-        "consumer/stored/takeovers.py", "seq <= takeover.last_seq", "False", "stuck", seed=5
+        "consumer/stored/takeovers.py", "seq <= takeover.last_seq", "False", "stuck", seed=6
     ),
     "no-check-before-the-handler": Bug(
         "consumer/attempts/admission.py",
         "if not self.is_open():",
         "if False:",
         "started in a pause",
-        seed=31,
+        seed=162,
     ),
     "memory-survives-a-failover": Bug(
-        "consumer/transactions/server_fence.py", "self.on_change()", "pass", "reordered", seed=1
+        "consumer/transactions/server_fence.py", "self.on_change()", "pass", "lost", seed=543
     ),
     "transactions-pass-to-another-server": Bug(
         "consumer/transactions/server_fence.py",
         "if connection not in trusted:",
         "if False:",
         "reordered",
-        seed=1,
+        seed=222,
     ),
     "repair-skips-a-message": Bug(
         "operations/reconcile/repair.py",
         "redeliver(consumer.name, messages,",
         "redeliver(consumer.name, messages[1:],",
         "lost",
-        seed=31,
+        seed=12,
     ),
     "repair-does-not-warn": Bug(
         "operations/reconcile/repair.py",
         'code="out_of_order"',
         'code="skipped"',
-        "lost",
-        seed=1135,
+        "reordered",
+        seed=440,
     ),
 }
