@@ -5,7 +5,14 @@ from collections import Counter
 from postroom import events
 
 _OF_PAUSES = frozenset(
-    {events.Paused, events.Resumed, events.ConsumerPaused, events.ConsumerResumed}
+    {
+        events.Paused,
+        events.Resumed,
+        events.ConsumerPaused,
+        events.ConsumerResumed,
+        events.StoreLost,
+        events.StoreBack,
+    }
 )
 
 
@@ -16,6 +23,7 @@ class EventCounter:
         """Start with all counts at zero."""
         self._counts: Counter[type[events.Event]] = Counter()
         self._paused: dict[str, str] = {}
+        self._store_errors: dict[str, str] = {}
 
     def __call__(self, event: events.Event) -> None:
         """Count one event."""
@@ -30,6 +38,10 @@ class EventCounter:
                 self._paused[name] = error
             case events.Resumed(route=name) | events.ConsumerResumed(consumer=name):
                 self._paused.pop(name, None)
+            case events.StoreLost(relay=name, error=error):
+                self._store_errors[name] = error
+            case events.StoreBack(relay=name):
+                self._store_errors.pop(name, None)
             case _:
                 pass
 
@@ -42,6 +54,11 @@ class EventCounter:
     def count(self, kind: type[events.Event]) -> int:
         """Return the number of events of this type."""
         return self._counts[kind]
+
+    @property
+    def outage(self) -> str | None:
+        """Why the store cannot be used, or else `paused`."""
+        return next(iter(self._store_errors.values()), self.paused)
 
     @property
     def paused(self) -> str | None:

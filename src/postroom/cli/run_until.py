@@ -52,8 +52,8 @@ class RunUntil:
             done.set()
             stopping.cancel()
         gave_up = f"gave up after {self._timeout}"
-        if timed_out and counter.paused:
-            raise CommandFailed(Exit.UNREACHABLE, f"{gave_up}: {counter.paused}")
+        if timed_out and counter.outage:
+            raise CommandFailed(Exit.UNREACHABLE, f"{gave_up}: {counter.outage}")
         if timed_out:
             raise CommandFailed(Exit.PROBLEM, f"{gave_up}: messages are left")
 

@@ -75,7 +75,7 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Compare the sent messages with each consumer's inbox, and list those that are missing.
+    """Compare the sent messages with each consumer's inbox; list or repair missing ones.
 
     Run it with the producer's application. Exits with 1 if a message stays missing or nothing
     could be compared, and with 3 if a database or broker is down.
@@ -110,7 +110,7 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
             outboxes = targets.document(reports, lambda report: {"missing": report.missing})
             print_json({**_document(reports, listed), "repaired": repaired or 0, **outboxes})
         elif repaired is not None:
-            echo(f"stored {counted(repaired, 'message')}; running consumers handle them now")
+            echo(f"stored {counted(repaired, 'message')}; a paused consumer needs `resume`")
         elif missing:
             eprint("nothing was changed" if repair else "add --repair to deliver them")
         if missing > (repaired or 0) or not _checked(reports):
