@@ -7,6 +7,12 @@ id X. Every seq up to P belongs to a transaction older than X, so a snapshot who
 transaction is X or later sees them all. A row up to P that a read with such a snapshot did not
 return is not ready, and no pending insert can add one.
 
+Any long transaction on the server that has written keeps such a snapshot from occurring. But only
+one that has taken a seq matters, and it holds a lock on the sequence until it ends, even after a
+rollback to a savepoint or a PREPARE. So when the marks lag, the relay lists the holders of that
+lock. Once they have all ended it takes a transaction id Y; a snapshot that is newer than Y also
+sees every seq up to P.
+
 A row can still become ready through a due retry, a release or a replay. That transaction also
 lowers the mark in the lane's row and increments its `nudges` counter. A read compares the counter,
 and starts at the stored mark if it has changed.
@@ -19,7 +25,7 @@ first use. While unsent rows could be reordered, reads fail instead; see `sequen
 
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from postroom.lane import Lane
@@ -30,6 +36,9 @@ PROPOSE_EVERY = 0.5
 KEEP_EVERY = 30.0
 _WORTH_KEEPING = 1_000
 """How far a mark must advance before the periodic save stores it for the next owner."""
+_WORTH_LISTING = 200
+"""By how many seqs the marks must lag before `pg_locks` is read, which is slow on a busy server."""
+_FIRST_LISTING_AFTER = 0.05
 
 
 @dataclass(slots=True)
@@ -44,11 +53,34 @@ class Mark:
 
 
 @dataclass(frozen=True, slots=True)
+class Snapshot:
+    """Which transactions one read saw, and the sequence's position at that time."""
+
+    oldest_running: int
+    newest_ended: int
+    position: int
+
+
+@dataclass(slots=True)
 class Candidate:
     """A sequence position, and a transaction id newer than that of every insert up to it."""
 
     position: int
     transaction: int
+    holders: set[str] | None = field(default=None, init=False)
+    """The transactions that may still commit a seq up to the position; None until listed."""
+    cleared_by: int | None = field(default=None, init=False)
+    """A transaction id that was taken after all holders had ended."""
+
+    def narrow_holders(self, current: set[str]) -> None:
+        """Drop those that have ended; a transaction that took the lock later has higher seqs."""
+        self.holders = current if self.holders is None else current & self.holders
+
+    def is_visible_to(self, snapshot: Snapshot) -> bool:
+        """Return whether the snapshot sees every row up to the position that will ever commit."""
+        if snapshot.oldest_running >= self.transaction:
+            return True
+        return self.cleared_by is not None and snapshot.newest_ended >= self.cleared_by
 
 
 class Seen(NamedTuple):
@@ -82,7 +114,9 @@ class Marks:
         self._candidate: Candidate | None = None
         self._confirmed: Candidate | None = None
         self._saw_rows = False
+        self._position = 0
         self._propose_at = tick()
+        self._list_holders_at = tick()
         self._keep_at = tick() + KEEP_EVERY
 
     @property
@@ -94,17 +128,18 @@ class Marks:
         """Return the marks of these lanes; a new lane gets an empty one."""
         return [self._lanes.get(lane) or Mark() for lane in lanes]
 
-    def learn(self, seen: Mapping[Lane, Seen], oldest: int, skip: Collection[int] = ()) -> None:
-        """Update the marks from a read; `oldest` is its snapshot's oldest running transaction.
+    def learn(self, seen: Mapping[Lane, Seen], snapshot: Snapshot, skip: Collection[int] = ()) -> None:
+        """Update the marks from a read.
 
         `Seen.first` must be set even if that row did not fit in the batch. Rows in `skip` are ready
         but were excluded from the read.
         """
-        if self._candidate is not None and oldest >= self._candidate.transaction:
+        self._position = snapshot.position
+        if self._candidate is not None and self._candidate.is_visible_to(snapshot):
             # Keep it for lanes that other reads cover: later snapshots see at least as much.
             self._confirmed, self._candidate = self._candidate, None
         confirmed = self._confirmed
-        if confirmed is not None and oldest < confirmed.transaction:
+        if confirmed is not None and not confirmed.is_visible_to(snapshot):
             confirmed = None
         before_skipped = [min(skip) - 1] if skip else []
         for lane, one in seen.items():
@@ -131,6 +166,18 @@ class Marks:
         self._candidate = candidate
         self._saw_rows = False
         self._propose_at = self._tick() + PROPOSE_EVERY
+        self._list_holders_at = self._tick() + _FIRST_LISTING_AFTER
+
+    def take_overdue_candidate(self) -> Candidate | None:
+        """Return the candidate if it is time to list the holders of the sequence's lock."""
+        candidate = self._candidate
+        if candidate is None or candidate.cleared_by is not None:
+            return None
+        lag = self._position - (0 if self._confirmed is None else self._confirmed.position)
+        if lag < _WORTH_LISTING or self._tick() < self._list_holders_at:
+            return None
+        self._list_holders_at = self._tick() + PROPOSE_EVERY
+        return candidate
 
     def worth_keeping(self, lanes: Collection[Lane] | None = None) -> Sequence[tuple[Lane, Mark]]:
         """Return the marks to save: those of these lanes, or of all if the periodic save is due."""

@@ -432,6 +432,23 @@ select coalesce(pg_sequence_last_value('postroom_place'), 0);
 -- name: own-transaction
 select cast(cast(pg_current_xact_id() as text) as bigint);
 
+-- name: may-list-locks
+select has_table_privilege('pg_catalog.pg_locks', 'select')
+    and has_table_privilege('pg_catalog.pg_database', 'select')
+    and has_function_privilege('pg_catalog.pg_lock_status()', 'execute');
+
+-- name: sequence-holders
+-- The transactions that may have taken a seq. One that is prepared, or is being prepared, may have
+-- changed its name, and a standby does not know the locks; these give NULL.
+select case when pid is not null and right(virtualtransaction, 2) <> '/0'
+    then virtualtransaction end
+from pg_locks
+where locktype = 'relation' and relation = cast('postroom_place' as regclass)
+    and database = (select oid from pg_database where datname = current_database())
+    and mode <> 'AccessShareLock'
+union all
+select null where pg_is_in_recovery();
+
 -- name: read
 -- Returns the entries, and for each lane a row that has only the last column. If more is found than
 -- fits, the lanes get equal shares; that doubles the cost, so `shares` runs only then.
@@ -504,6 +521,7 @@ union all
 select {columns}, false, array[
     lane.lane_place, lane.mark, lane.nudges, lane.first,
     (select cast(cast(pg_snapshot_xmin(pg_current_snapshot()) as text) as bigint)),
+    (select cast(cast(pg_snapshot_xmax(pg_current_snapshot()) as text) as bigint) - 1),
     ({position}),
     (select cast(pg_relation_filenode('postroom_place') as bigint)),
     (select seq from postroom_outbox where seq > ({position}) order by seq limit 1)

@@ -5,7 +5,7 @@ from operator import attrgetter
 
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.stores.postgresql.low_water_marks import Candidate, Mark, Marks, Seen
+from postroom.stores.postgresql.low_water_marks import Candidate, Mark, Marks, Seen, Snapshot
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import entry_of
 
@@ -46,7 +46,7 @@ async def read(
             lanes[place - 1]: Seen(mark, nudges, first)
             for place, mark, nudges, first, *_ in described
         }
-        *_, oldest, position, file, seq_above_position = described[0]
+        *_, oldest, newest, position, file, seq_above_position = described[0]
         if seq_above_position is not None:
             return None
         restarted = position < highest or marks.sequence_file not in {None, file}
@@ -54,7 +54,7 @@ async def read(
             return None
         if marks.resets == resets:
             marks.sequence_file = file
-            marks.learn(seen, oldest, skip)
+            marks.learn(seen, Snapshot(oldest, newest, position), skip)
     entries = [entry_of(row, typed=True) for row in rows if row[_LANE] is None]
     return sorted(entries, key=attrgetter("seq"))
 
@@ -73,6 +73,18 @@ async def position(tx: Transaction) -> Candidate:
     """Return a new candidate for the marks; the position must be read before the transaction id."""
     place = await tx.value("position")
     return Candidate(place, await tx.value("own-transaction"))
+
+
+async def list_holders(tx: Transaction, candidate: Candidate) -> None:
+    """Clear the candidate if no transaction that could have one of its seqs is still open."""
+    if not await tx.value("may-list-locks"):
+        return
+    holders = {name for (name,) in await tx.rows("sequence-holders")}
+    if None in holders:
+        return
+    candidate.narrow_holders(holders)
+    if not candidate.holders:
+        candidate.cleared_by = await tx.value("own-transaction")
 
 
 async def keep(tx: Transaction, marks: Sequence[tuple[Lane, Mark]]) -> None:

@@ -373,8 +373,7 @@ class PostgresqlStore(ServerStore):
         if entries is None:
             await self._reset_marks()
             entries = await self._database.read(read) or []
-        if self._marks.wants_candidate:
-            self._marks.propose(await self._database.write(reading.position))
+        await self._advance_candidate()
         if self._listener is not None:
             self._listener.record_read(found=bool(entries))
         return entries
@@ -452,6 +451,14 @@ class PostgresqlStore(ServerStore):
             return
         clock = self._clock or SystemClock()
         await listener.wait(lambda: clock.sleep(timeout.total_seconds()))
+
+    async def _advance_candidate(self) -> None:
+        if self._marks.wants_candidate:
+            self._marks.propose(await self._database.write(reading.position))
+            return
+        candidate = self._marks.take_overdue_candidate()
+        if candidate is not None:
+            await self._database.write(partial(reading.list_holders, candidate=candidate))
 
     async def _verify_marks(self, lanes: Sequence[Lane]) -> None:
         """Check stored marks before their first use: the sequence may have restarted since."""
