@@ -57,6 +57,10 @@ class ServerDatabase(Database, Protocol):
         """Open a connection."""
         ...
 
+    async def sql(self, *statements: str) -> object:
+        """Run the statements."""
+        ...
+
     def transaction(self, connection: Any) -> AbstractAsyncContextManager[object]:
         """Begin a transaction, and commit it after the block."""
         ...

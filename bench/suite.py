@@ -58,6 +58,7 @@ POSTGRESQL: Mapping[str, Callable[[PostgresqlDatabase, Scale], Iterator[Result]]
     "released": released.measure,
     "relays": relays.measure,
     "latency": latency.measure_postgresql,
+    "long-transaction": latency.measure_long_transaction,
     "memory": memory.measure,
     "tenants": tenants.measure,
     "telemetry": telemetry.measure_postgresql,
@@ -68,6 +69,7 @@ MYSQL: Mapping[str, Callable[..., Iterator[Result]]] = {
     "put": put.measure_mysql,
     "rate": rate.measure_mysql,
     "latency": latency.measure_mysql,
+    "long-transaction": latency.measure_long_transaction,
     "memory": memory.measure,
 }
 BY_SCHEME: Mapping[str, Mapping[str, Callable[..., Iterator[Result]]]] = {

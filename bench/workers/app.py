@@ -19,7 +19,8 @@ if workload.setting("CLIENT") == "django":
     consumer = DjangoConsumer(workload.CONSUMER, **_options)
 else:
     _store = Postroom.from_settings().store
-    consumer = Consumer(workload.CONSUMER, begin=_client.begin, store=_store, **_options)
+    _begin = _client.own_begin if workload.setting("OWN_BEGIN") else _client.begin
+    consumer = Consumer(workload.CONSUMER, begin=_begin, store=_store, **_options)
 
 
 async def _handle_async(message: Message, context: AsyncContext[Any]) -> None:

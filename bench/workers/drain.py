@@ -136,7 +136,7 @@ async def _fill_inbox(url: str, connection: Any, count: int, keys: int) -> None:
 
 @contextmanager
 def _worker(url: str, contestant: str, work: Work, log: Path) -> Iterator[psutil.Popen]:
-    worker = contestant.removesuffix("-batch")
+    worker = contestant.removesuffix("-batch").removesuffix("-own-begin")
     env = {name: value for name, value in os.environ.items() if not name.startswith("POSTROOM_")}
     env |= {
         "PYTHONPATH": os.pathsep.join(str(Path(entry).absolute()) for entry in sys.path),
@@ -144,7 +144,8 @@ def _worker(url: str, contestant: str, work: Work, log: Path) -> Iterator[psutil
         "BENCH_WORKER": worker,
         "BENCH_CLIENT": work.client,
         "BENCH_WAITS": "1" if work.waits else "",
-        "BENCH_BATCH": "1" if worker == contestant else "100",
+        "BENCH_BATCH": "100" if contestant.endswith("-batch") else "1",
+        "BENCH_OWN_BEGIN": "1" if contestant.endswith("-own-begin") else "",
     }
     consume = ["postroom", "consume", "bench.workers.app:consumer"]
     if work.client == "django":

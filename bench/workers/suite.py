@@ -17,7 +17,7 @@ from bench.workers.drain import Run, RunFailed, Work, drain, summarize
 _POSTROOM = ("postroom", "postroom-batch")
 _OPTIONAL = ("pgqueuer", "procrastinate")
 _SYNC = ("postroom", "hand-written", "procrastinate")
-CONTESTANTS = (*_POSTROOM, "hand-written", *_OPTIONAL)
+CONTESTANTS = (*_POSTROOM, "postroom-own-begin", "hand-written", *_OPTIONAL)
 RACES = {
     "quick": (Work(), CONTESTANTS),
     "mixed": (Work(waits=True), CONTESTANTS),
@@ -27,12 +27,13 @@ RACES = {
 }
 NAMES = (*RACES, "backlog")
 _RATIOS = (
-    ("quick", "postroom", "hand-written", 0.75),
+    ("quick", "postroom", "hand-written", 0.9),
+    ("quick", "postroom-own-begin", "hand-written", None),
     ("quick", "postroom-batch", "pgqueuer", 2),
-    ("mixed", "postroom", "pgqueuer", 0.95),
-    ("sqlalchemy", "postroom", "hand-written", None),
+    ("mixed", "postroom", "pgqueuer", 1),
+    ("sqlalchemy", "postroom", "hand-written", 0.75),
     ("sqlalchemy", "postroom", "procrastinate", None),
-    ("django", "postroom", "hand-written", None),
+    ("django", "postroom", "hand-written", 0.75),
     ("django", "postroom", "procrastinate", None),
 )
 """The race, the contestant, its baseline and the goal."""
@@ -123,7 +124,7 @@ def _backlog(url: str, options: Options, directory: Path) -> Iterator[Result]:
 def _run(name: str, url: str, directory: Path, contestant: str, work: Work, count: int) -> Run:
     run = summarize(asyncio.run(drain(url, directory, contestant, work, count)), count)
     figures = f"{run.rate:7,.0f}/s {run.cpu_micros:6,.0f} us {run.peak_megabytes:4.0f} MB"
-    _log(f"  {name} {count:7,} {contestant:15}{figures}")
+    _log(f"  {name} {count:7,} {contestant:19}{figures}")
     return run
 
 

@@ -9,18 +9,25 @@ from typing import Any
 import asyncpg
 
 from bench.workers.workload import CLAIM, CONCURRENCY, number_in, setting
+from postroom.connections import asyncpg_transactions
 
 _WAITS = bool(setting("WAITS"))
 
 
+def _new_pool() -> asyncpg.Pool:
+    return asyncpg.create_pool(setting("URL"), min_size=CONCURRENCY, max_size=CONCURRENCY)
+
+
+begin = asyncpg_transactions(_new_pool)
+
+
 @cache
 def _pool() -> asyncio.Future[asyncpg.Pool]:
-    pool = asyncpg.create_pool(setting("URL"), min_size=CONCURRENCY, max_size=CONCURRENCY)
-    return asyncio.ensure_future(pool)
+    return asyncio.ensure_future(_new_pool())
 
 
 @asynccontextmanager
-async def begin() -> AsyncIterator[Any]:
+async def own_begin() -> AsyncIterator[Any]:
     """Yield a connection in a transaction."""
     pool = await _pool()
     async with pool.acquire() as connection, connection.transaction():
