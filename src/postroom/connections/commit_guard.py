@@ -4,7 +4,8 @@
 PostgreSQL, a savepoint on SQLite and MySQL, the transaction's id on SQL Server. PostgreSQL 16 and
 newer report changes of `scram_iterations` to the client unasked, so that setting can be checked
 without a round trip. Its only effect is that a password which is set in the transaction gets one
-more iteration.
+more iteration. On 14 and 15, `default_transaction_read_only` serves: it applies only to the next
+transaction, and is reverted before that.
 
 `commits_blocked` prevents it, on PostgreSQL only, which runs the query of a cursor WITH HOLD at
 commit. The guard cursor's query always fails, so until the cursor is closed, a commit raises an
@@ -15,6 +16,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import cache
+from typing import NamedTuple
 
 from postroom.connections import mssql, mysql
 from postroom.connections.await_check import is_sqlalchemy
@@ -32,7 +34,8 @@ from postroom.errors import NoTransaction
 from postroom.statement import Executor, Statement
 from postroom.store import Writer, driver_of
 
-_SETTING = "scram_iterations"
+_ITERATIONS = "scram_iterations"
+_READ_ONLY = "default_transaction_read_only"
 _IS_MARKED = Statement(
     "select 1 where current_setting('postroom.marked', true) = 'on'", [{}], "is-marked"
 )
@@ -46,6 +49,11 @@ ENDED = (
 )
 ENDED_BY_HANDLER = "the handler ended the consumer's transaction"
 """The start of the stored error of `EndedByHandler`."""
+
+
+class _Setting(NamedTuple):
+    name: str
+    value: str
 
 
 class EndedByHandler(NoTransaction):
@@ -69,8 +77,8 @@ class CommitGuard:
     """The statement that inserted it."""
     repeat_insert: Callable[[], Statement]
     """Returns the same INSERT, which affects no rows while the row exists."""
-    expected: str | None = None
-    """The value that the server reports for the setting during the transaction, if it does."""
+    expected: _Setting | None = None
+    """What the server reports during the transaction, if it reports a suitable setting."""
     marker: Statement | None = None
     """Tests for the marker."""
     count_own_rows: Callable[[], Statement] | None = None
@@ -120,7 +128,8 @@ class CommitGuard:
 
     def _has_setting(self) -> bool:
         """Whether the client sees the setting; a pooler may not forward it."""
-        return self.expected is not None and _reported_value(self.joined) == self.expected
+        expected = self.expected
+        return expected is not None and _reported(self.joined, expected.name) == expected.value
 
     async def _has_marker(self) -> bool | None:
         """Return whether this is still the same transaction; None if that cannot be tested."""
@@ -203,8 +212,7 @@ async def mark_and_guard(
         return (
             await guard_transaction(joined, statement, repeat_insert, store) if inserted else None
         )
-    outside = _reported_value(joined)
-    expected = None if outside is None else str(int(outside) + 1)
+    expected = _changed_setting(joined)
     sql = _with_settings(statement.sql, expected)
     if not await joined.run(Statement(sql, statement.rows, statement.name, statement.place)):
         return None
@@ -263,14 +271,24 @@ def _undone(statement: Statement, savepoints: SavepointSql) -> Statement:
     return replace(statement, steps=steps)
 
 
-def _reported_value(joined: JoinedTransaction) -> str | None:
-    return joined.client.reported_setting(joined.connection, _SETTING)
+def _changed_setting(joined: JoinedTransaction) -> _Setting | None:
+    """Return a setting that the server reports, with a value other than its current one."""
+    iterations = _reported(joined, _ITERATIONS)
+    if iterations is not None:
+        return _Setting(_ITERATIONS, str(int(iterations) + 1))
+    return _Setting(_READ_ONLY, "on") if _reported(joined, _READ_ONLY) == "off" else None
+
+
+def _reported(joined: JoinedTransaction, name: str) -> str | None:
+    return joined.client.reported_setting(joined.connection, name)
 
 
 @cache
-def _with_settings(sql: str, expected: str | None) -> str:
+def _with_settings(sql: str, expected: _Setting | None) -> str:
     # A literal: reading the setting and adding to it would double the server's time for this.
-    reported = "" if expected is None else f", set_config('{_SETTING}', '{expected}', true)"
+    reported = (
+        "" if expected is None else f", set_config('{expected.name}', '{expected.value}', true)"
+    )
     settings = f"set_config('postroom.marked', 'on', true){reported}"
     if sql.startswith("select"):
         return f"select {settings} from ({sql}) as checked"  # noqa: S608 - no user input
