@@ -1,12 +1,13 @@
 """Run statements and open transactions on asyncpg connections, pooled or not."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import AbstractAsyncContextManager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary
 
+from postroom.connections.asyncpg_release import has_default_reset, release_without_reset
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.sqlite import CLOSED
@@ -20,6 +21,7 @@ _NOT_BEGUN = (
     "the asyncpg connection is not in a transaction, so the message would be committed alone; "
     "use `async with connection.transaction():`"
 )
+_IN_FAILED_TRANSACTION = "25P02"
 _ACQUIRE_TIMEOUT = timedelta(seconds=30)
 _CLOSE_TIMEOUT = 5.0
 """Timeout in seconds for a rollback or release, after which the connection counts as lost."""
@@ -42,7 +44,7 @@ class AsyncpgConnection(Protocol):
 
 
 _CHECKED: set[Any] = set()
-"""Connections in a transaction whose commit result is checked by `_commit`."""
+"""Connections in a transaction whose commit result is checked by `PooledTransaction`."""
 
 
 class AsyncpgPool(Protocol):
@@ -98,7 +100,7 @@ def reported_setting(connection: Any, setting: str) -> str | None:
     """Return the last value of a setting reported by the server; None outside of a transaction.
 
     asyncpg cannot distinguish a failed transaction from a healthy one, so the result is also None
-    unless `_commit` will check the commit.
+    unless `PooledTransaction` will check the commit.
     """
     bare = _bare(connection)
     if bare not in _CHECKED or not bare.is_in_transaction():
@@ -125,17 +127,89 @@ def asyncpg_transactions(
     """
     pools = _Pools(pool)
 
-    @asynccontextmanager
-    async def begin() -> AsyncIterator[Any]:
-        opened = await pools.opened()
-        connection = await _acquired(opened, patience)
-        try:
-            async with _transaction(connection, options):
-                yield connection
-        finally:
-            await _released(opened, connection)
+    def begin() -> PooledTransaction:
+        return PooledTransaction(pools, patience, options)
 
     return begin
+
+
+class PooledTransaction:
+    """The block of one transaction, from taking a connection to returning it."""
+
+    def __init__(self, pools: "_Pools", patience: timedelta, options: dict[str, Any]) -> None:
+        """`options` are passed to `connection.transaction`."""
+        self.resets_with_commit = False
+        """Whether the pool's reset may share the commit's round trip.
+
+        A failed reset then looks like a failed commit, so only a consumer sets it: its next attempt
+        finds the inbox row.
+        """
+        self._pools = pools
+        self._patience = patience
+        self._options = options
+
+    async def __aenter__(self) -> Any:
+        """Take a connection and begin."""
+        self._pool = await self._pools.opened()
+        self._connection = await _acquired(self._pool, self._patience)
+        try:
+            self._transaction = self._connection.transaction(**self._options)
+            await self._transaction.start()
+        except BaseException:
+            await _released(self._pool, self._connection)
+            raise
+        self._bare = _bare(self._connection)
+        _CHECKED.add(self._bare)
+        return self._connection
+
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        """Commit or roll back, and return the connection."""
+        _CHECKED.discard(self._bare)
+        is_released = False
+        try:
+            if error is not None:
+                await self._roll_back(error)
+            elif not self._is_outermost():
+                await self._connection.execute("select 1")  # raises in a failed transaction
+                await self._transaction.commit()
+            elif self.resets_with_commit and has_default_reset(self._pool, self._connection):
+                await self._commit_and_reset()
+                is_released = await release_without_reset(self._connection)
+            else:
+                await self._commit()
+        finally:
+            if not is_released:
+                await _released(self._pool, self._connection)
+
+    def _is_outermost(self) -> bool:
+        bare = _bare(self._connection)
+        # Check the class too: a proxy can expose an attribute that it cannot set.
+        return hasattr(type(bare), "_top_xact") and bare._top_xact is self._transaction  # noqa: SLF001
+
+    async def _commit(self) -> None:
+        """Raise FailedTransaction if the server rolled back instead, which asyncpg ignores."""
+        self._bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
+        if await self._bare.execute("COMMIT") != "COMMIT":
+            raise FailedTransaction(FAILED)
+
+    async def _commit_and_reset(self) -> None:
+        """Only the last command tag is returned, so a SELECT detects a failed transaction."""
+        self._bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
+        try:
+            await self._bare.execute(f"SELECT; COMMIT; {self._bare.get_reset_query()}")
+        except Exception as error:
+            if getattr(error, "sqlstate", None) != _IN_FAILED_TRANSACTION:
+                raise
+            await self._bare.execute("ROLLBACK")
+            raise FailedTransaction(FAILED) from None
+
+    async def _roll_back(self, error: BaseException) -> None:
+        from asyncpg import InterfaceError, InternalClientError
+
+        is_alive = await _rolled_back(self._connection, self._transaction)
+        client_errors = InterfaceError | InternalClientError | TimeoutError | NoTransaction
+        if not is_alive and isinstance(error, client_errors):
+            raise StoreUnavailable("the connection to the database was lost") from error
 
 
 class _Pools:
@@ -183,7 +257,9 @@ async def _acquired(pool: AsyncpgPool, timeout: timedelta) -> Any:
     from asyncpg import InterfaceError
 
     try:
-        return await pool.acquire(timeout=timeout.total_seconds())
+        # Not the pool's own timeout, which costs a task before Python 3.12.
+        async with asyncio.timeout(timeout.total_seconds()):
+            return await pool.acquire()
     except TimeoutError as error:
         raise StoreUnavailable(
             f"the pool had no free connection within {timeout.total_seconds():g} s"
@@ -198,44 +274,6 @@ async def _released(pool: AsyncpgPool, connection: Any) -> None:
     # The transaction has ended, so errors from a lost connection no longer matter.
     with suppress(OSError, InterfaceError, InternalClientError, PostgresError):
         await pool.release(connection, timeout=_CLOSE_TIMEOUT)
-
-
-@asynccontextmanager
-async def _transaction(connection: Any, options: dict[str, Any]) -> AsyncIterator[None]:
-    from asyncpg import InterfaceError, InternalClientError
-
-    transaction = connection.transaction(**options)
-    await transaction.start()
-    bare = _bare(connection)
-    _CHECKED.add(bare)
-    try:
-        yield
-    except BaseException as error:
-        alive = await _rolled_back(connection, transaction)
-        own = InterfaceError | InternalClientError | TimeoutError | NoTransaction
-        if not alive and isinstance(error, own):
-            raise StoreUnavailable("the connection to the database was lost") from error
-        raise
-    finally:
-        _CHECKED.discard(bare)
-    await _commit(connection, transaction)
-
-
-async def _commit(connection: Any, transaction: Any) -> None:
-    """Commit; raise FailedTransaction if the server rolled back a failed transaction instead.
-
-    The server reports this only in the command tag, which asyncpg ignores.
-    """
-    bare = _bare(connection)
-    # Check the class too: a proxy can expose an attribute that it cannot set.
-    known = hasattr(type(bare), "_top_xact") and bare._top_xact is transaction  # noqa: SLF001
-    if not known:
-        await connection.execute("select 1")
-        await transaction.commit()
-        return
-    bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
-    if await bare.execute("COMMIT") != "COMMIT":
-        raise FailedTransaction(FAILED)
 
 
 def _bare(connection: Any) -> Any:

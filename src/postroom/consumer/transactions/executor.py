@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
 from postroom._internal.derived_ids import without_cause
+from postroom.connections.asyncpg import PooledTransaction
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
 from postroom.connections.commit_errors import raises_commit_errors
@@ -308,7 +309,9 @@ class _TaskExecutor(_Executor):
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         block = self._new_block()
-        if not hasattr(block, "__aenter__"):
+        if isinstance(block, PooledTransaction):
+            block.resets_with_commit = not self._options.handlers.skips_inbox
+        elif not hasattr(block, "__aenter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
                 "`async with` cannot use; make the handlers plain functions, or use an async "

@@ -128,7 +128,9 @@ class Marks:
         """Return the marks of these lanes; a new lane gets an empty one."""
         return [self._lanes.get(lane) or Mark() for lane in lanes]
 
-    def learn(self, seen: Mapping[Lane, Seen], snapshot: Snapshot, skip: Collection[int] = ()) -> None:
+    def learn(
+        self, seen: Mapping[Lane, Seen], snapshot: Snapshot, skip: Collection[int] = ()
+    ) -> None:
         """Update the marks from a read.
 
         `Seen.first` must be set even if that row did not fit in the batch. Rows in `skip` are ready

@@ -1,0 +1,43 @@
+"""Return a connection that is already reset to its asyncpg pool, without a round trip or a task.
+
+asyncpg has no public way to do that. If its attributes change, the ordinary release is used.
+"""
+# ruff: noqa: SLF001
+
+import sys
+from typing import Any
+
+
+def has_default_reset(pool: Any, connection: Any) -> bool:
+    """Return whether a release would only run `get_reset_query`, and then reuse the connection."""
+    asyncpg = sys.modules["asyncpg"]
+    try:
+        bare = connection._con
+        if type(pool) is not asyncpg.Pool or type(bare) is not asyncpg.Connection:
+            return False
+        can_release = hasattr(bare, "_on_release") and hasattr(bare, "_reset_query")
+        return can_release and pool._reset is None and _stays_open(connection._holder)
+    except AttributeError:
+        return False
+
+
+async def release_without_reset(connection: Any) -> bool:
+    """Release the connection without suspending; return False if the pool must close it."""
+    bare = connection._con
+    if bare is None or not _stays_open(connection._holder):
+        return False
+    bare._on_release()
+    reset_query = bare._reset_query
+    bare._reset_query = ""
+    try:
+        await connection._holder.release(None)
+    finally:
+        bare._reset_query = reset_query
+    return True
+
+
+def _stays_open(holder: Any) -> bool:
+    protocol = holder._con._protocol
+    is_expired = holder._generation != holder._pool._generation
+    is_used_up = protocol.queries_count >= holder._max_queries
+    return not (is_expired or is_used_up or protocol._is_cancelling())
