@@ -72,11 +72,13 @@ class SyncClient(NamedTuple):
     require: Callable[[Any], None]
     own_savepoint: Callable[[Any], AbstractContextManager[object]] | None = None
     reported_setting: SettingReader = no_reported_setting
-    """Returns a setting as last reported by the server, if the transaction is known healthy."""
+    """Returns the last reported value of a setting, unless the transaction may have failed."""
     database: Callable[[Any], str] = _unknown
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
     driver_connections: Callable[[Any], list[Any]] = _itself
     """Returns the open DB-API connections behind a connection."""
+    autoflush: Callable[[Any], None] = lambda _: None
+    """Writes a sync ORM session's pending changes, as `run` does first."""
 
     def awaited(self) -> "AsyncClient":
         """Return this client with an async interface that never suspends."""
@@ -95,6 +97,7 @@ class SyncClient(NamedTuple):
             self.reported_setting,
             self.database,
             self.driver_connections,
+            self.autoflush,
         )
 
 
@@ -105,11 +108,13 @@ class AsyncClient(NamedTuple):
     require: Callable[[Any], Awaitable[None]]
     own_savepoint: Callable[[Any], AbstractAsyncContextManager[object]] | None = None
     reported_setting: SettingReader = no_reported_setting
-    """Returns a setting as last reported by the server, if the transaction is known healthy."""
+    """Returns the last reported value of a setting, unless the transaction may have failed."""
     database: Callable[[Any], str] = _unknown
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
     driver_connections: Callable[[Any], list[Any]] = _itself
     """Returns the open connections of the driver behind a connection."""
+    autoflush: Callable[[Any], None] = lambda _: None
+    """Writes a sync ORM session's pending changes, as `run` does first."""
 
     def savepoint(self, connection: Any) -> AbstractAsyncContextManager[object]:
         """Return a context manager that rolls back only the block's changes if it raises."""
@@ -194,6 +199,7 @@ def _sqlalchemy(cls: type) -> SyncClient:
         sqlalchemy.reported_setting,
         sqlalchemy.database(cls),
         sqlalchemy.driver_connections,
+        sqlalchemy.autoflush,
     )
 
 

@@ -24,6 +24,7 @@ from postroom.connections.outages import (
     FailedTransaction,
     code_of,
     conflict,
+    explain,
     lost_savepoint,
     outage,
 )
@@ -108,7 +109,7 @@ class CommitGuard:
     async def require(self) -> None:
         """Raise NoTransaction unless a transaction is open and the inbox row exists."""
         try:
-            intact = self._has_setting() or await self._has_marker()
+            intact = await self._has_marker()
             gone = not intact and await self._is_gone()
         except NoTransaction as error:
             # With no transaction open, the handler has left no uncommitted writes behind.
@@ -131,9 +132,21 @@ class CommitGuard:
         expected = self.expected
         return expected is not None and _reported(self.joined, expected.name) == expected.value
 
+    def _autoflush(self) -> None:
+        """Flush as the marker's query would: within the handler's timeout, not in the commit."""
+        try:
+            self.joined.client.autoflush(self.joined.connection)
+        except Exception as error:
+            explain(error, _IS_MARKED)
+            raise
+
     async def _has_marker(self) -> bool | None:
         """Return whether this is still the same transaction; None if that cannot be tested."""
         await self.joined.require()
+        if self.expected is not None:
+            self._autoflush()
+            if self._has_setting():
+                return True
         if self.marker is None or self.marker.name != _RELEASE:
             return None if self.marker is None else await self.joined.run(self.marker) != 0
         if getattr(self.joined.connection, "in_nested_transaction", bool)():
@@ -176,7 +189,7 @@ class _RowlessGuard(CommitGuard):
 
     async def require(self) -> None:
         try:
-            intact = self._has_setting() or await self._has_marker()
+            intact = await self._has_marker()
         except NoTransaction as error:
             by_server = isinstance(error, FailedTransaction) or error.reason == CLOSED
             self.may_have_committed = not (by_server or self._refuses_commits)

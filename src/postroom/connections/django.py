@@ -183,7 +183,7 @@ def savepoint(connection: Any) -> Iterator[None]:
 
 
 def reported_setting(connection: Any, setting: str) -> str | None:
-    """Return a setting as last reported by the server; None outside of a healthy transaction."""
+    """Return a setting as last reported by the server; None in a failed transaction."""
     if connection.vendor != "postgresql" or connection.needs_rollback or not connection.connection:
         return None
     driver = unwrapped(connection.connection)

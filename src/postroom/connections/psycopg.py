@@ -15,6 +15,7 @@ from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
 
+IDLE = 0
 IN_TRANSACTION = 2
 IN_ERROR = 3
 UNKNOWN = 4
@@ -129,9 +130,9 @@ async def require_async(connection: AsyncPsycopgConnection) -> None:
 
 
 def reported_setting(connection: Any, setting: str) -> str | None:
-    """Return a setting as last reported by the server; None outside of a healthy transaction."""
+    """Return a setting as last reported by the server; None in a failed transaction."""
     pgconn = connection.pgconn
-    if pgconn.pipeline_status or pgconn.transaction_status != IN_TRANSACTION:
+    if pgconn.pipeline_status or pgconn.transaction_status not in (IDLE, IN_TRANSACTION):
         return None
     value = pgconn.parameter_status(setting.encode())
     return None if value is None else str(value, "utf-8")

@@ -6,7 +6,7 @@ from typing import Any, Protocol
 
 from postroom.connections.outages import FAILED, FailedTransaction, wrong_server
 from postroom.connections.paramstyle import bind
-from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION, UNKNOWN
+from postroom.connections.psycopg import IDLE, IN_ERROR, IN_TRANSACTION, UNKNOWN
 from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
@@ -79,8 +79,8 @@ def require(connection: Any) -> None:
 
 
 def reported_setting(connection: Any, setting: str) -> str | None:
-    """Return a setting as last reported by the server; None outside of a healthy transaction."""
-    if connection.closed or connection.get_transaction_status() != IN_TRANSACTION:
+    """Return a setting as last reported by the server; None in a failed transaction."""
+    if connection.closed or connection.get_transaction_status() not in (IDLE, IN_TRANSACTION):
         return None
     value: str | None = connection.get_parameter_status(setting)
     return value

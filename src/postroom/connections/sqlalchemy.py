@@ -59,8 +59,7 @@ def run(caller: Caller, statement: Statement) -> int:
     if not statement.rows:
         return 0
     caller = _unscoped(caller)
-    if isinstance(caller, Session) and caller.autoflush and not getattr(caller, "_flushing", False):
-        caller.flush()
+    autoflush(caller)
     connection = _connection(caller)
     if statement.name in _AFTER_QUEUED and (write := sessions.queued_writes.get(connection)):
         write()
@@ -72,6 +71,13 @@ def run(caller: Caller, statement: Statement) -> int:
         connection.exec_driver_sql("BEGIN")
     with connection.begin_nested():
         return _execute(connection, statement)
+
+
+def autoflush(caller: Caller) -> None:
+    """Write a session's pending changes, as a query would."""
+    caller = _unscoped(caller)
+    if isinstance(caller, Session) and caller.autoflush and not getattr(caller, "_flushing", False):
+        caller.flush()
 
 
 def require(caller: Caller) -> None:
