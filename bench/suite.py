@@ -107,7 +107,7 @@ def opened(
             description = asyncio.run(postgresql.described(url, origin))
 
         def run(name: str, directory: Path) -> Iterator[Result]:
-            with prepare(url, name, directory) as database:
+            with prepare(url, name.replace("-", "_"), directory) as database:
                 yield from measures[name](database, server_scale(quick=quick))
 
         yield description, {name: partial(run, name) for name in measures}
