@@ -18,10 +18,7 @@ from postroom.broker import (
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.checks.store import duplicate_risk, file_of
 from postroom.consumer import Consumer
-from postroom.errors import (
-    BrokerUnavailable,
-    ListingUnavailable,
-)
+from postroom.errors import BrokerUnavailable, ListingUnavailable
 from postroom.message import Limits, made_at
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Retention, Settings

@@ -8,9 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span
-from postroom.broker import (
-    Broker,
-)
+from postroom.broker import Broker
 from postroom.checks.broker import broker_retention, compacted
 from postroom.checks.finding import Finding, from_driver
 from postroom.checks.store import old_dead
@@ -27,12 +25,7 @@ from postroom.consumer.transactions.checks import (
 from postroom.consumer.transactions.commit_check import CommitCheck
 from postroom.consumer.transactions.executor import executor_for
 from postroom.diagnostics import SubscriptionChecker
-from postroom.errors import (
-    NoTransaction,
-    PostroomError,
-    StoreError,
-    StoreUnavailable,
-)
+from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
 from postroom.settings import Retention
 from postroom.store import InboxStatus, Store, inbox_route
 

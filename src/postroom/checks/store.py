@@ -7,9 +7,7 @@ from pathlib import Path
 
 from postroom._internal.clock import span
 from postroom._internal.external import Replicating, ReplicationStatus, is_external
-from postroom.broker import (
-    Broker,
-)
+from postroom.broker import Broker
 from postroom.checks.finding import Finding, from_driver
 from postroom.message import State
 from postroom.route import Routes

@@ -11,12 +11,7 @@ from postroom.cli.confirmation import actor
 from postroom.cli.exit_codes import suggesting
 from postroom.cli.filters import HiddenConsumerArguments, NamedConsumers, parse_duration
 from postroom.cli.output import echo, print_json
-from postroom.cli.runtime import (
-    DryRun,
-    Json,
-    examples,
-    global_options,
-)
+from postroom.cli.runtime import DryRun, Json, examples, global_options
 from postroom.cli.targets import Target, Targets, run_on_targets
 from postroom.errors import DuplicateRisk
 from postroom.operations import PruneResult

@@ -9,25 +9,14 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import nearest_moment
 from postroom._internal.observers import Observers
 from postroom.desk import Desk
-from postroom.errors import (
-    InvalidOperation,
-    StoreError,
-)
+from postroom.errors import InvalidOperation, StoreError
 from postroom.events import DeskActed
 from postroom.message import State
-from postroom.operations.changes.model import (
-    Action,
-)
+from postroom.operations.changes.model import Action
 from postroom.operations.changes.order import batches
 from postroom.operations.changes.refs import MessageRef, by_source, make_ref
-from postroom.operations.dead.sources import (
-    BrokerSource,
-    StoreSource,
-)
-from postroom.operations.notices import (
-    Notice,
-    counted,
-)
+from postroom.operations.dead.sources import BrokerSource, StoreSource
+from postroom.operations.notices import Notice, counted
 from postroom.operations.sources import Database, Sources
 
 

@@ -5,10 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from postroom._internal.observers import Observers
 from postroom._internal.positions import Positioned
-from postroom.errors import (
-    InvalidOperation,
-    MessageNotFound,
-)
+from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.events import DeskActed
 from postroom.message import State
 from postroom.operations.changes.forecast import Replayed

@@ -10,9 +10,7 @@ from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.message import Entry, State
 from postroom.operations.changes.model import Action, Outcome
 from postroom.operations.changes.refs import Pin, make_ref
-from postroom.operations.changes.select import (
-    pinned_source,
-)
+from postroom.operations.changes.select import pinned_source
 from postroom.operations.changes.token import Token
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.passive import broker_not_read, can_browse

@@ -16,10 +16,7 @@ from postroom.operations.changes.refs import MessageRef, make_ref
 from postroom.operations.changes.select import open_scan, select
 from postroom.operations.dead.scan import MessageScan, Scope
 from postroom.operations.dead.sources import BrokerSource, MessageSource, StoreSource
-from postroom.operations.notices import (
-    Notice,
-    counted,
-)
+from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import Selection, count_rows, query_of, with_spellings
 from postroom.operations.sources import Sources
 

@@ -1,12 +1,7 @@
 """Group and sort dead messages by their marks, and read only those that a page shows."""
 
 import asyncio
-from collections.abc import (
-    Awaitable,
-    Callable,
-    Collection,
-    Sequence,
-)
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
@@ -17,16 +12,8 @@ from postroom.message import State
 from postroom.operations.dead.causes import cause_id
 from postroom.operations.dead.index import SEQ_MASK, SHIFT, DeadIndex, Kind, Marks
 from postroom.operations.dead.scan import MessageScan
-from postroom.operations.dead.sources import (
-    DeadMessage,
-    MessageSource,
-    StoreSource,
-    message_of_row,
-)
-from postroom.operations.notices import (
-    Notice,
-    first_line,
-)
+from postroom.operations.dead.sources import DeadMessage, MessageSource, StoreSource, message_of_row
+from postroom.operations.notices import Notice, first_line
 from postroom.operations.sources import Database, Sources
 
 _MAX_TYPES = 5

@@ -19,9 +19,7 @@ from postroom.checks.broker import missing_queues
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.checks.store import replication
 from postroom.message import State
-from postroom.operations.groups import (
-    consumer_of_group,
-)
+from postroom.operations.groups import consumer_of_group
 from postroom.operations.members import AnyApp, outboxes_of
 from postroom.operations.notices import Notice, broker_title, counted, pause_ignored, paused_by
 from postroom.operations.passive import can_ping

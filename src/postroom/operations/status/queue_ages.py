@@ -12,13 +12,9 @@ from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.observe.stalls import WATCH
-from postroom.operations.groups import (
-    consumer_of_group,
-)
+from postroom.operations.groups import consumer_of_group
 from postroom.operations.sources import Sources
-from postroom.operations.status.model import (
-    Status,
-)
+from postroom.operations.status.model import Status
 from postroom.store import Query
 
 _NEVER = datetime(1970, 1, 1, tzinfo=UTC)

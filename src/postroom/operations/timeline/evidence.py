@@ -15,11 +15,7 @@ from postroom.errors import printable
 from postroom.lane import Pause
 from postroom.message import Entry, Message, State, made_at
 from postroom.operations.dead.sources import BrokerSource
-from postroom.operations.groups import (
-    by_consumer,
-    consumer_of_group,
-    published_topic,
-)
+from postroom.operations.groups import by_consumer, consumer_of_group, published_topic
 from postroom.operations.history import PruneCutoff
 from postroom.operations.notices import Notice
 from postroom.operations.passive import broker_not_read, can_browse
