@@ -176,22 +176,16 @@ def relay(
         return await relay_outbox(postroom, until, name, once=once, until_empty=until_empty)
 
     async def work() -> tuple[Summary, Results[Summary]]:
-        with logging_to_stderr(global_options(context).settings()) as logs:
-            async with logging_summaries(logs):
-                if not covers_all(context):
-                    async with opened(
-                        context, [logs], patient=continuous, health=health
-                    ) as postroom:
-                        _check_routes(postroom)
-                        with stopped_by_signals(until.stop, postroom):
-                            return await relay_one(postroom), Results()
-                async with opened_all(context, [logs, counter], health=health) as outboxes:
-                    _check_routes(outboxes)
-                    with stopped_by_signals(until.stop, outboxes):
-                        if continuous:
-                            await outboxes.run_relay(until.stop, name=name)
-                            return relay_counts(counter), Results()
-                        results = await on_each(outboxes, relay_one)
+        observers = [counter] if covers_all(context) else []  # one outbox has its own counter
+        async with _hosting(context, (), observers, health, patient=continuous) as (host, _):
+            _check_routes(host)
+            with stopped_by_signals(until.stop, host):
+                if isinstance(host, Postroom):
+                    return await relay_one(host), Results()
+                if continuous:
+                    await host.run_relay(until.stop, name=name)
+                    return relay_counts(counter), Results()
+                results = await on_each(host, relay_one)
         return with_outboxes(relay_counts(counter), results, "waiting"), results
 
     with raised_gc_threshold():
@@ -330,10 +324,8 @@ async def _run_until_empty(
         _check_run(host, consumers)
         with stopped_by_signals(until.stop, host):
             if isinstance(host, Postroom):
-                left, results = (
-                    await empty_outbox(host, consumers, until, counter),
-                    Results[Summary](),
-                )
+                left = await empty_outbox(host, consumers, until, counter)
+                results = Results[Summary]()
             else:
                 left, results = await empty_outboxes(host, consumers, until, logs, counter)
     return {**run_counts(counter), **left}, results
