@@ -3,16 +3,15 @@
 import math
 from collections.abc import Collection
 from dataclasses import dataclass, fields
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Annotated
 
 import typer
 
-from postroom._internal import times
 from postroom._internal.store_clock import StoreClock
+from postroom._internal.times import parse_time
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import format_time
-from postroom.errors import InvalidOperation
 from postroom.operations import Selection
 from postroom.settings import duration
 from postroom.store import Store
@@ -32,6 +31,8 @@ Since = Annotated[
     str | None,
     typer.Option("--since", help="Only messages dead since this time: 2h, or 2026-01-31T12:00Z."),
 ]
+SentSince = Annotated[str | None, typer.Option("--since", help="Sent since: 2h ago, or a date.")]
+SentUntil = Annotated[str | None, typer.Option("--until", help="Sent before: 1h ago, or a date.")]
 Causes = Annotated[
     list[str] | None,
     typer.Option("--cause", metavar="ID", help="Only this group of `dead groups`; repeatable."),
@@ -112,14 +113,6 @@ def parse_selection(
         since_text=since,
         until_text=until,
     )
-
-
-def parse_time(text: str, option: str) -> datetime:
-    """Parse a time: a duration before now, or a date (UTC unless it has a time zone)."""
-    try:
-        return times.parse_time(text, option)
-    except InvalidOperation as error:
-        raise CommandFailed(Exit.USAGE, error.problem, fix=error.fix) from None
 
 
 def parse_duration(text: str, option: str) -> timedelta:

@@ -161,7 +161,8 @@ def print_fields(fields: Mapping[str, Any]) -> None:
     for key, value in plain.items():
         if value not in (None, "", {}):
             shown = format_time(value) if isinstance(value, datetime) else value
-            shown = pretty(shown) if isinstance(shown, dict) else shown
+            if isinstance(shown, dict):
+                shown = json.dumps(shown, indent=2, ensure_ascii=False, default=_json_default)
             _write(f"{key:<{width}}  {shown}".replace("\n", "\n" + " " * (width + 2)))
     if "payload" in fields:
         _write("\n" + fields["payload"].readable())
@@ -227,11 +228,6 @@ def message_document(message: Message) -> dict[str, Any]:
         "expires_at": message.expires_at,
         "payload": Payload(message.payload, message.content_type),
     }
-
-
-def pretty(value: object) -> str:
-    """Return a value as indented JSON."""
-    return json.dumps(value, indent=2, ensure_ascii=False, default=_json_default)
 
 
 def _json_default(value: object) -> object:

@@ -61,7 +61,10 @@ def with_outboxes(totals: Summary, results: Results[Summary], summed: str) -> Su
 
 def finish(done: Summary, results: Results[Summary], *, as_json: bool) -> None:
     """Print the summary; fail if an outbox has failed, or has unserved or paused messages."""
-    _print_summary(done, as_json=as_json)
+    if as_json:
+        print_json(done)
+    else:
+        eprint(", ".join(f"{value} {key}" for key, value in done.items() if isinstance(value, int)))
     for outbox, summary in results.done.items():
         if failure := _not_empty(summary):
             results.failed[outbox] = failure
@@ -74,10 +77,3 @@ def _not_empty(done: Summary) -> CommandFailed | None:
     left = [finding.sentence() for finding in unserved_problems(done.get("unserved", {}))]
     left += done.get("paused", ())
     return CommandFailed(Exit.PROBLEM, f"not empty: {'; '.join(left)}") if left else None
-
-
-def _print_summary(done: Summary, *, as_json: bool) -> None:
-    if as_json:
-        print_json(done)
-    else:
-        eprint(", ".join(f"{value} {key}" for key, value in done.items() if isinstance(value, int)))

@@ -461,9 +461,3 @@ class _Interruption:
         elif time.monotonic() - self._at > _DUPLICATE_WINDOW:
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
-
-
-def fail_if(problem: object) -> None:
-    """Exit with code 1 if there is a problem; call this after printing the result."""
-    if problem:
-        raise typer.Exit(int(Exit.PROBLEM))

@@ -65,7 +65,7 @@ class Targets:
         """The outboxes that were left out."""
         self.exit_code = Exit.DONE
         self.application = application
-        self._consumers = consumers
+        self.consumers = consumers
         self._fallback_outbox: str | None = None
         """The outbox that also takes the groups and consumers that belong to none."""
 
@@ -83,7 +83,7 @@ class Targets:
         """Work on every outbox; a consumer, id or cause is missing only if all of them lack it."""
         application, selection = self.application, selection or Selection()
         if isinstance(application, Postroom):
-            consumers = for_outbox(application, self._consumers)
+            consumers = for_outbox(application, self.consumers)
             selection = await by_store_clock(selection, application.store)
             target = Target(
                 application, Operations(application), consumers, selection, causes or None
@@ -191,7 +191,7 @@ class Targets:
         selection: Selection,
         causes: Sequence[str] | None,
     ) -> Target:
-        name, given = postroom.name, self._consumers
+        name, given = postroom.name, self.consumers
         is_fallback = name == self._fallback_outbox
         consumers = consumers_of(outboxes, postroom, given, unassigned=is_fallback)
         owners = {

@@ -8,6 +8,7 @@ import typer
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.checks.finding import Finding
+from postroom.cli.exit_codes import Exit
 from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import NO_OUTBOX, about, on_each, outboxes_by_item
 from postroom.cli.output import echo, print_json, reworded
@@ -17,7 +18,6 @@ from postroom.cli.runtime import (
     chosen_settings,
     covers_all,
     examples,
-    fail_if,
     global_options,
     import_paths,
     opened,
@@ -85,7 +85,8 @@ def doctor(
             echo(reworded(line), "yellow" if line.startswith("!") else "")
         if not document["findings"]:
             echo("no problems found", "green")
-    fail_if(document["findings"])
+    if document["findings"]:
+        raise typer.Exit(int(Exit.PROBLEM))
 
 
 async def _check_one(

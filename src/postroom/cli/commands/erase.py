@@ -15,7 +15,7 @@ from postroom.cli.confirmation import actor, confirm
 from postroom.cli.exit_codes import Exit, suggesting
 from postroom.cli.filters import HiddenConsumerArguments, NamedConsumers
 from postroom.cli.output import echo, eprint, print_json
-from postroom.cli.runtime import DryRun, Json, Yes, chosen_consumers, examples
+from postroom.cli.runtime import DryRun, Json, Yes, examples
 from postroom.cli.targets import Targets, run_on_targets
 from postroom.errors import InvalidOperation
 from postroom.operations import EraseResult, Erasure
@@ -87,11 +87,10 @@ def erase(  # noqa: PLR0913 - one for each option
     Exits with 1 if a message is left, and with 3 if a database is down; then run it again.
     """
     named = [*(arguments or ()), *(paths or ())]
-    consumers = chosen_consumers(context, named)
     unsent: Unsent | None = None if choice is None else choice.value
 
     async def command(targets: Targets) -> None:
-        async with _erasures(targets.application, consumers) as make:
+        async with _erasures(targets.application, targets.consumers) as make:
             erasure = make(key, unsent=unsent, mentions=mentions, archive=archive)
             result = preview = await erasure.preview()
             applies = not dry_run and not has_outage(preview.warnings)

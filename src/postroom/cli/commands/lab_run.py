@@ -6,11 +6,10 @@ import signal
 import tempfile
 import time
 from collections.abc import Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
 import typer
 from rich.console import Console
@@ -53,9 +52,7 @@ class _Display:
         """Print the header, with the seed that reproduces the storm."""
         self._console = err()
         self._running: dict[str, float] = {}
-        self._live: Live | None = None
         self._done = 0
-        self._failed = 0
         text = f"failure lab, seed {plan.seed}"
         if any(map(plan.includes, runner.STORMS)):
             text += f", storm of {plan.seconds:g} s"
@@ -63,27 +60,16 @@ class _Display:
             text += f", planted bug: {plan.plant} ({PLANTS[plan.plant]})"
         self._console.print(Text(text, style="bold"), soft_wrap=True)
 
-    def __enter__(self) -> Self:
-        """Start the live display."""
-        if self._console.is_terminal:
-            self._live = Live(
-                get_renderable=self._progress,
-                console=self._console,
-                transient=True,
-                refresh_per_second=4,
-            )
-            self._live.start()
-        return self
-
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
-        """Stop the live display."""
-        if self._live is not None:
-            self._live.stop()
+    def live(self) -> AbstractContextManager[object]:
+        """Show the running scenarios during the block, on a terminal."""
+        if not self._console.is_terminal:
+            return nullcontext()
+        return Live(
+            get_renderable=self._progress,
+            console=self._console,
+            transient=True,
+            refresh_per_second=4,
+        )
 
     def note(self, update: Started | Skipped | Result) -> None:
         """Report a scenario that started, was skipped or finished."""
@@ -96,7 +82,6 @@ class _Display:
             return
         self._running.pop(update.name, None)
         self._done += 1
-        self._failed += not update.passed
         self._console.print(_line(update), soft_wrap=True)
 
     def print_report(self, report: Report, console: Console) -> None:
@@ -204,9 +189,10 @@ def run_plan(plan: Plan, *, keep: Path | None, json: Path | None, html: Path | N
     """Run the plan and report the results; exits with 1 if a scenario failed."""
     _check(plan)
     for path in (json, html):
-        _writable(path)
+        if path is not None and not path.absolute().parent.is_dir():
+            raise CommandFailed(Exit.USAGE, f"the folder {path.absolute().parent} does not exist")
     display = _Display(plan)
-    with _folder(keep) as root, display:
+    with _folder(keep) as root, display.live():
         report = _run(plan, root, display, keep=keep is not None)
     _report(report, display, json=json, html=html)
     if not report.passed:
@@ -275,11 +261,6 @@ def _options_that_catch(plan: Plan) -> str:
             if replace(plan, store=store, broker=broker).selected():
                 return f"use --store {store} --broker {broker}"
     return "omit --only"
-
-
-def _writable(path: Path | None) -> None:
-    if path is not None and not path.absolute().parent.is_dir():
-        raise CommandFailed(Exit.USAGE, f"the folder {path.absolute().parent} does not exist")
 
 
 @contextmanager

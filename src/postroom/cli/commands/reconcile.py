@@ -15,6 +15,8 @@ from postroom.cli.filters import (
     HiddenConsumerOption,
     Key,
     Limit,
+    SentSince,
+    SentUntil,
     Type,
     by_store_clock,
     parse_selection,
@@ -55,12 +57,8 @@ def reconcile(  # noqa: PLR0913 - its parameters are its options
     consumer: Annotated[
         str | None, typer.Option("--from", metavar="CONSUMER", help="Check only this consumer.")
     ] = None,
-    since: Annotated[
-        str | None, typer.Option("--since", help="Sent since: 2h ago, or a date.")
-    ] = None,
-    until: Annotated[
-        str | None, typer.Option("--until", help="Sent before: 1h ago, or a date.")
-    ] = None,
+    since: SentSince = None,
+    until: SentUntil = None,
     type_name: Type = None,
     key: Key = None,
     limit: Limit = 100,

@@ -16,6 +16,8 @@ from postroom.cli.filters import (
     Key,
     NamedConsumers,
     RouteName,
+    SentSince,
+    SentUntil,
     Type,
     parse_selection,
 )
@@ -46,12 +48,8 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     ids: Ids = None,
     *,
     consumer: Annotated[str | None, typer.Option("--from", hidden=True)] = None,
-    since: Annotated[
-        str | None, typer.Option("--since", help="Sent since: 2h ago, or a date.")
-    ] = None,
-    until: Annotated[
-        str | None, typer.Option("--until", help="Sent before: 1h ago, or a date.")
-    ] = None,
+    since: SentSince = None,
+    until: SentUntil = None,
     type_name: Type = None,
     key: Key = None,
     route: RouteName = None,

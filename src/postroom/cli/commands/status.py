@@ -18,7 +18,6 @@ from postroom.cli.runtime import (
     chosen_consumers,
     covers_all,
     examples,
-    fail_if,
     global_options,
     import_paths,
     opened,
@@ -123,7 +122,8 @@ def _exit(overview: Overview, *, check: bool) -> None:
     down = any(isinstance(status, str) for status in overview.outboxes.values())
     if down or any(overview.shared.consumer_databases.values()):
         raise typer.Exit(int(Exit.UNREACHABLE))
-    fail_if(check and overview.problems)
+    if check and overview.problems:
+        raise typer.Exit(int(Exit.PROBLEM))
     if any(broker.error for broker in overview.shared.brokers):
         raise typer.Exit(int(Exit.UNREACHABLE))
     if overview.discovery:

@@ -1,7 +1,7 @@
 """`status --watch`: refresh the status until the command is stopped."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from datetime import UTC, datetime
 from typing import Any
@@ -16,10 +16,8 @@ from postroom.cli.output import format_time, out, printable
 from postroom.cli.runtime import stopped_by_signals
 from postroom.cli.views.overview import overview_totals
 from postroom.errors import StoreUnavailable
-from postroom.operations import Status
 from postroom.operations.status.model import Overview
 from postroom.operations.status.reader import StatusReader
-from postroom.operations.status.totals import totals
 
 _DEFAULT_SECONDS = "2"
 
@@ -71,19 +69,14 @@ async def watch_status(
                     await stop.wait()
 
 
-def trend(status: Status | Overview, previous: Status | Overview | None) -> str:
+def trend(status: Overview, previous: Overview | None) -> str:
     """Return the time and the totals, each with its change per second since `previous`."""
-    (at, counts), (then, before) = _totals(status), _totals(previous or status)
-    seconds = (at - then).total_seconds()
-    parts = [format_time(at)]
+    previous = previous or status
+    counts, before = overview_totals(status), overview_totals(previous)
+    seconds = (status.shared.at - previous.shared.at).total_seconds()
+    parts = [format_time(status.shared.at)]
     for name, count in counts.items():
         changed = seconds > 0 and count != before[name]
         rate = f" ({(count - before[name]) / seconds:+.1f}/s)" if changed else ""
         parts.append(f"{name} {count}{rate}")
     return "  ".join(parts)
-
-
-def _totals(status: Status | Overview) -> tuple[datetime, Mapping[str, int]]:
-    if isinstance(status, Overview):
-        return status.shared.at, overview_totals(status)
-    return status.at, totals(status)

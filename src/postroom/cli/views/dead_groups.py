@@ -1,14 +1,12 @@
 """Render the groups of dead messages, and the commands to continue with."""
 
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any
 
 import typer
-from rich.text import Text
 
-from postroom.cli.output import echo, eprint, err, format_time, printable
+from postroom.cli.output import echo, eprint, format_time, printable
 from postroom.cli.suggestions import command_line
 from postroom.operations import DeadGroup, DeadGroups
 from postroom.operations.notices import counted
@@ -92,8 +90,7 @@ def print_next_commands(
     eprint("next, for the largest group:")
     for command, end in (("list", ""), ("replay", " --dry-run"), ("replay", f" --canary {canary}")):
         line = command_line(context, ("dead", command), (), [("--cause", group.id), *given])
-        with suppress(OSError):
-            err().print(Text(f"  {line}{end}"), soft_wrap=True)
+        eprint(f"  {line}{end}", wrap=False)
 
 
 def _where(group: DeadGroup) -> str:
