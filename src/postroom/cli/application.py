@@ -10,7 +10,7 @@ from typing import Any
 
 from postroom.app import Postroom, applications, driver_url
 from postroom.app.wiring import resources_of
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import load_application
 from postroom.consumer import Consumer
 from postroom.events import Observer
@@ -24,7 +24,7 @@ def named_application(option: str | None, config: Path | None) -> AnyApp | None:
     """Import the application that is named, unless `--config` chooses a settings file instead."""
     if option is not None and config is not None:
         fix = f"the application has the settings; {PREFIX}CONFIG names a file for it to read"
-        raise CommandFailed(Exit.USAGE, "--app cannot be combined with --config", fix=fix)
+        raise InvalidUsage("--app cannot be combined with --config", fix=fix)
     if option is None and config is None:
         option = os.environ.get(f"{PREFIX}APP", "").strip() or _from_pyproject()
     return None if option is None else load_application(option)
@@ -38,7 +38,7 @@ def application_of(consumers: Sequence[AnyConsumer]) -> AnyApp | None:
     ]
     if len(owners) > 1:
         reason = "these consumers belong to different applications"
-        raise CommandFailed(Exit.USAGE, reason, fix="run the command once for each, with --app")
+        raise InvalidUsage(reason, fix="run the command once for each, with --app")
     if (
         plain
         and not owners
@@ -61,7 +61,7 @@ def command_settings(app: AnyApp) -> Settings:
     if isinstance(app, Outboxes):
         if app._given_discover is not None:
             fix = 'name it in the settings: Discovery(callback="MODULE:FUNCTION")'
-            raise CommandFailed(Exit.USAGE, "commands cannot use the function `discover`", fix=fix)
+            raise InvalidUsage("commands cannot use the function `discover`", fix=fix)
         return app.settings
     resources = resources_of(app)
     drivers = {
@@ -113,13 +113,11 @@ def _app_entry(file: Path) -> str | None:
     try:
         table = tomllib.loads(text).get("tool", {}).get("postroom", {})
     except tomllib.TOMLDecodeError as error:
-        raise CommandFailed(
-            Exit.USAGE, f"{file}: {error}", fix="correct it, or pass --app"
-        ) from error
+        raise InvalidUsage(f"{file}: {error}", fix="correct it, or pass --app") from error
     match table:
         case {"app": str(path), **others} if not others:
             return path
         case dict() if not table:
             return None
     reason = f'{file}: [tool.postroom] takes only app = "MODULE:NAME"'
-    raise CommandFailed(Exit.USAGE, reason, fix=f"other settings belong in the code or in {FILE}")
+    raise InvalidUsage(reason, fix=f"other settings belong in the code or in {FILE}")

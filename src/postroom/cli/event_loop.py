@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Callable
 from enum import StrEnum
 
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 
@@ -29,7 +29,7 @@ def loop_factory(choice: Loop) -> LoopFactory | None:
         if choice is Loop.AUTO:
             return None
         fix = "pip install uvloop, or leave out --loop"
-        raise CommandFailed(Exit.USAGE, "uvloop is not installed", fix=fix) from error
+        raise InvalidUsage("uvloop is not installed", fix=fix) from error
     factory: LoopFactory = uvloop.new_event_loop
     return factory
 

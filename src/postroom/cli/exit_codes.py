@@ -56,6 +56,13 @@ class CommandFailed(Exception):
         self.fix = fix
 
 
+class InvalidUsage(CommandFailed):
+    """Ends the command with `Exit.USAGE`."""
+
+    def __init__(self, reason: str, *, fix: str = "") -> None:
+        super().__init__(Exit.USAGE, reason, fix=fix)
+
+
 def exit_code_for(error: PostroomError) -> Exit:
     """Return the exit code for a library error."""
     match error:

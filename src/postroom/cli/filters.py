@@ -10,7 +10,7 @@ import typer
 
 from postroom._internal.store_clock import StoreClock
 from postroom._internal.times import parse_time
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import format_time
 from postroom.operations import Selection
 from postroom.settings import duration
@@ -92,12 +92,11 @@ def parse_selection(
 ) -> Selection:
     """Return the filters that were given."""
     if consumer is not None and route is not None:
-        raise CommandFailed(Exit.USAGE, "--route selects outbox rows and does not go with --from")
+        raise InvalidUsage("--route selects outbox rows and does not go with --from")
     start = None if since is None else parse_time(since, "--since")
     end = None if until is None else parse_time(until, "--until")
     if start is not None and end is not None and start > end:
-        raise CommandFailed(
-            Exit.USAGE,
+        raise InvalidUsage(
             f"--since ({format_time(start)}) is later than --until ({format_time(end)}), "
             "so nothing can match",
             fix="swap them; durations count back from now, as in --since 3h --until 1h",
@@ -120,7 +119,7 @@ def parse_duration(text: str, option: str) -> timedelta:
     try:
         return duration(text)
     except ValueError as error:
-        raise CommandFailed(Exit.USAGE, f"{option}: {error}") from None
+        raise InvalidUsage(f"{option}: {error}") from None
 
 
 def parse_rate(text: str) -> float:
@@ -131,8 +130,7 @@ def parse_rate(text: str) -> float:
     except (ValueError, KeyError):
         rate = 0
     if not 0 < rate < math.inf:
-        raise CommandFailed(
-            Exit.USAGE,
+        raise InvalidUsage(
             f"--rate: {text!r} is not a positive number of messages per second, minute or hour",
             fix="for example --rate 50, --rate 50/s or --rate 600/m",
         )

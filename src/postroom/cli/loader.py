@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, InvalidUsage
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.settings import suggestion
 
@@ -29,7 +29,7 @@ def load_application(path: str) -> AnyApp:
     module_name, _, name = path.partition(":")
     fix = "give --app MODULE:NAME as in an import: shop.main:app for `app` in shop/main.py"
     if not all(part.isidentifier() for part in module_name.split(".")):
-        raise CommandFailed(Exit.USAGE, f"{path!r} is not MODULE:NAME", fix=fix)
+        raise InvalidUsage(f"{path!r} is not MODULE:NAME", fix=fix)
     module = _import(module_name, fix)
     apps = {value: key for key, value in vars(module).items() if isinstance(value, AnyApp)}
     if not name and len(apps) == 1:
@@ -41,8 +41,7 @@ def load_application(path: str) -> AnyApp:
         return target
     kind = type(target).__name__
     listed = " or ".join(f"--app {module_name}:{key}" for key in apps.values())
-    raise CommandFailed(
-        Exit.USAGE,
+    raise InvalidUsage(
         f"{path} names no Postroom" if target is None else f"{path} is a {kind}, not a Postroom",
         fix=f"use {listed}" if apps else _OTHER_APPS.get(kind, _DEFINE_APP),
     )
@@ -65,7 +64,7 @@ def load_consumer(path: str, *, suggest_app: bool = False) -> AnyConsumer:
     if isinstance(found, AnyApp):
         reason = f"{path} is an application, not a Consumer"
         if suggest_app:
-            raise CommandFailed(Exit.USAGE, reason, fix=f"use --app {path}")
+            raise InvalidUsage(reason, fix=f"use --app {path}")
         has_consumer = any(isinstance(value, AnyConsumer) for value in vars(module).values())
         raise _usage_error(reason, module if has_consumer else None)
     if not isinstance(found, AnyConsumer):
@@ -78,10 +77,10 @@ def load_function(path: str) -> Callable[..., Any]:
     module_name, _, name = path.partition(":")
     fix = "give MODULE:FUNCTION as in an import: shop.privacy:redact for shop/privacy.py"
     if not all(part.isidentifier() for part in (*module_name.split("."), name)):
-        raise CommandFailed(Exit.USAGE, f"{path!r} is not MODULE:FUNCTION", fix=fix)
+        raise InvalidUsage(f"{path!r} is not MODULE:FUNCTION", fix=fix)
     found: object = getattr(_import(module_name, fix), name, None)
     if not callable(found):
-        raise CommandFailed(Exit.USAGE, f"module {module_name!r} has no function {name!r}")
+        raise InvalidUsage(f"module {module_name!r} has no function {name!r}")
     return found
 
 
@@ -101,7 +100,7 @@ def _import(name: str, fix: str = _CONSUMER_FORM) -> ModuleType:
         if error.name is None or not (name == error.name or name.startswith(f"{error.name}.")):
             raise _import_failed(name, error) from error
         reason = f"there is no module {error.name!r} in {here} or on the path"
-        raise CommandFailed(Exit.USAGE, reason, fix=fix) from error
+        raise InvalidUsage(reason, fix=fix) from error
     except CommandFailed:
         raise
     except Exception as error:
@@ -109,8 +108,7 @@ def _import(name: str, fix: str = _CONSUMER_FORM) -> ModuleType:
 
 
 def _import_failed(name: str, error: Exception) -> CommandFailed:
-    return CommandFailed(
-        Exit.USAGE,
+    return InvalidUsage(
         f"importing {name!r} failed: {type(error).__name__}: {error}",
         fix="the same command with --debug shows the traceback",
     )
@@ -127,4 +125,4 @@ def _usage_error(reason: str, module: ModuleType | None = None, wanted: str = ""
             fix = f"it has {', '.join(names)}"
             if wanted:
                 fix = suggestion(f"{module.__name__}:{wanted}", names)
-    return CommandFailed(Exit.USAGE, reason, fix=fix)
+    return InvalidUsage(reason, fix=fix)

@@ -32,7 +32,7 @@ from postroom.cli.commands import (
     waiting,
     workers,
 )
-from postroom.cli.exit_codes import MEANINGS, CommandFailed, Exit
+from postroom.cli.exit_codes import MEANINGS, InvalidUsage
 from postroom.cli.group import RootGroup
 from postroom.cli.output import rewording, suggesting_outbox
 from postroom.cli.reaper import become_reaper_if_init
@@ -114,7 +114,7 @@ def options(
     name = None if outbox == "*" else outbox
     base = context.find_object(GlobalOptions) or GlobalOptions()
     if base.app is not None and (app_path or config):
-        raise CommandFailed(Exit.USAGE, f"`{base.program}` takes no --app or --config after it")
+        raise InvalidUsage(f"`{base.program}` takes no --app or --config after it")
     if app_path is not None:
         base = replace(base, program=f"{base.program} --app {shlex.quote(app_path)}")
     if base.given is None:  # Django has its own rewording

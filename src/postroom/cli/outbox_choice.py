@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import add_working_directory
 from postroom.cli.output import eprint
 from postroom.errors import SettingsError
@@ -20,7 +20,7 @@ async def settings_of_one(settings: Settings, name: str | None) -> Settings:
             return settings
         own = settings.outbox_name
         fix = "leave out --outbox: the settings have " + (f"only {own}" if own else "no [outboxes]")
-        raise CommandFailed(Exit.USAGE, f"no outbox is called {name!r}", fix=fix)
+        raise InvalidUsage(f"no outbox is called {name!r}", fix=fix)
     if name is None:
         return await _without_name(settings)
     if name in settings.by_outbox:
@@ -29,7 +29,7 @@ async def settings_of_one(settings: Settings, name: str | None) -> Settings:
     if name not in urls:
         known = [*settings.by_outbox, *urls]
         fix = suggestion(name, known) if 0 < len(known) <= _LISTED else _choose(known)
-        raise CommandFailed(Exit.USAGE, f"no outbox is called {name!r}", fix=fix)
+        raise InvalidUsage(f"no outbox is called {name!r}", fix=fix)
     return settings.for_outbox(name, urls[name])
 
 
@@ -45,7 +45,7 @@ async def _without_name(settings: Settings) -> Settings:
     with suppress(SettingsError):  # the missing option is the error to report
         names.update(await _discovered(settings))
     reason = "this command works on one outbox, and the settings have many"
-    raise CommandFailed(Exit.USAGE, reason, fix=_choose(names))
+    raise InvalidUsage(reason, fix=_choose(names))
 
 
 async def _discovered(settings: Settings) -> Mapping[str, str]:

@@ -9,7 +9,7 @@ import typer
 
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
-from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage, exit_code_for
 from postroom.cli.output import eprint
 from postroom.errors import PostroomError
 from postroom.operations.members import AnyApp, Slots, members_of, outboxes_of
@@ -88,7 +88,7 @@ async def on_member(member: Member, work: Callable[[Postroom], Awaitable[T]]) ->
 
 def discovery_failures(host: AnyApp) -> list[CommandFailed]:
     """Return why the discovery left outboxes out."""
-    return [CommandFailed(Exit.USAGE, why) for why in outboxes_of(host).problems.values()]
+    return [InvalidUsage(why) for why in outboxes_of(host).problems.values()]
 
 
 def outboxes_by_item(items: Mapping[str, Iterable[T]]) -> dict[T, list[str]]:

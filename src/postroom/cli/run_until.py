@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from postroom._internal.tasks import task_group
 from postroom.cli.counters import EventCounter
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.filters import parse_duration
 from postroom.errors import StoreError
 from postroom.operations.status.draining import POLL_INTERVAL, Empty
@@ -20,7 +20,7 @@ class RunUntil:
     def __init__(self, timeout: str | None, *, until_empty: bool) -> None:
         """Take the value of `--timeout`, which counts from the first run."""
         if timeout is not None and not until_empty:
-            raise CommandFailed(Exit.USAGE, "--timeout needs --until-empty")
+            raise InvalidUsage("--timeout needs --until-empty")
         self.stop = asyncio.Event()
         """Ends every run."""
         self._timeout = timeout

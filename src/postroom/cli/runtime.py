@@ -39,7 +39,7 @@ from postroom.cli.application import (
 )
 from postroom.cli.confirmation import confirm
 from postroom.cli.event_loop import LoopFactory
-from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.loader import add_working_directory, load_consumer
 from postroom.cli.outbox_choice import settings_of_one
 from postroom.cli.output import eprint
@@ -154,7 +154,7 @@ def consumers_by_argument(
             pairs += [(path, consumer) for consumer in own if consumer.name == path]
         elif own and ":" not in path:
             reason = f"the application has no consumer {path!r}"
-            raise CommandFailed(Exit.USAGE, reason, fix=suggestion(path, names))
+            raise InvalidUsage(reason, fix=suggestion(path, names))
         else:
             pairs.append((path, load_consumer(path)))
     return pairs
@@ -380,7 +380,7 @@ async def _monitoring(
             url = await stack.enter_async_context(monitor.running(address))
         except SettingsError as error:
             fix = "give --listen a free port, as in 127.0.0.1:8081, or 127.0.0.1:0 for any"
-            raise CommandFailed(Exit.USAGE, error.reason, fix=fix) from error
+            raise InvalidUsage(error.reason, fix=fix) from error
         if url is not None:
             eprint(f"health: {url}/ready, {url}/live, {url}/health and {url}/metrics")
         yield

@@ -13,7 +13,7 @@ from importlib.util import find_spec
 from tempfile import TemporaryDirectory
 
 from postroom._internal.tasks import task_group, unless_stopped
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.worker_process import Launcher, Worker
 from postroom.consumer import Consumer
 from postroom.drivers import MEMORY
@@ -129,13 +129,12 @@ def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unorder
     ]
     if any(getattr(driver, "name", None) == MEMORY for driver in drivers):
         reason = f"workers cannot share a {MEMORY}: store or broker: each would have its own"
-        raise CommandFailed(Exit.USAGE, reason, fix="use sqlite:///FILE, or leave out --workers")
+        raise InvalidUsage(reason, fix="use sqlite:///FILE, or leave out --workers")
     for sample in () if unordered else samples:
         broker = host.brokers.get(sample.broker or "")
         if broker is not None and not broker.features.ordered_by_key:
             fix = _ORDER_FIXES.get(broker.name, "leave out --workers")
-            raise CommandFailed(
-                Exit.USAGE,
+            raise InvalidUsage(
                 f"several workers would reorder the messages of consumer {sample.name!r}: "
                 f"with this URL, {broker.name} delivers a key to several processes at once",
                 fix=f"{fix}, or pass --unordered if the order does not matter",

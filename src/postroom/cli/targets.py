@@ -7,7 +7,7 @@ from typing import TypeVar
 import typer
 
 from postroom.app import Postroom
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.filters import by_store_clock
 from postroom.cli.outboxes import (
     NO_OUTBOX,
@@ -93,7 +93,7 @@ class Targets:
             given.strip(" \"',").isdecimal() for given in selection.ids or ()
         ):
             reason = "each outbox has its own positions of dead letters"
-            raise CommandFailed(Exit.USAGE, reason, fix="pass --outbox NAME")
+            raise InvalidUsage(reason, fix="pass --outbox NAME")
         errors: list[OperationError] = []
 
         async def attempt(postroom: Postroom) -> tuple[Target, T] | None:

@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from postroom.broker import APPLY, Broker, Builder, Keeper
 from postroom.brokers.partitions import Move
 from postroom.checks.store import file_of
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import eprint
 from postroom.drivers import store_of
 from postroom.errors import PostroomError
@@ -24,7 +24,7 @@ async def require_stopped(
     """Raise CommandFailed if a process that is known to run still uses the old partitions."""
     if relays := await _relays(settings, broker_name):
         reason = f"cannot move {moves[0]} while relays are running: {', '.join(relays)}"
-        raise CommandFailed(Exit.USAGE, reason, fix=_FIX)
+        raise InvalidUsage(reason, fix=_FIX)
     # Only the members of a partitioned group are counted reliably.
     partitioned = {move.group: move for move in moves if move.found is not None}
     for queue in await broker.queues() if partitioned and isinstance(broker, Keeper) else ():
@@ -34,7 +34,7 @@ async def require_stopped(
                 f"({queue.consumers})"
             )
             fix = "if the URL's `partitions` is right, stop them and apply again"
-            raise CommandFailed(Exit.USAGE, reason, fix=fix)
+            raise InvalidUsage(reason, fix=fix)
 
 
 async def require_no_retries(
@@ -56,7 +56,7 @@ async def require_no_retries(
             "subscriptions, and groups could miss them while those are created"
         )
         fix = "stop the relays and apply again, or pass --force if the subscriptions exist by now"
-        raise CommandFailed(Exit.USAGE, reason, fix=fix)
+        raise InvalidUsage(reason, fix=fix)
 
 
 async def _awaits_topology(store: Store, topics: Collection[str]) -> bool:

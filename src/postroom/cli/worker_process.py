@@ -14,7 +14,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Self
 
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.observe.health import Health, Report
 
 _VARIABLE = "_POSTROOM_WORKER"
@@ -36,10 +36,10 @@ class Launcher:
         """Refuse unless this process's command line has the `argument` that asks for workers."""
         if os.name != "posix":
             fix = "use `postroom run`, once for each process"
-            raise CommandFailed(Exit.USAGE, f"`{argument}` needs Linux or macOS", fix=fix)
+            raise InvalidUsage(f"`{argument}` needs Linux or macOS", fix=fix)
         if all(word.partition("=")[0] != argument for word in sys.orig_argv):
             reason = f"`{argument}` repeats the command line of this process, which is another one"
-            raise CommandFailed(Exit.USAGE, reason, fix="run it from a shell or as a subprocess")
+            raise InvalidUsage(reason, fix="run it from a shell or as a subprocess")
         self.environ = dict(os.environ)
         self._directory = Path.cwd()
 

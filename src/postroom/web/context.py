@@ -12,6 +12,7 @@ from starlette.responses import RedirectResponse, Response
 
 from postroom._internal.redact import redacted
 from postroom._internal.times import parse_time
+from postroom.errors import InvalidOperation
 from postroom.operations import Operations, Selection
 from postroom.operations.selection import UNSTORABLE, in_route
 from postroom.web.access import User
@@ -84,7 +85,7 @@ class Context:
         """Return a parameter; None if it is missing or empty."""
         value = self.query.get(name) or None
         if value is not None and UNSTORABLE.search(value):
-            raise PageError(400, "Invalid request", f"{name} has a NUL, which no message has")
+            raise InvalidOperation(f"{name} has a NUL, which no message has")
         return value
 
     def time(self, name: str) -> datetime | None:
@@ -92,7 +93,7 @@ class Context:
         if (value := self.text(name)) is None:
             return None
         if (found := parse_time(value, name)).year not in _YEARS:
-            raise PageError(400, "Invalid request", f"{name} must be between 1970 and 9998")
+            raise InvalidOperation(f"{name} must be between 1970 and 9998")
         return found
 
     def selection(self) -> Selection:
@@ -116,7 +117,7 @@ class Context:
         given = self.text("page") or "1"
         if not _PAGE_NUMBER.fullmatch(given) or int(given) > _MAX_PAGE:
             problem = f"page must be a number from 1 to {_MAX_PAGE}"
-            raise PageError(400, "Invalid request", problem, "Use a filter to reach further items.")
+            raise InvalidOperation(problem, fix="Use a filter to reach further items.")
         return int(given)
 
     @property
@@ -152,7 +153,7 @@ class Context:
         """The routes and ids that `pick` selects."""
         picks = [parse_qsl(one) for one in self.query.getlist("pick")]
         if any(len(one) != 1 or UNSTORABLE.search("".join(one[0])) for one in picks):
-            raise PageError(400, "Invalid request", "pick must have the form ROUTE=ID")
+            raise InvalidOperation("pick must have the form ROUTE=ID")
         return [one[0] for one in picks]
 
     # Responses

@@ -15,7 +15,7 @@ import typer
 
 from postroom.app import Postroom
 from postroom.cli.confirmation import user_name
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import Consumers, load_function
 from postroom.cli.output import eprint
 from postroom.cli.runtime import (
@@ -81,13 +81,13 @@ def console(
     """Serve the web console until SIGTERM or Ctrl-C, and print its URL with a secret token."""
     if not has_web_extra():
         fix = "pip install 'postroom[web]'"
-        raise CommandFailed(Exit.USAGE, "the console needs the extra `web`", fix=fix)
+        raise InvalidUsage("the console needs the extra `web`", fix=fix)
     from postroom.web import Console, User, access, server  # noqa: PLC0415 - an extra
     from postroom.web.token_login import TokenLogin  # noqa: PLC0415
 
     options = context.ensure_object(GlobalOptions)  # the demo imports no application
     if demo and (paths or options.config or options.outbox):
-        raise CommandFailed(Exit.USAGE, "--demo goes with no consumers, --config or --outbox")
+        raise InvalidUsage("--demo goes with no consumers, --config or --outbox")
     consumers = () if demo else chosen_consumers(context, paths)
     hook = None if redact is None else load_function(redact)
     login = TokenLogin(User(user_name() or "operator", role="viewer" if read_only else "operator"))
@@ -152,17 +152,16 @@ def _option(name: str, fix: str) -> Iterator[None]:
     try:
         yield
     except SettingsError as error:
-        raise CommandFailed(Exit.USAGE, f"{name}: {error.reason}", fix=fix) from error
+        raise InvalidUsage(f"{name}: {error.reason}", fix=fix) from error
 
 
 def _read_token(path: Path) -> str:
     try:
         token = path.read_text("utf-8-sig", errors="replace").strip()
     except OSError as error:
-        raise CommandFailed(Exit.USAGE, f"cannot read {path}: {error.strerror}") from error
+        raise InvalidUsage(f"cannot read {path}: {error.strerror}") from error
     if not _TOKEN.fullmatch(token):
-        raise CommandFailed(
-            Exit.USAGE,
+        raise InvalidUsage(
             f"{path} must have one token of 16 to 512 letters, digits or `_.~+/=-`",
             fix="for example: openssl rand -hex 32 > FILE",
         )

@@ -11,7 +11,7 @@ from typer.core import TyperGroup
 
 from postroom._internal.redact import redacted
 from postroom.cli.dialog import Dialog
-from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for, suggesting
+from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage, exit_code_for, suggesting
 from postroom.cli.filters import (
     NAME_CONSUMER,
     Causes,
@@ -76,7 +76,7 @@ class _DeadCommands(TyperGroup):
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         if args[0] == "retry" and not ctx.resilient_parsing:
             fix = "`postroom dead replay` queues dead messages again"
-            raise CommandFailed(Exit.USAGE, "there is no command `dead retry`", fix=fix)
+            raise InvalidUsage("there is no command `dead retry`", fix=fix)
         return super().resolve_command(ctx, args)
 
 
@@ -446,9 +446,7 @@ def _from_option(
             yield (replace(selection, consumer=consumer), broker) if named else (selection, None)
     except AmbiguousPosition as error:
         options = " or ".join(f"--from {name}:{group}" for name in error.brokers)
-        raise CommandFailed(
-            Exit.USAGE, error.problem, fix=f"name one of them: {options}"
-        ) from error
+        raise InvalidUsage(error.problem, fix=f"name one of them: {options}") from error
 
 
 def _none_found(group: str | None, unsearched: Sequence[str]) -> str:

@@ -19,7 +19,7 @@ from postroom.cli.debezium_setup import (
     verify_published,
     wait_until_published,
 )
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.filters import parse_duration
 from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import examples, opened, run
@@ -70,9 +70,9 @@ def debezium(
     It is JSON for the REST API of Kafka Connect, and has no password.
     """
     if sql and (remove_sql or wait is not None):
-        raise CommandFailed(Exit.USAGE, "pass only one of --sql, --remove-sql and --wait")
+        raise InvalidUsage("pass only one of --sql, --remove-sql and --wait")
     if allow_loss and not remove_sql:
-        raise CommandFailed(Exit.USAGE, "--allow-loss applies only to --remove-sql")
+        raise InvalidUsage("--allow-loss applies only to --remove-sql")
     limit = None if wait is None else parse_duration(wait, "--wait")
 
     async def work() -> None:
@@ -92,7 +92,7 @@ def debezium(
             typer.echo(setup_sql(source))
             return
         if wrong := external_broker(postroom.settings, postroom.brokers):
-            raise CommandFailed(Exit.USAGE, f"{wrong.about}: {wrong.problem}", fix=wrong.fix)
+            raise InvalidUsage(f"{wrong.about}: {wrong.problem}", fix=wrong.fix)
         print_json(connector(source, postroom.name))
         if not postroom.routes.external:
             eprint(_NO_ROUTE)

@@ -21,7 +21,7 @@ from postroom.cli.commands.topology import create_topology
 from postroom.cli.commands.workers import EventLoop, RunConsumers, consumers_to_run, serve
 from postroom.cli.confirmation import user_name
 from postroom.cli.event_loop import Loop
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import eprint
 from postroom.cli.runtime import GlobalOptions, examples, run, stopped_by_signals
 from postroom.cli.worker_process import Launcher, Parent
@@ -69,7 +69,7 @@ def dev(
         address = f"{_HOST}:{port}"
     if not address.startswith(f"{_HOST}:"):
         fix = f"give {_HOST}:PORT, or use `postroom console` for other hosts"
-        raise CommandFailed(Exit.USAGE, f"--listen: `dev` listens only on {_HOST}", fix=fix)
+        raise InvalidUsage(f"--listen: `dev` listens only on {_HOST}", fix=fix)
     # This process never imports the application, so that it survives errors in it.
     launcher = Launcher("dev")
     config = context.ensure_object(GlobalOptions).config or os.environ.get(f"{PREFIX}CONFIG")
@@ -92,7 +92,7 @@ def _listen(address: str) -> socket.socket:
         return listen(address)
     except SettingsError as error:
         fix = "give --listen a free port, or 127.0.0.1:0 for any"
-        raise CommandFailed(Exit.USAGE, error.reason, fix=fix) from error
+        raise InvalidUsage(error.reason, fix=fix) from error
 
 
 async def _reload(

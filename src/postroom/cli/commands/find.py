@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from postroom._internal.external import error_of
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.filters import Key, Limit, Type, parse_selection
 from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import about, outboxes_by_item
@@ -95,7 +95,7 @@ def find(  # noqa: PLR0913 - its parameters are its options
     if (word := next((one for one in paths or () if ":" not in one), None)) is not None:
         context.params["paths"] = ()  # or building the suggestion would import the word
         fix = f"to search for a key: {command_line(context, ['find'], (), [('--key', word)])}"
-        raise CommandFailed(Exit.USAGE, f"{word!r} is not MODULE:CONSUMER", fix=fix)
+        raise InvalidUsage(f"{word!r} is not MODULE:CONSUMER", fix=fix)
 
     async def command(targets: Targets) -> None:
         search = await _with_period(typed, period, targets)

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand
 
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.runtime import examples
 
 app = typer.Typer()
@@ -139,9 +139,7 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
 
 def lab_unavailable() -> None:
     """Not available on this platform."""
-    raise CommandFailed(
-        Exit.USAGE, "the lab needs fork and POSIX signals", fix="run it on Linux, or in WSL"
-    )
+    raise InvalidUsage("the lab needs fork and POSIX signals", fix="run it on Linux, or in WSL")
 
 
 if hasattr(os, "fork") and hasattr(signal, "SIGKILL"):

@@ -18,7 +18,7 @@ from rich.table import Table
 from rich.text import Text
 
 from postroom._internal.redact import redacted
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.output import eprint, err, out, print_json, print_table
 from postroom.lab import brokers, html_report, runner
 from postroom.lab.brokers.base import EMBEDDED, STAND_IN
@@ -190,7 +190,7 @@ def run_plan(plan: Plan, *, keep: Path | None, json: Path | None, html: Path | N
     _check(plan)
     for path in (json, html):
         if path is not None and not path.absolute().parent.is_dir():
-            raise CommandFailed(Exit.USAGE, f"the folder {path.absolute().parent} does not exist")
+            raise InvalidUsage(f"the folder {path.absolute().parent} does not exist")
     display = _Display(plan)
     with _folder(keep) as root, display.live():
         report = _run(plan, root, display, keep=keep is not None)
@@ -202,28 +202,24 @@ def run_plan(plan: Plan, *, keep: Path | None, json: Path | None, html: Path | N
 def _check(plan: Plan) -> None:
     """Reject a plan that cannot run, and suggest valid options."""
     if not store_of(plan.store):
-        raise CommandFailed(
-            Exit.USAGE,
+        raise InvalidUsage(
             f"unknown store {redacted(plan.store)!r}",
             fix="use sqlite, postgresql, mysql, mariadb, or the URL of such a server",
         )
     if store_of(plan.store) in MYSQL_FLAVOURS and "?" in plan.store:
-        raise CommandFailed(
-            Exit.USAGE,
+        raise InvalidUsage(
             "the lab's own MySQL clients support no options in the URL",
             fix="remove the part from the question mark on",
         )
     if plan.broker != EMBEDDED and not brokers.name_of(plan.broker):
-        raise CommandFailed(
-            Exit.USAGE,
+        raise InvalidUsage(
             f"unknown broker {redacted(plan.broker)!r}",
             fix=f"use embedded, {', '.join(brokers.BROKERS)}, or a URL such as "
             "amqp://user:password@host:port/vhost",
         )
     kind = brokers.name_of(plan.broker)
     if plan.broker != kind and STAND_IN in brokers.capabilities(kind):
-        raise CommandFailed(
-            Exit.USAGE,
+        raise InvalidUsage(
             "the lab cannot use a hosted broker: only its own stand-in can expire locks, "
             "throttle requests and cut connections on demand",
             fix=f"use --broker {kind}",
@@ -232,22 +228,18 @@ def _check(plan: Plan) -> None:
     runnable = {*(one.name for one in replace(plan, only=(), plant="").selected()), *runner.STORMS}
     for name in plan.only:
         if name not in known:
-            raise CommandFailed(
-                Exit.USAGE, f"unknown scenario {name!r}", fix="see `postroom lab --list`"
-            )
+            raise InvalidUsage(f"unknown scenario {name!r}", fix="see `postroom lab --list`")
         if name not in runnable:
-            raise CommandFailed(
-                Exit.USAGE,
+            raise InvalidUsage(
                 f"{name} cannot run on this store and broker",
                 fix="see what it needs in `postroom lab --list`",
             )
     if plan.plant and plan.plant not in PLANTS:
-        raise CommandFailed(
-            Exit.USAGE, f"unknown planted bug {plan.plant!r}", fix=f"use one of {', '.join(PLANTS)}"
+        raise InvalidUsage(
+            f"unknown planted bug {plan.plant!r}", fix=f"use one of {', '.join(PLANTS)}"
         )
     if not plan.selected() and not any(map(plan.includes, runner.STORMS)):
-        raise CommandFailed(
-            Exit.USAGE,
+        raise InvalidUsage(
             f"no scenario catches {plan.plant} on {redacted(plan.store)} "
             f"and {redacted(plan.broker)}",
             fix=_options_that_catch(plan),
@@ -268,9 +260,7 @@ def _folder(keep: Path | None) -> Iterator[Path]:
     """Yield a folder for the run's files: `keep`, or a temporary one that is removed afterwards."""
     if keep is not None:
         if keep.exists() and (not keep.is_dir() or any(keep.iterdir())):
-            raise CommandFailed(
-                Exit.USAGE, f"--keep needs a new or empty folder, and {keep} is not one"
-            )
+            raise InvalidUsage(f"--keep needs a new or empty folder, and {keep} is not one")
         keep.mkdir(parents=True, exist_ok=True)
         yield keep.absolute()
         eprint(f"all files were kept in {keep.absolute()}")
@@ -290,7 +280,7 @@ def _run(plan: Plan, root: Path, display: _Display, *, keep: bool) -> Report:
     except asyncio.CancelledError:
         raise typer.Exit(128 + stopped[0]) from None
     except (DriverMissing, ServerMissing) as error:
-        raise CommandFailed(Exit.USAGE, str(error)) from error
+        raise InvalidUsage(str(error)) from error
     except BrokerUnreachable as error:
         raise CommandFailed(Exit.UNREACHABLE, str(error)) from error
     except Unavailable as error:

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import Consumers
 from postroom.cli.runtime import (
     chosen_consumers,
@@ -73,7 +73,7 @@ def monitor(
     """
     if file is not None:
         if paths or health or reconcile:
-            raise CommandFailed(Exit.USAGE, "--print goes with neither consumers nor --listen")
+            raise InvalidUsage("--print goes with neither consumers nor --listen")
         typer.echo(files("postroom.observe").joinpath(_FILES[file]).read_text("utf-8"), nl=False)
         return
     settings = global_options(context).settings()

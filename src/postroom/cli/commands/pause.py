@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from postroom.cli.confirmation import actor
-from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
+from postroom.cli.exit_codes import InvalidUsage, suggesting
 from postroom.cli.filters import NamedConsumers
 from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import echo, eprint, print_json
@@ -80,7 +80,7 @@ def _run(
 ) -> None:
     if (name is None) == (route is None):
         fix = f"run `postroom {action} CONSUMER` or `postroom {action} --route NAME`"
-        raise CommandFailed(Exit.USAGE, "name either a consumer or a route", fix=fix)
+        raise InvalidUsage("name either a consumer or a route", fix=fix)
     tried: set[str] = set()
 
     async def change(target: Target) -> PauseResult:

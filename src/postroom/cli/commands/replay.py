@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from postroom.cli.dialog import Dialog
-from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
+from postroom.cli.exit_codes import InvalidUsage, suggesting
 from postroom.cli.filters import (
     ChangeLimit,
     Ids,
@@ -74,7 +74,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     )
     _require_start(selection)
     if allow_duplicates and archive is None:
-        raise CommandFailed(Exit.USAGE, "--allow-duplicates applies only with --archive")
+        raise InvalidUsage("--allow-duplicates applies only with --archive")
     dialog = Dialog(
         action="replay",
         noun="message",
@@ -151,4 +151,4 @@ def reprocess(  # noqa: PLR0913 - its parameters are its options
 def _require_start(selection: Selection) -> None:
     if not selection.ids and selection.since is None:
         fix = "give ids or --since, as in --since 2h"
-        raise CommandFailed(Exit.USAGE, "no messages are selected", fix=fix)
+        raise InvalidUsage("no messages are selected", fix=fix)

@@ -10,7 +10,7 @@ import typer
 from postroom._internal.redact import redacted
 from postroom.app import Postroom, driver_url
 from postroom.checks.store import alembic
-from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.outboxes import on_each
 from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import (
@@ -184,7 +184,7 @@ def _write_config(path: Path) -> bool:
     except FileExistsError:
         return False
     except OSError as error:
-        raise CommandFailed(Exit.USAGE, f"{path}: cannot be written: {error.strerror}") from error
+        raise InvalidUsage(f"{path}: cannot be written: {error.strerror}") from error
     return True
 
 

@@ -8,7 +8,7 @@ import typer
 from rich.console import RenderableType
 
 from postroom.cli.commands.status_watch import WatchCommand, watch_status
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.filters import parse_duration
 from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import NO_OUTBOX
@@ -71,7 +71,7 @@ def status(
 ) -> None:
     """Show the outbox, the relays, the queues and any problems; needs no running relay."""
     if watch and (as_json or check):
-        raise CommandFailed(Exit.USAGE, "--watch goes with neither --json nor --check")
+        raise InvalidUsage("--watch goes with neither --json nor --check")
     limit = None if max_age is None else parse_duration(max_age, "--max-age")
     consumers = chosen_consumers(context, paths)
 

@@ -9,7 +9,7 @@ import typer
 from postroom._internal.redact import redacted
 from postroom.broker import Broker, Builder, TopologyPart
 from postroom.brokers.partitions import Move, Moving
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import add_working_directory
 from postroom.cli.outboxes import Results, discovery_failures
 from postroom.cli.output import echo, eprint, print_json, print_table
@@ -128,7 +128,7 @@ async def _tenants(context: typer.Context) -> Results[None]:
     if not covers_all(context):
         if (name := (await chosen_settings(context)).outbox_name) is None:
             fix = "list the tenants under [outboxes], or set discovery.callback"
-            raise CommandFailed(Exit.USAGE, "a TenantConsumer needs named outboxes", fix=fix)
+            raise InvalidUsage("a TenantConsumer needs named outboxes", fix=fix)
         return Results({name: None})
     add_working_directory()
     outboxes = Outboxes(global_options(context).settings(), observers=())
@@ -154,7 +154,7 @@ def _topologies(
             try:
                 parts = broker.topology(groups)
             except ValueError as error:
-                raise CommandFailed(Exit.USAGE, str(error)) from error
+                raise InvalidUsage(str(error)) from error
             topologies.append(_BrokerTopology(name, redacted(url), broker, groups, parts))
     return topologies
 
@@ -190,7 +190,7 @@ async def _apply_open(
     except SettingsError as error:
         if not moves:
             raise
-        raise CommandFailed(Exit.USAGE, error.reason) from error  # it names its own fix
+        raise InvalidUsage(error.reason) from error  # it names its own fix
     return moves
 
 
@@ -214,8 +214,7 @@ def _groups(
         name, _, topics = text.partition("=")
         wanted = tuple(filter(None, topics.split(",")))
         if not name or not wanted:
-            raise CommandFailed(
-                Exit.USAGE,
+            raise InvalidUsage(
                 f"{text!r} is not NAME=TOPIC,...",
                 fix="for example --group billing=shop.order-placed,shop.order-paid",
             )

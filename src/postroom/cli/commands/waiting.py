@@ -5,7 +5,7 @@ from typing import Annotated
 import typer
 
 from postroom.cli.dialog import Dialog
-from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
+from postroom.cli.exit_codes import InvalidUsage, suggesting
 from postroom.cli.filters import (
     ChangeLimit,
     Ids,
@@ -96,8 +96,8 @@ def discard(  # noqa: PLR0913 - its parameters are its options
     """
     selection = parse_selection(ids, consumer=consumer, type_name=type_name, key=key, route=route)
     if not (ids or type_name or key or route or consumer is not None):
-        raise CommandFailed(
-            Exit.USAGE, "no messages are selected", fix="give ids, --from, --type, --key or --route"
+        raise InvalidUsage(
+            "no messages are selected", fix="give ids, --from, --type, --key or --route"
         )
     dialog = Dialog(
         action="discard",

@@ -12,7 +12,7 @@ from postroom import events
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.gc_tuning import raised_gc_threshold
 from postroom.cli.loader import IMPORT_CONSUMERS
 from postroom.cli.outbox_runs import (
@@ -120,9 +120,9 @@ def run_command(
         serve(context, consumers_to_run(context, paths), loop=loop, parent=parent)
         return
     if workers and until_empty:
-        raise CommandFailed(Exit.USAGE, "--workers and --until-empty exclude each other")
+        raise InvalidUsage("--workers and --until-empty exclude each other")
     if unordered and not workers:
-        raise CommandFailed(Exit.USAGE, "--unordered needs --workers")
+        raise InvalidUsage("--unordered needs --workers")
     until, results = RunUntil(timeout, until_empty=until_empty), Results[Summary]()
     launcher = Launcher("--workers") if workers else None
     consumers = consumers_to_run(context, paths)
@@ -168,7 +168,7 @@ def relay(
     --until-empty does not wait for messages whose retry is due later.
     """
     if once and until_empty:
-        raise CommandFailed(Exit.USAGE, "--once and --until-empty exclude each other")
+        raise InvalidUsage("--once and --until-empty exclude each other")
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
     continuous = not (once or until_empty)
 
@@ -219,7 +219,7 @@ def consume(
     consumers = consumers_to_run(context, paths)
     if not consumers:
         fix = f"name them as MODULE:CONSUMER, or {IMPORT_CONSUMERS}"
-        raise CommandFailed(Exit.USAGE, "there is no consumer to run", fix=fix)
+        raise InvalidUsage("there is no consumer to run", fix=fix)
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
     factory = loop_factory(loop)
 
@@ -356,7 +356,7 @@ def _require_in_outbox(context: typer.Context, consumers: Sequence[AnyConsumer])
         home = outboxes.name_of(one.store) if isinstance(one, Consumer) else None
         if home not in {None, chosen.outbox}:
             reason = f"consumer {one.name!r} has its inbox in outbox {home}, not in {chosen.outbox}"
-            raise CommandFailed(Exit.USAGE, reason, fix="leave out --outbox")
+            raise InvalidUsage(reason, fix="leave out --outbox")
 
 
 def _check_routes(postroom: AnyApp) -> None:

@@ -11,7 +11,7 @@ from hashlib import sha256
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
-from postroom.errors import PostroomError
+from postroom.errors import InvalidOperation, PostroomError
 from postroom.operations import Operations, ReplayControl
 from postroom.operations.changes.model import Action, Applied
 from postroom.store import consumer_of, route_title
@@ -93,16 +93,16 @@ async def preview(context: Context) -> Response:
     """Show exactly the messages that an action would change."""
     context.require_operator()
     if (wording := _WORDINGS.get(context.text("action") or "")) is None:
-        raise PageError(400, "Invalid request", f"action must be one of {', '.join(_WORDINGS)}")
+        raise InvalidOperation(f"action must be one of {', '.join(_WORDINGS)}")
     if unknown := context.query.keys() - _PARAMETERS:
         # A mistyped filter must not widen the selection.
-        raise PageError(400, "Invalid request", f"a preview has no filter {min(unknown)!r:.80}")
+        raise InvalidOperation(f"a preview has no filter {min(unknown)!r:.80}")
     picks, cause = context.picks, context.text("cause")
     if "picked" in context.query and not picks:
         raise PageError(400, "Nothing is selected", "Go back, and select at least one message.")
     if (message_id := context.text("id")) is not None:
         if (route := context.text("route")) is None:
-            raise PageError(400, "Invalid request", "id needs route")
+            raise InvalidOperation("id needs route")
         picks = [*picks, (route, message_id)]
     target, selection = await context.target(), context.selection()
     await target.require_consumers([selection.consumer, *(consumer_of(one) for one, _ in picks)])
@@ -155,7 +155,7 @@ async def pause_or_resume(context: Context) -> Response:
     """Ask for a confirmation and a reason, then make the change that the page is named for."""
     context.require_operator()
     if (route := context.text("route")) is None:
-        raise PageError(400, "Invalid request", "route is missing; a consumer's is inbox:NAME")
+        raise InvalidOperation("route is missing; a consumer's is inbox:NAME")
     target, result = await context.target(), None
     if context.posted:
         operations = context.operations(target)
@@ -171,7 +171,7 @@ async def pause_or_resume(context: Context) -> Response:
 def _canary(form: Mapping[str, str]) -> int:
     text = form.get("canary", "").strip() or "0"
     if not re.fullmatch("[0-9]{1,5}", text):
-        raise PageError(400, "Invalid request", "canary must be a number of messages, or empty")
+        raise InvalidOperation("canary must be a number of messages, or empty")
     return int(text)
 
 

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from starlette.responses import Response
 
 from postroom._internal.positions import POSITIONS_KEPT
-from postroom.errors import MessageNotFound, OperationError
+from postroom.errors import InvalidOperation, MessageNotFound, OperationError
 from postroom.message import State, made_at
 from postroom.operations import Search
 from postroom.store import AuditRecord
 from postroom.web.context import PAGE_SIZE, Context
-from postroom.web.errors import PageError, page_error
+from postroom.web.errors import page_error
 from postroom.web.targets import Target
 
 _STATES = [str(one) for one in State]
@@ -39,7 +39,7 @@ async def search(context: Context) -> Response:
             cursor=context.text("cursor"),
             quick=context.text("complete") is None,
         )
-    except (OperationError, PageError) as error:
+    except OperationError as error:
         return _invalid(context, "search.html", error, states=_STATES)
     return context.render("search.html", found=found, states=_STATES)
 
@@ -57,7 +57,7 @@ async def dead(context: Context) -> Response:
             limit=PAGE_SIZE,
             passive=not context.posted,
         )
-    except (OperationError, PageError) as error:
+    except OperationError as error:
         return _invalid(context, "dead.html", error)
     return context.render("dead.html", found=found, more=context.offset + PAGE_SIZE < found.total)
 
@@ -67,7 +67,7 @@ async def held(context: Context) -> Response:
     lists = (await context.target()).lists
     try:
         found = await lists.held(context.selection(), offset=context.offset, limit=PAGE_SIZE)
-    except (OperationError, PageError) as error:
+    except OperationError as error:
         return _invalid(context, "held.html", error)
     return context.render("held.html", found=found)
 
@@ -77,7 +77,7 @@ async def scheduled(context: Context) -> Response:
     lists = (await context.target()).lists
     try:
         found = await lists.scheduled(context.selection(), offset=context.offset, limit=PAGE_SIZE)
-    except (OperationError, PageError) as error:
+    except OperationError as error:
         return _invalid(context, "scheduled.html", error)
     return context.render("scheduled.html", found=found)
 
@@ -91,7 +91,7 @@ async def audit(context: Context) -> Response:
 
 def _search(context: Context) -> Search:
     if (state := context.text("state")) is not None and state not in _STATES:
-        raise PageError(400, "Invalid request", f"state must be one of {', '.join(_STATES)}")
+        raise InvalidOperation(f"state must be one of {', '.join(_STATES)}")
     return Search(
         key=context.text("key"),
         type=context.text("type"),
