@@ -1,6 +1,5 @@
 """Warn that the name of a webhook endpoint with a `concurrency` is not the key of its webhooks."""
 
-from postroom.operations.notices import Notice
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Sources
 from postroom.store import Query, inbox_route
@@ -21,7 +20,7 @@ async def note_numbered_keys(sources: Sources, key: str | None) -> None:
         "the key names a webhook endpoint with a concurrency, and does not match its webhooks: "
         f"their keys are that name followed by {numbers}; repeat this with each of them"
     )
-    sources.warnings.append(Notice(code="numbered_keys", message=message))
+    sources.warn("numbered_keys", message)
 
 
 async def _has_numbered_webhook(sources: Sources, name: str) -> bool:

@@ -65,15 +65,3 @@ def pause_ignored(process: str) -> str:
 def broker_title(name: str) -> str:
     """Return `broker` for the default broker, and `broker NAME` for any other."""
     return "broker" if name == DEFAULT_BROKER else f"broker {name}"
-
-
-def broker_not_listed(name: str, reason: str) -> Notice:
-    """Return the note that this client may not list the broker's dead letters."""
-    message = f"{broker_title(name)}: its queues and dead letters are not listed: {reason}"
-    return Notice(code="broker_not_listed", message=message, level="note")
-
-
-def broker_unreachable(name: str, reason: str) -> Notice:
-    """Return the warning that a result lacks this broker's dead letters."""
-    message = f"{broker_title(name)} is unreachable, so its dead letters are left out: {reason}"
-    return Notice(code="broker_unreachable", message=message)

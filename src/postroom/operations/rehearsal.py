@@ -77,14 +77,14 @@ class Rehearser:
                 await self._read_dead_letters(name)
         for name, count in self._unnamed.items():
             text = f"{name} has {counted(count, 'stored message')}, but is not among the consumers"
-            sources.warnings.append(Notice(code="not_checked", message=text))
+            sources.warn("not_checked", text)
         if sample and not self._types:
             text = (
                 "nothing was decoded; check the ignored types, and that this is the producer's "
                 "application, whose outbox has the sent messages"
             )
             code = "not_checked" if self._has_ignored else "nothing_compared"
-            sources.warnings.append(Notice(code=code, message=text))
+            sources.warn(code, text)
         types = sorted(self._types.values(), key=lambda row: (row.result == "ok", row.type))
         return Rehearsal(types=types, warnings=sources.notices, incomplete=sources.incomplete)
 
@@ -95,7 +95,7 @@ class Rehearser:
                 self._add_row(database, row)
         if sample and not isinstance(store, Searchable):
             text = f"the driver of {database.title} cannot sample its sent messages"
-            self._sources.warnings.append(Notice(code="not_checked", message=text))
+            self._sources.warn("not_checked", text)
         while sample > 0 and isinstance(store, Searchable):
             size = min(sample, _PAGE)
             page = await store.search(Query(states=[State.SENT]), limit=size, before_seq=before)
@@ -117,7 +117,7 @@ class Rehearser:
                     self._add(consumer, letter.message, State.DEAD)
             else:
                 text = f"the broker's dead letters of {consumer.name} cannot be read passively"
-                sources.warnings.append(Notice(code="broker_not_read", message=text))
+                sources.warn("broker_not_read", text)
 
     def _add_row(self, database: Database, row: Entry) -> None:
         postroom, message = self._sources.postroom, row.message

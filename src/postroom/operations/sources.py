@@ -22,7 +22,7 @@ from postroom.errors import (
 )
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group, introduce, introduce_topics, own_queues
-from postroom.operations.notices import Notice, broker_not_listed, broker_unreachable, has_outage
+from postroom.operations.notices import Notice, broker_title, has_outage
 from postroom.operations.selection import known_consumers, quick_stats
 from postroom.settings import suggestion
 from postroom.store import Query, Store, inbox_route
@@ -99,11 +99,19 @@ class Sources:
                 await self.postroom.open_store(database.store, wait=False)
             if self.postroom.name is not None:
                 text = f"{database.title} is included whole, with the messages of every outbox"
-                self.warnings.append(Notice(code="shared_inbox", message=text))
+                self.warn("shared_inbox", text)
         introduce(self.postroom, (consumer.name for consumer in self.consumers))
         for name, broker in self.postroom.brokers.items():
             introduce_topics(broker, (named for named in self.consumers if named.broker == name))
         return self
+
+    def warn(self, code: str, message: str) -> None:
+        """Report a risk or missing data."""
+        self.warnings.append(Notice(code=code, message=message))
+
+    def note(self, code: str, message: str) -> None:
+        """Explain the result."""
+        self.warnings.append(Notice(code=code, message=message, level="note"))
 
     @property
     def notices(self) -> tuple[Notice, ...]:
@@ -123,13 +131,14 @@ class Sources:
         except BrokerError as error:
             if not isinstance(server, str):
                 raise
-            self.warnings.append(broker_unreachable(server, error.reason))
+            text = f"{broker_title(server)} is unreachable, so its dead letters are left out"
+            self.warn("broker_unreachable", f"{text}: {error.reason}")
         except StoreError as error:
             if isinstance(server, str) or server is self.main:
                 raise
             server.down = True
             message = f"{server.title} cannot be used, so it is left out: {error.reason}"
-            self.warnings.append(Notice(code="store_unreachable", message=message))
+            self.warn("store_unreachable", message)
 
     def inbox(self, consumer: str | None) -> Database:
         """Return the database with this consumer's inbox; the configured one by default."""
@@ -146,9 +155,8 @@ class Sources:
         brokers = app.brokers if database is self.main else {}
         verifier = Verifier(database.store, app.routes, brokers, app.name)
         store, findings = await verifier.before_prune(actor)
-        self.warnings += [
-            Notice(code="not_verified", message=finding.sentence()) for finding in findings
-        ]
+        for finding in findings:
+            self.warn("not_verified", finding.sentence())
         return store
 
     async def each(self, read: Callable[[Database], Awaitable[T]]) -> dict[Database, T]:
@@ -170,7 +178,7 @@ class Sources:
                 results += [(database, item) for item in await read(database.store)]
             except StoreError as error:
                 message = f"{what} in {database.title} could not be read: {error.reason}"
-                self.warnings.append(Notice(code="not_readable", message=message))
+                self.warn("not_readable", message)
         return results
 
     async def check_migrations(self) -> None:
@@ -178,7 +186,7 @@ class Sources:
         findings = await self.each(lambda home: store_checks.unmigrated(home.title, home.store))
         for finding in filter(None, findings.values()):
             message = f"{finding.about}: {finding.problem}; {finding.fix}"
-            self.warnings.append(Notice(code="migrations_pending", message=message))
+            self.warn("migrations_pending", message)
 
     async def inboxes(self) -> dict[str, Database]:
         """Return the database of each consumer that was given, or that has left a record."""
@@ -199,7 +207,7 @@ class Sources:
         for name in postroom.brokers if broker is None else [broker]:
             if not isinstance(driver := postroom.brokers[name], Keeper):
                 text = f"queues and dead letters in {driver.name} are not listed; use its own tools"
-                self.warnings.append(Notice(code="broker_not_listed", message=text, level="note"))
+                self.note("broker_not_listed", text)
                 self.unlisted[name] = driver.name
                 continue
             with self.tolerating(name):
@@ -209,7 +217,8 @@ class Sources:
                         queue for queue in listed if queue.group and self._is_own(queue.group)
                     ]
                 except ListingUnavailable as error:
-                    self.warnings.append(broker_not_listed(name, error.reason))
+                    text = f"{broker_title(name)}: its queues and dead letters are not listed"
+                    self.note("broker_not_listed", f"{text}: {error.reason}")
                     self.unlisted[name] = driver.name
         return queues
 
@@ -239,7 +248,7 @@ class Sources:
         url = redacted(self.postroom.settings.store)
         if consumer in (groups or ()):
             message = f"{url} has no inbox of {consumer}; {_OTHER_DATABASE}"
-            self.warnings.append(Notice(code="inbox_not_found", message=message, level="note"))
+            self.note("inbox_not_found", message)
             return
         names = {*known, *self.homes, *(groups or ())}
         searched = f"{url} has no" if groups is None else f"neither {url} nor a broker has a"

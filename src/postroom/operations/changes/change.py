@@ -10,7 +10,6 @@ from postroom.operations.changes.forecast import ConsumerForecast, Replayed, for
 from postroom.operations.changes.guard import enforce
 from postroom.operations.changes.model import ChangeResult, ReplayProgress
 from postroom.operations.changes.pipeline import Pipeline
-from postroom.operations.notices import Notice
 from postroom.operations.selection import ALL, Selection, checked_limit
 from postroom.operations.sources import Sources
 from postroom.settings import suggestion
@@ -105,7 +104,7 @@ class Change(Pipeline[Plan, ChangeResult]):
         name = self._route
         if not count and name is not None and name not in known and consumer_of(name) is None:
             message = f"the settings have no route {name!r}; {suggestion(name, known)}"
-            sources.warnings.append(Notice(code="unknown_route", message=message))
+            sources.warn("unknown_route", message)
         return ChangeResult(
             count=count,
             warnings=sources.notices,

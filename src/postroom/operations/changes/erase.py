@@ -272,7 +272,7 @@ class _Run:
                 "messages of external routes count as unsent until the connector is known to have "
                 "published them; it may publish them from the log even after a discard"
             )
-            self._warn("not_confirmed", text)
+            self.sources.warn("not_confirmed", text)
 
     async def _key_rows(self, store: Store) -> Sequence[KeyRow]:
         erasable = cast("Erasable", store)
@@ -286,7 +286,7 @@ class _Run:
             number = page[-1][0]
             prunes = (record.detail for _, record in page if record.action == "prune")
             if not self.archived and any(PruneRecord.of(detail).archived for detail in prunes):
-                self._warn(
+                self.sources.warn(
                     "archive_not_searched", "a prune wrote an archive, which may have the key"
                 )
                 self.is_archive_incomplete |= self.archived is not None  # the folder is empty
@@ -300,7 +300,7 @@ class _Run:
             if discards or not row.unsent:
                 by_route[row.route].append(row.id)
             if discards and row.state is State.READY:
-                self._warn("in_flight", _IN_FLIGHT)
+                self.sources.warn("in_flight", _IN_FLIGHT)
         # The states exclude a row that was replayed since it was read.
         states = () if self.discardable else (State.SENT, State.DEAD)
         for route, ids in by_route.items():
@@ -325,7 +325,9 @@ class _Run:
         self._counts[database].update(counts.elements())
         pauses = await store.pauses() if isinstance(store, Pausable) else ()
         if any(self.subject.redact(pause.reason) != pause.reason for pause in pauses):
-            self._warn("pause_reason", "the reason of a pause contains the key until it is resumed")
+            self.sources.warn(
+                "pause_reason", "the reason of a pause contains the key until it is resumed"
+            )
 
     async def _each_broker(self, step: Callable[[str, ErasableBroker], Awaitable[None]]) -> None:
         for name, broker in self.sources.postroom.brokers.items():
@@ -342,7 +344,7 @@ class _Run:
         if others := len(copies) - len(self._copies[name]):
             messages = counted(others, "message")
             text = f"{broker_title(name)} keeps {messages} that other outboxes sent with this key"
-            self._warn("other_outboxes", text)
+            self.sources.warn("other_outboxes", text)
 
     async def _erase_copies(self, name: str, broker: ErasableBroker) -> None:
         by_outbox = defaultdict(list)
@@ -351,7 +353,7 @@ class _Run:
             if discards or not copy.queued:
                 by_outbox[copy.outbox].append(copy)
             if discards and copy.queued:
-                self._warn("in_flight", _IN_FLIGHT)
+                self.sources.warn("in_flight", _IN_FLIGHT)
         for outbox, copies in by_outbox.items():
             for start in range(0, len(copies), _BATCH):
                 batch = copies[start : start + _BATCH]
@@ -386,10 +388,12 @@ class _Run:
         if self.archived is None:
             return 0
         if not self.archived:
-            self._warn("not_archived", "the given folder has no archive files")
+            self.sources.warn("not_archived", "the given folder has no archive files")
         for path, ids in self.archived.items():
             if ids:
-                self._warn("in_archive", f"{path} has {counted(len(ids), 'message')} of the key")
+                self.sources.warn(
+                    "in_archive", f"{path} has {counted(len(ids), 'message')} of the key"
+                )
         return sum(map(len, self.archived.values()))
 
     def result(self, unsent: int, *, remaining: int) -> EraseResult:
@@ -403,17 +407,19 @@ class _Run:
             ),
         ]
         for title in unsupported:
-            self._warn("not_erasable", f"{title} is not reached, because its driver cannot erase")
+            sources.warn("not_erasable", f"{title} is not reached, because its driver cannot erase")
         if sources.incomplete:
-            self._warn("stopped", "an erasure needs all its databases; repeat it when they are up")
+            sources.warn(
+                "stopped", "an erasure needs all its databases; repeat it when they are up"
+            )
         elif remaining:
             text = (
                 f"this leaves {counted(remaining, 'message')} of the key, unsent, unhandled or new"
             )
-            self._warn("messages_left", text)
+            sources.warn("messages_left", text)
         if self._kept_mentions:
             texts = counted(self._kept_mentions, "other text")
-            self._warn("mentions_kept", f"this leaves {texts} with the key, maybe by coincidence")
+            sources.warn("mentions_kept", f"this leaves {texts} with the key, maybe by coincidence")
         remaining += self._report_archive()
         *places, files = _NOT_REACHED
         drivers = {driver_of(database.store) for database in sources.databases}
@@ -438,6 +444,3 @@ class _Run:
             not_reached=[*places, files],
             warnings=sources.notices,
         )
-
-    def _warn(self, code: str, message: str) -> None:
-        self.sources.warnings.append(Notice(code=code, message=message))

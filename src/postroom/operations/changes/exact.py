@@ -16,7 +16,7 @@ from postroom.operations.changes.select import open_scan, select, select_pinned
 from postroom.operations.changes.token import Token, encode
 from postroom.operations.dead.scan import Scope
 from postroom.operations.dead.sources import StoreSource
-from postroom.operations.notices import Notice, counted, first_line
+from postroom.operations.notices import counted, first_line
 from postroom.operations.selection import count_rows, scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query
@@ -49,7 +49,7 @@ async def preview(sources: Sources, action: Action, scope: Scope, limit: int) ->
         count //= 2
     if count < wanted:
         text = f"the ids are long, so one preview takes only {counted(count, 'message')}"
-        sources.warnings.append(Notice(code="truncated", message=text, level="note"))
+        sources.note("truncated", text)
     if action == "replay":
         sources.warnings += replay_warnings(refs, selected.other_causes)
     shown = cache(lambda error: first_line(error)[:_MAX_ERROR])  # redacting is slow

@@ -116,7 +116,7 @@ class Executor:
             and isinstance(broker, _ReportsOrderRisk)
             and (risk := broker.replay_order_risk(source.group))
         ):
-            sources.warnings.append(Notice(code="replay_unlocked", message=risk))
+            sources.warn("replay_unlocked", risk)
         ids = [ref.id for ref in refs]
         detail = {"broker": source.server, "consumer": source.consumer, "ids": ids}
         announce(sources, self.action, count)

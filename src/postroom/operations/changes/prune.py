@@ -85,7 +85,7 @@ class Prune(Pipeline[Sources, PruneResult]):
         sources.warnings += enforce(risk, allow_duplicates=self._allow_duplicates)
         if self._archive is not None and self._postroom.settings.retention.automatic:
             text = "retention.automatic is true, so relays delete sent rows without archiving them"
-            sources.warnings.append(Notice(code="not_archived", message=text))
+            sources.warn("not_archived", text)
 
     async def _execute(self, sources: Sources, actor: str, *, dry_run: bool) -> PruneResult:
         counts = await sources.each(lambda home: self._prune(sources, home, actor, dry_run=dry_run))
@@ -100,7 +100,7 @@ class Prune(Pipeline[Sources, PruneResult]):
         age, archived = kept.sent if by_retention else self._sent, 0
         if age is not None and not dry_run:
             database = replace(database, store=await sources.verified(database, actor))
-        app, store, warnings = self._postroom, database.store, sources.warnings
+        app, store = self._postroom, database.store
         backlogs = Backlogs(app.store, app.routes, app.brokers)
         desk = VerifyingDesk(store, None, backlogs, actor=actor, observers=app.observers)
         if self._archive is not None and age is not None and not dry_run:
@@ -110,74 +110,69 @@ class Prune(Pipeline[Sources, PruneResult]):
             )
         if by_retention:
             sent, inbox = await desk.prune_old(sent=age, inbox=kept.inbox, dry_run=dry_run)
-            warnings += await _idle_consumers(desk, kept.inbox, began)
+            await _note_idle_consumers(sources, desk, kept.inbox, began)
             if not dry_run:
-                warnings += await _kept_versions(store, kept.inbox)
+                await _note_kept_versions(sources, store, kept.inbox)
         else:
             now = await store.now()
-            inbox_before, notices = await self._inbox_cutoffs(store, now)
-            warnings += notices
+            inbox_before = await self._inbox_cutoffs(sources, store, now)
             sent, inbox = await desk.prune(
                 sent_before=None if age is None else now - age,
                 inbox_before=inbox_before,
                 dry_run=dry_run,
             )
-        warnings += await self._unconfirmed(store, began, dry_run=dry_run)
+        await self._note_unconfirmed(sources, store, began, dry_run=dry_run)
         return sent + archived, inbox
 
     async def _inbox_cutoffs(
-        self, store: Store, now: datetime
-    ) -> tuple[datetime | Mapping[str, datetime] | None, list[Notice]]:
+        self, sources: Sources, store: Store, now: datetime
+    ) -> datetime | Mapping[str, datetime] | None:
         """Apply the given age, which overrides only the retention of these settings."""
         if self._inbox is None:
-            return None, []
+            return None
         before = now - self._inbox
         if self._allow_duplicates:
-            return before, []
+            return before
         own = max(self._inbox, self._postroom.settings.retention.inbox)
         consumers = {status.consumer for status in await store.inboxes(window=own)}
         if isinstance(store, VersionAges):
             consumers.update(await store.consumers_with_state(before=before))
         if not (longer := await longer_retentions(store, sorted(consumers), than=own)):
-            return before, []
-        return {name: before for name in consumers if name not in longer}, [
-            Notice(
-                code="longer_retention",
-                message=f"{name} has a retention of {span(period)}, so its ids are kept; to delete "
-                "them, prune with its settings",
-                level="note",
-            )
-            for name, period in longer.items()
-        ]
+            return before
+        for name, period in longer.items():
+            text = f"{name} has a retention of {span(period)}, so its ids are kept"
+            sources.note("longer_retention", f"{text}; to delete them, prune with its settings")
+        return {name: before for name in consumers if name not in longer}
 
-    async def _unconfirmed(self, store: Store, began: datetime, *, dry_run: bool) -> list[Notice]:
+    async def _note_unconfirmed(
+        self, sources: Sources, store: Store, began: datetime, *, dry_run: bool
+    ) -> None:
         """Say so if old messages of external routes were kept."""
         age = self._sent
         if age is None and self._inbox is None:
             age = self._postroom.settings.retention.sent
         if age is None or not isinstance(store, Replicating):
-            return []
+            return
         if (dry_run and not store.verify_external) or not await store.has_external(
             before=began - age
         ):
-            return []
+            return
         message = (
             f"old messages of external routes {'are not counted' if dry_run else 'were kept'}, "
             "until a prune finds that they are published; `postroom doctor` checks the connector"
         )
-        return [Notice(code="not_confirmed", message=message, level="note")]
+        sources.note("not_confirmed", message)
 
 
-async def _kept_versions(store: Store, retention: timedelta) -> list[Notice]:
+async def _note_kept_versions(sources: Sources, store: Store, retention: timedelta) -> None:
     """Name the idle consumers without inbox rows whose old key versions a prune has left."""
     if not isinstance(store, VersionAges):
-        return []
+        return
     now = await store.now()
     consumers = set(await store.consumers_with_state(before=now - retention))
     if consumers:
         consumers -= {status.consumer for status in await store.inboxes(window=retention)}
     longer = await longer_retentions(store, consumers, than=retention)
-    notices = []
     for name in sorted(consumers):
         newest = await store.last_version_change(name, before=now)
         if newest is not None and now - newest > longer.get(name, retention):
@@ -185,19 +180,14 @@ async def _kept_versions(store: Store, retention: timedelta) -> list[Notice]:
                 f"{name} has changed no key version for {span(now - newest)} and may have "
                 "messages waiting, so its versions are kept"
             )
-            notices.append(Notice(code="consumer_idle", message=message, level="note"))
-    return notices
+            sources.note("consumer_idle", message)
 
 
-async def _idle_consumers(desk: Desk, retention: timedelta, now: datetime) -> list[Notice]:
+async def _note_idle_consumers(
+    sources: Sources, desk: Desk, retention: timedelta, now: datetime
+) -> None:
     """Name the idle consumers whose old ids are kept."""
-    return [
-        Notice(
-            code="consumer_idle",
-            message=f"{one.consumer} has handled nothing for {span(now - one.last_at)}, so its ids "
-            "are kept",
-            level="note",
-        )
-        for one in await desk.inboxes(window=retention)
-        if one.last_at < now - retention
-    ]
+    for inbox in await desk.inboxes(window=retention):
+        if inbox.last_at < now - retention:
+            text = f"{inbox.consumer} has handled nothing for {span(now - inbox.last_at)}"
+            sources.note("consumer_idle", f"{text}, so its ids are kept")

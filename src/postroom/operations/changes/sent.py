@@ -128,5 +128,5 @@ async def plan_sent(
     await plan.refresh()
     plan.count = sum(map(len, plan.seqs))
     if reprocess and not plan.count:
-        sources.warnings.append(Notice(code="not_kept", message=KEEP_HANDLED, level="note"))
+        sources.note("not_kept", KEEP_HANDLED)
     return plan

@@ -41,7 +41,7 @@ async def plan_unsent(
         query = query_of(with_spellings(scope.selection), State.DEAD)
         if dead := sum((await sources.each(lambda home: count_rows(home.store, query))).values()):
             message = f"a retry leaves out {counted(dead, 'dead message')}"
-            sources.warnings.append(Notice(code="dead_skipped", message=message, level="note"))
+            sources.note("dead_skipped", message)
     elif action == "release" and not refs:
         sources.warnings.append(await _why_not_parked(sources, scope.selection))
     if control is not None:

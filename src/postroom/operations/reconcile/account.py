@@ -299,4 +299,4 @@ class Account:
         self._unknown[reason] += self.candidates.remove_newest(len(self.candidates))
 
     def _warn(self, code: str, text: str) -> None:
-        self._sources.warnings.append(Notice(code=code, message=f"consumer {self.name}: {text}"))
+        self._sources.warn(code, f"consumer {self.name}: {text}")

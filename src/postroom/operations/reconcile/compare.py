@@ -72,7 +72,7 @@ async def compare(
     for account, balance in empty.items():
         if not balance.unknown and any(map(account.can_check, earlier)):
             text = f"nothing was sent to consumer {account.name} in this period"
-            sources.warnings.append(Notice(code="none_sent", message=text, level="note"))
+            sources.note("none_sent", text)
         else:
             unchecked.append(balance)
     sources.warnings += _unchecked_warnings(unchecked, consumers)
@@ -137,7 +137,7 @@ def _note_prune(sources: Sources, cutoff: datetime, since: datetime | None) -> d
         f"messages sent before {cutoff:%Y-%m-%d %H:%M:%S %Z} were pruned, and are not compared; "
         "if they were archived, `postroom replay --archive DIR --since TIME` sends them again"
     )
-    sources.warnings.append(Notice(code="not_kept", message=text))
+    sources.warn("not_kept", text)
     return cutoff
 
 
@@ -147,12 +147,12 @@ async def _note_gaps(sources: Sources) -> None:
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
     if not postroom.settings.relay.keep_sent:
         text = "relay.keep_sent is false, so sent messages are deleted and cannot be compared"
-        sources.warnings.append(Notice(code="not_kept", message=text))
+        sources.warn("not_kept", text)
     for route in postroom.routes:
         if route.at_most_once:
             text = f"route {route.name} is at_most_once, and keeps no messages to compare"
-            sources.warnings.append(Notice(code="not_kept", message=text, level="note"))
+            sources.note("not_kept", text)
     given = {consumer.name for consumer in sources.consumers}
     if others := sorted((await sources.inboxes()).keys() - given):
         text = f"these consumers were not named, and are not checked: {', '.join(others)}"
-        sources.warnings.append(Notice(code="not_checked", message=text, level="note"))
+        sources.note("not_checked", text)

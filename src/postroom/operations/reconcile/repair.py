@@ -71,7 +71,7 @@ class RepairPlan:
             text = (
                 f"skipped {skipped}: arrived, expired or pruned since the comparison, or unreadable"
             )
-            self.sources.warnings.append(Notice(code="skipped", message=text))
+            self.sources.warn("skipped", text)
         return done
 
     async def _repair(self, consumer: Consumer, actor: str) -> AsyncIterator[int]:
@@ -118,14 +118,14 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
                 f"consumer {name} has no records in {home.title}; check its name and store, "
                 "because the messages wait until a consumer of that name runs there"
             )
-            sources.warnings.append(Notice(code="never_seen", message=text))
+            sources.warn("never_seen", text)
     for consumer in sources.consumers:
         if consumer.name in missing and consumer.deliveries_pass_stored:
             text = (
                 f"consumer {consumer.name} has mode='broker', so queued messages can overtake "
                 "repaired ones; to keep the order, run it with on_failover='pause' or another mode"
             )
-            sources.warnings.append(Notice(code="unordered_mode", message=text))
+            sources.warn("unordered_mode", text)
         if consumer.name in missing and (late := missing[consumer.name].count_overtaken()):
             effect = (
                 "those with a version are skipped as stale"
@@ -136,7 +136,7 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
                 f"consumer {consumer.name} already has later messages of the same key for "
                 f"{counted(late, 'missing message')}, so {effect}"
             )
-            sources.warnings.append(Notice(code="out_of_order", message=text))
+            sources.warn("out_of_order", text)
     if any(consumer.name in missing and not consumer.derive_ids for consumer in sources.consumers):
         sources.warnings.append(_FOLLOW_UPS)
     return RepairPlan(sources, missing, sum(map(len, missing.values())))

@@ -17,7 +17,6 @@ from postroom.message import Entry, Message, State, made_at
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import by_consumer, consumer_of_group, published_topic
 from postroom.operations.history import PruneCutoff
-from postroom.operations.notices import Notice
 from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.search_scan import CLOCK_SKEW, newest, newest_near
 from postroom.operations.selection import (
@@ -229,14 +228,14 @@ async def _read_chain(evidence: Evidence, *, quick: bool) -> None:
             store, query, filter(None, times), limit=limit, header=header
         )
         if bounded:
-            sources.warnings.append(Notice(code="search_bounded", message=_NEAR, level="note"))
+            sources.note("search_bounded", _NEAR)
         return near
 
     rows = await sources.optional("the messages that it caused", read)
     caused = list({row_identity(entry): entry for _, entry in rows}.values())
     if len(caused) > _MAX_CAUSED:
         text = f"only {_MAX_CAUSED} rows of the messages that it caused are shown"
-        sources.warnings.append(Notice(code="truncated", message=text, level="note"))
+        sources.note("truncated", text)
     evidence.caused = caused[:_MAX_CAUSED][::-1]
 
 
