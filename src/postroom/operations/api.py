@@ -153,14 +153,9 @@ class Operations:
         check_arguments(
             Operations.find, InvalidOperation, search=search, cursor=cursor, quick=quick
         )
-        _check_consumers(consumers)
+        sources = Sources(self._postroom, consumers)
         return await find_messages(
-            self._postroom,
-            search or Search(),
-            consumers,
-            limit=checked_limit(limit),
-            cursor=cursor,
-            quick=quick,
+            sources, search or Search(), limit=checked_limit(limit), cursor=cursor, quick=quick
         )
 
     async def timeline(
@@ -173,10 +168,8 @@ class Operations:
         only parts of a large table are searched for the messages that it caused; a note says so.
         """
         check_arguments(Operations.timeline, InvalidOperation, message_id=message_id, quick=quick)
-        _check_consumers(consumers)
-        return await build_timeline(
-            self._postroom, message_id, consumers, passive=self._passive, quick=quick
-        )
+        sources = Sources(self._postroom, consumers, passive=self._passive)
+        return await build_timeline(sources, message_id, quick=quick)
 
     async def dead_letters(
         self,

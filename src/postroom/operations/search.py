@@ -5,15 +5,14 @@ import re
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import datetime
 from itertools import islice
 
 from postroom._internal.arguments import check_fields
-from postroom.app import Postroom
 from postroom.chain import CORRELATION, trace_of
-from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, Message, State
+from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import Notice
 from postroom.operations.search_scan import CLOCK_SKEW, Scan, newest
 from postroom.operations.selection import UNSTORABLE, Selection, row_identity
@@ -69,16 +68,10 @@ class SearchResult:
 
 
 async def find_messages(
-    postroom: Postroom,
-    search: Search,
-    consumers: Sequence[Consumer],
-    *,
-    limit: int,
-    cursor: str | None,
-    quick: bool = False,
+    sources: Sources, search: Search, *, limit: int, cursor: str | None, quick: bool
 ) -> SearchResult:
     """Return the page that starts at the cursor."""
-    sources = await Sources(postroom, consumers).open()
+    await sources.open()
     positions = dict(zip(sources.databases, _parse(cursor, len(sources.databases)), strict=True))
 
     if search.correlation_id is not None and search.since is None and search.until is None:
@@ -108,7 +101,7 @@ async def find_messages(
         running = await sources.each(lambda database: scans[database].step())
     results = await sources.each(matches)
     await sources.check_migrations()
-    merged = heapq.merge(*results.values(), key=_created, reverse=True)
+    merged = heapq.merge(*results.values(), key=lambda row: row.created_at or NEVER, reverse=True)
     page = dict(islice({row_identity(row): row for row in merged}.items(), limit))
     for database, entries in results.items():
         rest = [row for row in entries if row_identity(row) not in page]
@@ -171,7 +164,3 @@ def _parse(cursor: str | None, count: int) -> Sequence[int | None]:
             fix="use that of the previous page, with the same consumers",
         )
     return [None if part == "x" else int(part) for part in cursor.split(".")]
-
-
-def _created(entry: Entry) -> datetime:
-    return entry.created_at or datetime.min.replace(tzinfo=UTC)

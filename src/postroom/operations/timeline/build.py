@@ -3,14 +3,13 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from postroom.app import Postroom
 from postroom.chain import CORRELATION, header_of
-from postroom.consumer import Consumer
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.search import trace_id_of
 from postroom.operations.selection import UNSTORABLE
+from postroom.operations.sources import Sources
 from postroom.operations.timeline.evidence import Evidence, collect
 from postroom.operations.timeline.outcomes import ConsumerOutcome, broker_waits, outcomes_of
 from postroom.operations.timeline.steps import TimelineStep, steps_of
@@ -39,23 +38,16 @@ class Timeline:
     warnings: Sequence[Notice] = ()
 
 
-async def build_timeline(
-    postroom: Postroom,
-    message_id: str,
-    consumers: Sequence[Consumer],
-    *,
-    passive: bool = False,
-    quick: bool = False,
-) -> Timeline:
+async def build_timeline(sources: Sources, message_id: str, *, quick: bool) -> Timeline:
     """Return the timeline; raises MessageNotFound."""
     if UNSTORABLE.search(message_id):
         raise MessageNotFound(f"no message can have the id {message_id!a:.80}", ids=[message_id])
-    evidence = await collect(postroom, message_id, consumers, passive=passive, quick=quick)
+    evidence = await collect(await sources.open(), message_id, quick=quick)
     steps = steps_of(evidence)
     if not evidence.found:
         raise _not_found(evidence, message_id, steps)
-    waits = await _waits(postroom, evidence)
-    outcomes, message = await outcomes_of(postroom, evidence), evidence.message
+    waits = await _waits(evidence)
+    outcomes, message = await outcomes_of(evidence), evidence.message
     return Timeline(
         id=evidence.id,
         message=message,
@@ -65,17 +57,17 @@ async def build_timeline(
         steps=tuple(steps),
         consumers=tuple(outcomes),
         waits=(*waits, *broker_waits(evidence, outcomes)),
-        warnings=tuple(dict.fromkeys(evidence.sources.warnings)),
+        warnings=sources.notices,
     )
 
 
-async def _waits(postroom: Postroom, evidence: Evidence) -> list[Wait]:
+async def _waits(evidence: Evidence) -> list[Wait]:
     waits = []
     for database, row in evidence.rows:
         if consumer_of(row.route) in evidence.handled:
             continue  # a duplicate took effect
         with evidence.sources.tolerating(database):
-            waits += await row_waits(postroom, evidence, database, row)
+            waits += await row_waits(evidence, database, row)
     return waits
 
 
@@ -86,6 +78,6 @@ def _not_found(evidence: Evidence, given: str, steps: Sequence[TimelineStep]) ->
         reason = f": {first_line(last.error)}" if last.error else ""
         problem += f"; its last record: {last.text}{reason}"
     error = MessageNotFound(problem, ids=[given])
-    for warning in dict.fromkeys(evidence.sources.warnings):  # where it was not looked for
+    for warning in evidence.sources.notices:  # where it was not looked for
         error.add_note(warning.message)
     return error

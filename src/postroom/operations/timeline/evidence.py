@@ -119,16 +119,9 @@ class Evidence:
         return self.sources.homes.get(consumer) or next(known, None)
 
 
-async def collect(
-    postroom: Postroom,
-    message_id: str,
-    consumers: Sequence[Consumer],
-    *,
-    passive: bool = False,
-    quick: bool = False,
-) -> Evidence:
+async def collect(sources: Sources, message_id: str, *, quick: bool) -> Evidence:
     """Look the id up everywhere; an exact match wins over other spellings."""
-    sources = await Sources(postroom, consumers, passive=passive).open()
+    postroom, passive = sources.postroom, sources.passive
     # Only the outbox table must be readable: a support role may have no other grant.
     await _rows(sources, message_id)
     # Some brokers list only the groups that they are told of, so no consumer may be missing.

@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from datetime import datetime
 
 from postroom import ids
-from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.consumer import Consumer
 from postroom.message import Message, State, made_at
@@ -38,19 +37,19 @@ class ConsumerOutcome:
     """When it was handled, discarded or became dead."""
 
 
-async def outcomes_of(postroom: Postroom, evidence: Evidence) -> list[ConsumerOutcome]:
+async def outcomes_of(evidence: Evidence) -> list[ConsumerOutcome]:
     """Return the outcome at each consumer that has a record of the message or subscribes to it."""
     routes = [*(one.route for _, one in evidence.rows), *(one.route for one in evidence.failures)]
     names = {
         *evidence.handled,
         *filter(None, map(consumer_of, routes)),
         *(one.group for _, one in evidence.letters),
-        *_subscribers(postroom, evidence),
+        *_subscribers(evidence),
     }
     recorded = {name: _recorded(evidence, name) for name in sorted(names)}
     if evidence.audit and None in recorded.values():
         evidence.cutoffs = await prune_cutoffs(evidence.sources)
-    return [outcome or _unrecorded(postroom, evidence, name) for name, outcome in recorded.items()]
+    return [outcome or _unrecorded(evidence, name) for name, outcome in recorded.items()]
 
 
 def broker_waits(evidence: Evidence, outcomes: Sequence[ConsumerOutcome]) -> Iterator[Wait]:
@@ -71,11 +70,12 @@ def broker_waits(evidence: Evidence, outcomes: Sequence[ConsumerOutcome]) -> Ite
             yield from _consumer_waits(evidence, one.consumer)
 
 
-def _subscribers(postroom: Postroom, evidence: Evidence) -> set[str]:
+def _subscribers(evidence: Evidence) -> set[str]:
     """Return the consumers that are known to subscribe to the topic, once the message is sent."""
     message, row = evidence.message, evidence.outbox_row
     if message is None or (row is not None and row.state is not State.SENT):
         return set()
+    postroom = evidence.sources.postroom
     route = postroom.routes.of(message) if row is None else postroom.routes.named(row.route)
     if route is not None and not route.uses_broker:
         return set()  # no broker is involved
@@ -110,10 +110,10 @@ def _recorded(evidence: Evidence, name: str) -> ConsumerOutcome | None:
     return ConsumerOutcome(consumer=name, state=state, text=text, at=at)
 
 
-def _unrecorded(postroom: Postroom, evidence: Evidence, name: str) -> ConsumerOutcome:
+def _unrecorded(evidence: Evidence, name: str) -> ConsumerOutcome:
     route = inbox_route(name)
     last = next(reversed(evidence.failures_on(route)), None)
-    if why := _why_unknown(postroom, evidence, name):
+    if why := _why_unknown(evidence, name):
         return ConsumerOutcome(consumer=name, state="unknown", text=f"unknown: {why}")
     for one in interventions(evidence):
         record = one.record
@@ -135,7 +135,7 @@ def _unrecorded(postroom: Postroom, evidence: Evidence, name: str) -> ConsumerOu
     return ConsumerOutcome(consumer=name, state="no_record", text=text)
 
 
-def _why_unknown(postroom: Postroom, evidence: Evidence, name: str) -> str | None:
+def _why_unknown(evidence: Evidence, name: str) -> str | None:
     """Return why a missing inbox row does not show that the message is unhandled."""
     home, consumer = evidence.home(name), evidence.named(name)
     if home is None:
@@ -148,15 +148,15 @@ def _why_unknown(postroom: Postroom, evidence: Evidence, name: str) -> str | Non
         return "its inbox could not be read" if lookup else cannot
     if consumer is not None and (why := _why_unrecorded(consumer, evidence.message)):
         return why
-    if _may_be_pruned(postroom, evidence, name, home):
+    if _may_be_pruned(evidence, name, home):
         return "its inbox row may have been pruned"
     return None
 
 
-def _may_be_pruned(postroom: Postroom, evidence: Evidence, name: str, home: Database) -> bool:
+def _may_be_pruned(evidence: Evidence, name: str, home: Database) -> bool:
     row = evidence.outbox_row
     sent = None if row is None else row.settled_at
-    if sent is not None and evidence.at - sent > postroom.settings.retention.inbox:
+    if sent is not None and evidence.at - sent > evidence.sources.postroom.settings.retention.inbox:
         return True
     # A resend renews the time of sending but not the inbox row, so use the time it became due.
     times = (row.created_at, row.message.deliver_at) if row else (made_at(evidence.id),)

@@ -55,15 +55,14 @@ class Wait:
     """Alternatives, the safest first."""
 
 
-async def row_waits(
-    postroom: Postroom, evidence: Evidence, database: Database, row: Entry
-) -> list[Wait]:
+async def row_waits(evidence: Evidence, database: Database, row: Entry) -> list[Wait]:
     """Return why this row waits; nothing if it is finished."""
     if row.state is State.SENT:
         return []
     head = await _head(database, row) if row.state in {State.READY, State.HELD} else None
     own = _own_wait(row, head)
     known = evidence.participants.get(database)
+    postroom = evidence.sources.postroom
     stopped = [] if known is None else list(_process_waits(postroom, known.relays, row.route))
     stopped += operator_pause(evidence, database, row.route)
     waits = stopped if stopped and own.code == "queued" else [own, *stopped]
