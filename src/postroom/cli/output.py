@@ -18,7 +18,6 @@ from postroom._internal.payloads import MAX_INDENTED, Payload
 from postroom._internal.redact import redacted
 from postroom.message import Entry, Message
 from postroom.operations.notices import with_outbox_option
-from postroom.operations.timeline.steps import place_of as place_of  # noqa: PLC0414 - re-exported
 
 _UNLIMITED_WIDTH = 100_000
 """The width when the output is not a terminal, so that piped lines are not wrapped."""

@@ -162,12 +162,8 @@ class EventMetrics:
             events.Handling: self._handler_began,
             events.Handled: self._handler_ended,
             events.RolledBack: self._handler_ended,
-            events.RelayStarted: lambda event: self.announce(
-                routes=event.routes, outbox=event.outbox
-            ),
-            events.ConsumerStarted: lambda event: self.announce(
-                consumers=[event.consumer], outbox=event.outbox
-            ),
+            events.RelayStarted: self._relay_started,
+            events.ConsumerStarted: self._consumer_started,
         }
 
     def __call__(self, event: events.Event) -> None:
@@ -191,21 +187,16 @@ class EventMetrics:
             for event in batch:
                 self(event)
 
-    def announce(
-        self,
-        *,
-        routes: Sequence[str] = (),
-        consumers: Sequence[str] = (),
-        outbox: str | None = None,
-    ) -> None:
+    def _relay_started(self, event: events.RelayStarted) -> None:
         """Export zeros, or `increase()` would miss the first event of each counter."""
-        for route in routes:
-            self._latency_recorder(outbox, route)
+        for route in event.routes:
+            self._latency_recorder(event.outbox, route)
             for metric in (SENT, *_OF_ROUTES.values()):
-                self._recorder(metric, outbox, route)(0)
-        for consumer in consumers:
-            for metric in _OF_CONSUMERS.values():
-                self._recorder(metric, outbox, consumer)(0)
+                self._recorder(metric, event.outbox, route)(0)
+
+    def _consumer_started(self, event: events.ConsumerStarted) -> None:
+        for metric in _OF_CONSUMERS.values():
+            self._recorder(metric, event.outbox, event.consumer)(0)
 
     def _sent(self, batch: Sequence[events.Sent]) -> None:
         outbox, route = batch[0].outbox, batch[0].entry.route

@@ -44,6 +44,11 @@ def own_queues(postroom: Postroom, queues: Sequence[QueueStatus]) -> Sequence[Qu
     return [one for one in queues if tenant_of_queue(postroom.routes, one) in {None, postroom.name}]
 
 
+def queue_size(queue: QueueStatus) -> int:
+    """Return the number of messages that are ready, in flight or known to be delayed."""
+    return queue.ready + queue.out + (queue.delayed or 0)
+
+
 def consumer_of_group(outbox: str | None, group: str) -> str:
     """Return the name that a group's consumer has in this outbox's inbox."""
     return group if outbox is None else group.removesuffix(f"@{outbox}")

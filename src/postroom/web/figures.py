@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 from postroom.message import State
 from postroom.operations import ConsumerStatus, Status
-from postroom.operations.groups import consumer_of_group
+from postroom.operations.groups import consumer_of_group, queue_size
 from postroom.operations.status.history import sample_of
 from postroom.operations.status.model import Overview
 from postroom.web.rendering import number
@@ -52,7 +52,7 @@ def consumer_rows(
     for consumer in status.consumers:
         name = consumer.name
         queues = [queue for queue in all_queues if consumer_of_group(outbox, queue.group) == name]
-        queued = sum(queue.ready + queue.out + (queue.delayed or 0) for queue in queues)
+        queued = sum(map(queue_size, queues))
         dead = consumer.counts[State.DEAD] + sum(queue.dead for queue in queues)
         running = consumer.running or max((queue.consumers or 0 for queue in queues), default=0)
         times = [consumer.oldest_at, *(queue.oldest_at for queue in queues)]

@@ -34,7 +34,6 @@ from postroom.cli.output import (
     eprint,
     format_time,
     message_document,
-    place_of,
     print_fields,
     print_json,
     print_table,
@@ -70,6 +69,7 @@ from postroom.operations import (
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, first_line
 from postroom.operations.selection import ALL
+from postroom.store import route_title
 
 
 class _DeadCommands(TyperGroup):
@@ -460,7 +460,7 @@ def _of(group: str | None) -> str:
 
 def _document(dead: DeadMessage, *, inbox: bool) -> dict[str, Any]:
     if dead.entry is not None:
-        where = "inbox" if inbox else place_of(dead.entry.route)
+        where = "inbox" if inbox else route_title(dead.entry.route)
         return {"where": where, **entry_document(dead.entry)}
     return {
         "where": broker_title(dead.broker or ""),

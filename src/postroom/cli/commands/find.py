@@ -12,15 +12,7 @@ from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.filters import Key, Limit, Type, parse_selection
 from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import about, outboxes_by_item
-from postroom.cli.output import (
-    echo,
-    entry_document,
-    eprint,
-    format_time,
-    place_of,
-    print_json,
-    print_table,
-)
+from postroom.cli.output import echo, entry_document, eprint, format_time, print_json, print_table
 from postroom.cli.runtime import Json, examples
 from postroom.cli.suggestions import command_line
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
@@ -28,6 +20,7 @@ from postroom.message import Entry, State
 from postroom.operations import Search, SearchResult, Selection
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import Notice, first_line
+from postroom.store import route_title
 
 app = typer.Typer()
 
@@ -116,7 +109,7 @@ def find(  # noqa: PLR0913 - its parameters are its options
             following = command_line(context, ["find", *flags], paths or (), options)
         if as_json:
             messages = [
-                {**outbox, "where": place_of(entry.route), **entry_document(entry)}
+                {**outbox, "where": route_title(entry.route), **entry_document(entry)}
                 for outbox, entry in rows
             ]
             page = {"next_cursor": next_cursor, "next_command": following}
@@ -201,7 +194,7 @@ def _row(entry: Entry) -> tuple[object, ...]:
         format_time(entry.created_at),
         message.type,
         message.key,
-        place_of(entry.route),
+        route_title(entry.route),
         entry.state.value,
         entry.attempts,
         first_line(error_of(entry)),

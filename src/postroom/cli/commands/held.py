@@ -19,7 +19,7 @@ from postroom.cli.filters import (
     Type,
     parse_selection,
 )
-from postroom.cli.output import echo, eprint, format_time, place_of, print_json, print_table
+from postroom.cli.output import echo, eprint, format_time, print_json, print_table
 from postroom.cli.runtime import DryRun, Json, Yes, examples
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
 from postroom.errors import MessageNotFound
@@ -27,6 +27,7 @@ from postroom.operations import BlockedKey, Listing, Lists
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import first_line
 from postroom.operations.sources import Sources
+from postroom.store import route_title
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -161,7 +162,7 @@ def _document(blocked: BlockedKey) -> dict[str, Any]:
 def _row(blocked: BlockedKey) -> tuple[object, ...]:
     head = blocked.head
     return (
-        place_of(head.route),
+        route_title(head.route),
         blocked.key,
         blocked.held,
         head.message.id,

@@ -18,7 +18,6 @@ from postroom.cli.output import (
     eprint,
     format_time,
     message_document,
-    place_of,
     print_fields,
     print_json,
     print_table,
@@ -42,7 +41,7 @@ from postroom.operations import Operations, Repair, Timeline, TimelineStep
 from postroom.operations.members import for_outbox
 from postroom.operations.notices import first_line
 from postroom.operations.selection import UNSTORABLE, spellings
-from postroom.store import InboxLookup, consumer_of
+from postroom.store import InboxLookup, consumer_of, route_title
 
 app = typer.Typer()
 
@@ -185,7 +184,7 @@ def _print_timeline(context: typer.Context, timeline: Timeline, paths: Mapping[s
     for wait in timeline.waits:
         echo("")
         # A line break in an id or a name could pass for a suggested command.
-        echo(f"! {place_of(wait.route)}: {wait.text}".replace("\n", "\\x0a"), "yellow")
+        echo(f"! {route_title(wait.route)}: {wait.text}".replace("\n", "\\x0a"), "yellow")
         for repair in wait.repairs:
             line = repair_line(context, repair, paths)
             advice = _advice(repair) if line.startswith("POSTROOM_STORE=") else repair.text
@@ -195,7 +194,7 @@ def _print_timeline(context: typer.Context, timeline: Timeline, paths: Mapping[s
 
 def _row(step: TimelineStep) -> tuple[str, str, str]:
     reason = f": {first_line(step.error)}" if step.error else ""
-    return format_time(step.at), place_of(step.route) if step.route else "", step.text + reason
+    return format_time(step.at), route_title(step.route) if step.route else "", step.text + reason
 
 
 def _advice(repair: Repair) -> str:

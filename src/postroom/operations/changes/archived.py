@@ -170,5 +170,5 @@ async def plan_archived(
     order = await _read_order(sources, files, selection, limit)
     count = sum(1 for _ in order.selected())
     sources.warnings += unknown_order(order.doubtful_keys())
-    sources.warnings += await overtaking_warnings(sources, order, lambda row: row.is_selected)
+    sources.warnings += await overtaking_warnings(sources, order)
     return ArchivePlan(sources, files, order, count)

@@ -78,7 +78,7 @@ class _Forecaster:
         self._known = list(homes)
         self._now = now
         self._brokers: dict[str, _Subscriptions] = {}
-        self._counts: dict[str, Counter[_Verdict]] = defaultdict(Counter)
+        self._counts: dict[str, Counter[str]] = defaultdict(Counter)
         self._reasons: dict[str, set[str]] = defaultdict(set)
 
     async def add(self, one: Replayed) -> None:
@@ -94,15 +94,7 @@ class _Forecaster:
     def result(self) -> Sequence[ConsumerForecast]:
         """Return the counts, by consumer."""
         return tuple(
-            ConsumerForecast(
-                consumer=name,
-                run=counts["run"],
-                duplicate=counts["duplicate"],
-                no_handler=counts["no_handler"],
-                expired=counts["expired"],
-                unknown=counts["unknown"],
-                reasons=tuple(sorted(self._reasons[name])),
-            )
+            ConsumerForecast(consumer=name, reasons=tuple(sorted(self._reasons[name])), **counts)
             for name, counts in sorted(self._counts.items())
         )
 

@@ -1,20 +1,17 @@
 """Warn if a consumer that lacks a replayed message would get it out of its key's order."""
 
-from collections.abc import Callable
 from contextlib import aclosing
 from functools import cache
 
 from postroom.abilities.reconciling import UNSENT
 from postroom.operations.groups import by_consumer, has_handler
 from postroom.operations.notices import Notice
-from postroom.operations.positions import OriginalOrder, Ranked
+from postroom.operations.positions import OriginalOrder
 from postroom.operations.sources import Sources
 from postroom.store import Store
 
 
-async def overtaking_warnings(
-    sources: Sources, order: OriginalOrder, is_replayed: Callable[[Ranked], bool]
-) -> list[Notice]:
+async def overtaking_warnings(sources: Sources, order: OriginalOrder) -> list[Notice]:
     """Check each known consumer or, without any, one that has none of the messages."""
     if all(row.key is None for row in order.selected()):
         return []
@@ -25,9 +22,9 @@ async def overtaking_warnings(
         key, home = None, homes.get(name, sources.main)
         if not home.down:
             with sources.tolerating(home):
-                key = await _reordered_key(sources, name, home.store, order, is_replayed)
+                key = await _reordered_key(sources, name, home.store, order)
         if home.down:
-            key = await _reordered_key(sources, name, None, order, is_replayed)
+            key = await _reordered_key(sources, name, None, order)
         if key is not None:
             consumer = f"consumer {name}" if name else "a consumer"
             message = (
@@ -39,11 +36,7 @@ async def overtaking_warnings(
 
 
 async def _reordered_key(
-    sources: Sources,
-    name: str,
-    inbox: Store | None,
-    order: OriginalOrder,
-    is_replayed: Callable[[Ranked], bool],
+    sources: Sources, name: str, inbox: Store | None, order: OriginalOrder
 ) -> str | None:
     consumer = next((given for given in sources.consumers if given.name == name), None)
 
@@ -57,7 +50,7 @@ async def _reordered_key(
     rows = order.arrivals(inbox, name, lambda row: expects(row.route, row.topic, row.type))
     async with aclosing(rows):
         async for row, has_arrived in rows:
-            if is_replayed(row) and not has_arrived:
+            if row.is_selected and not has_arrived:
                 if row.key == omitted_key:
                     return row.key
                 if row.key == delivered_key:

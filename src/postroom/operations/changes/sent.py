@@ -3,11 +3,10 @@
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from postroom._internal.observers import Observers
 from postroom._internal.positions import Positioned
 from postroom.errors import InvalidOperation, MessageNotFound
-from postroom.events import DeskActed
 from postroom.message import State
+from postroom.operations.changes.execute import announce
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import require_bounds, resend_risk
 from postroom.operations.changes.model import ReplayProgress
@@ -64,9 +63,7 @@ class SentPlan:
         ]
         sources.warnings += unknown_order(order.doubtful_keys())
         if self.consumer is None:
-            sources.warnings += await overtaking_warnings(
-                sources, order, lambda row: row.is_selected
-            )
+            sources.warnings += await overtaking_warnings(sources, order)
         if not isinstance(store, Positioned) and any(seqs != sorted(seqs) for seqs in self.seqs):
             sources.warnings.append(_UNORDERED)
 
@@ -79,12 +76,11 @@ class SentPlan:
     async def run(self, actor: str) -> int:
         """Run each query once, because a replayed row can match again."""
         home, done = self.sources.inbox(self.consumer), 0
-        observers = Observers(self.sources.postroom.observers)
         for query, seqs in zip(self.queries, self.seqs, strict=True):
             if not isinstance(home.store, Positioned):
                 done += await self.sources.desk(home, actor).replay(query, limit=len(seqs))
             elif count := await home.store.replay_rows(query, seqs, actor=actor):
-                observers.emit(DeskActed(action="replay", count=count))
+                announce(self.sources, "replay", count)
                 done += count
         return done
 

@@ -11,6 +11,7 @@ from postroom.broker import ALL_TOPICS, BacklogReader, Broker, Keeper, QueueStat
 from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
 from postroom.observe.stalls import WATCH, read_stalls
+from postroom.operations.groups import queue_size
 from postroom.operations.reconcile.candidates import Candidates
 from postroom.store import Store
 
@@ -49,8 +50,8 @@ async def watch_backlog(
     began = arrived_at = time.monotonic()
     while True:
         queues, before = await _queues(broker, consumer), len(candidates)
-        waiting = [queue for queue in queues if _size(queue)]
-        backlog.size = min(backlog.size, sum(map(_size, waiting)))
+        waiting = [queue for queue in queues if queue_size(queue)]
+        backlog.size = min(backlog.size, sum(map(queue_size, waiting)))
         backlog.has_dead = any(queue.dead for queue in queues)
         times = [queue.oldest_at for queue in waiting if queue.oldest_at]
         is_dated = bool(times) and len(times) == len(waiting)
@@ -69,10 +70,6 @@ async def watch_backlog(
             backlog.is_busy = True
             return backlog
         await asyncio.sleep(_POLL)
-
-
-def _size(queue: QueueStatus) -> int:
-    return queue.ready + queue.out + (queue.delayed or 0)
 
 
 async def _queues(broker: Broker, consumer: Consumer) -> list[QueueStatus]:

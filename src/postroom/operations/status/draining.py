@@ -10,6 +10,7 @@ from postroom.consumer import Consumer
 from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
 from postroom.message import State
+from postroom.operations.groups import queue_size
 from postroom.operations.selection import ALL, pauses_of
 from postroom.operations.status.model import PENDING
 from postroom.store import Pause, Query, Store, consumer_of, inbox_route
@@ -177,4 +178,4 @@ async def _broker_empty(consumers: Sequence[Consumer], broker: Keeper) -> bool:
     # A group is listed only once it has subscribed; until then its backlog is unknown.
     listed = {(queue.group, queue.topic) for queue in ours}
     complete = all({one, (one[0], ALL_TOPICS)} & listed for one in wanted)
-    return complete and not any(q.ready + q.out + (q.delayed or 0) for q in ours)
+    return complete and not any(map(queue_size, ours))

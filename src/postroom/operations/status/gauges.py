@@ -7,7 +7,7 @@ from datetime import datetime
 from postroom.message import State
 from postroom.observe import metrics
 from postroom.observe.metrics import Gauges, Labels, Metric, of_outbox
-from postroom.operations.groups import consumer_of_group
+from postroom.operations.groups import consumer_of_group, queue_size
 from postroom.operations.selection import live_relays
 from postroom.operations.status.model import (
     PENDING,
@@ -145,7 +145,7 @@ class _Values:
             if not queue.group:
                 continue
             labels = self._group(queue.group), broker.name
-            lag = queue.ready + queue.out + (queue.delayed or 0)
+            lag = queue_size(queue)
             self.add(metrics.CONSUMER_LAG, labels, lag)
             if queue.oldest_at is not None or not lag:
                 self._age(metrics.CONSUMER_LAG_AGE, labels, queue.oldest_at)

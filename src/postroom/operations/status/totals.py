@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from postroom.message import State
+from postroom.operations.groups import queue_size
 from postroom.operations.status.model import UNSENT, Status
 
 
@@ -11,7 +12,7 @@ def totals(status: Status) -> Mapping[str, int]:
     queues = [queue for broker in status.brokers for queue in broker.queues or ()]
     return {
         "unsent": status.unsent,
-        "queued": sum(one.ready + one.out + (one.delayed or 0) for one in queues),
+        "queued": sum(map(queue_size, queues)),
         "stored": sum(one.counts[state] for one in status.consumers for state in UNSENT),
         "dead": status.dead
         + sum(one.counts[State.DEAD] for one in status.consumers)

@@ -8,6 +8,7 @@ from postroom import ids
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.consumer import Consumer
 from postroom.message import Message, State, made_at
+from postroom.operations.groups import queue_size
 from postroom.operations.history import prune_cutoffs
 from postroom.operations.notices import broker_title, counted, first_line
 from postroom.operations.selection import live_relays
@@ -188,7 +189,7 @@ def _backlog(evidence: Evidence, name: str) -> int | None:
     queues = _queues(evidence, name)
     if not queues or any(one.delayed is None for one in queues):
         return None
-    return sum(one.ready + one.out + (one.delayed or 0) for one in queues)
+    return sum(map(queue_size, queues))
 
 
 def _consumer_waits(evidence: Evidence, name: str) -> Iterator[Wait]:

@@ -2,17 +2,18 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from datetime import datetime
 
 from postroom._internal.external import is_external
 from postroom._internal.redact import redacted
 from postroom.chain import CAUSATION, header_of
 from postroom.message import Entry, State
+from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, counted
 from postroom.operations.search import trace_id_of
 from postroom.operations.timeline.evidence import Evidence
 from postroom.operations.timeline.interventions import Intervention, discard_at_mark, interventions
-from postroom.store import Failure, consumer_of, inbox_route
+from postroom.store import Failure, consumer_of, inbox_route, route_title
 
 _DONE: Mapping[str, str] = {
     "replay": "replayed",
@@ -22,7 +23,6 @@ _DONE: Mapping[str, str] = {
     "release": "released",
     "discard": "discarded",
 }
-_START = datetime.min.replace(tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,12 +57,6 @@ def steps_of(evidence: Evidence) -> list[TimelineStep]:
     ]
     steps = [replace(one, error=one.error and redacted(one.error)) for one in steps]
     return [*_origin_steps(evidence), *_in_order(steps)]
-
-
-def place_of(route: str) -> str:
-    """Return `route NAME` or `consumer NAME` for a row's route."""
-    consumer = consumer_of(route)
-    return f"route {route}" if consumer is None else f"consumer {consumer}"
 
 
 def _origin_steps(evidence: Evidence) -> Iterator[TimelineStep]:
@@ -149,7 +143,7 @@ def _caused_steps(rows: Sequence[Entry]) -> Iterator[TimelineStep]:
     for row in sorted(rows, key=lambda one: consumer_of(one.route) is not None):
         by_id.setdefault(row.message.id, []).append(row)
     for message_id, (first, *others) in by_id.items():
-        states = ", ".join(f"{one.state} in {place_of(one.route)}" for one in (first, *others))
+        states = ", ".join(f"{one.state} in {route_title(one.route)}" for one in (first, *others))
         text = f"caused {message_id} ({first.message.type}): {states}"
         yield TimelineStep(kind="caused", at=first.created_at, text=text, related_id=message_id)
 
@@ -168,7 +162,7 @@ def _in_order(steps: Sequence[TimelineStep]) -> list[TimelineStep]:
     def position(step: TimelineStep) -> tuple[datetime, int]:
         if step.at is None:
             same = (one for one in steps if one.route == step.route and one.kind == "stored")
-            return next((position(one)[0] for one in same if one.at), _START), 2
+            return next((position(one)[0] for one in same if one.at), NEVER), 2
         if step.kind == "sent":
             earlier = [at for at in before_sent if at <= step.at]
             return max([step.at.replace(microsecond=0), *earlier]), 1
