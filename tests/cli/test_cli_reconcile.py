@@ -4,10 +4,12 @@ import shutil
 import sys
 
 import pytest
+from rich.console import Console
 
 from postroom import SyncOutbox
 from postroom.connections import sqlite3_transactions
 from postroom.stores.sqlite import SqliteStore
+from tests.cli.two_applications import apps  # noqa: F401
 
 SETTINGS = """
 broker = "sqlite:///broker.db"
@@ -62,3 +64,18 @@ def test_a_lost_broker_file_is_reported_and_repaired(empty_shop, monkeypatch, ki
     assert shop.cli("consume", consumer, "--until-empty").code == 0
     assert sorted(sys.modules["mailing"].handled) == sent
     assert "2 sent messages: none missing" in shop.cli("reconcile", consumer).out
+
+
+def test_no_word_is_split_at_80_columns(apps, monkeypatch):  # noqa: F811
+    apps.send(1)
+    apps.lose_broker()
+    command = ("--app=shop:app", "reconcile", "billing:consumer")
+    piped = apps.cli(*command).out
+    monkeypatch.setattr("postroom.cli.output.out", lambda: Console(width=80))
+
+    narrow = apps.cli(*command).out
+
+    assert piped.split()[:3] == ["consumer", "handled", "missing"]
+    assert "missing: 1" in narrow
+    assert max(map(len, narrow.splitlines())) <= 80
+    assert set(narrow.replace(": ", " ").split()) <= set(piped.replace(": ", " ").split())

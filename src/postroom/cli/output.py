@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+from rich.columns import Columns
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
@@ -123,6 +124,21 @@ def echo(text: str, style: str = "") -> None:
 def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Write a table to standard output."""
     out().print(build_table(columns, rows))
+
+
+def print_wide_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
+    """Write a table or, if the terminal is too narrow for it, each row as labelled values."""
+    console, table = out(), build_table(columns, rows)
+    unlimited = console.options.update_width(_UNLIMITED_WIDTH)
+    if console.measure(table, options=unlimited).maximum <= console.width:
+        console.print(table)
+        return
+    for number, row in enumerate(rows):
+        if number:
+            console.print()
+        cells = zip(columns, map(_cell, row), strict=True)
+        labelled = [Text(f"{name}: {cell}", overflow="fold") for name, cell in cells if cell]
+        console.print(Columns(labelled, padding=(0, 2)))
 
 
 def build_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Table:

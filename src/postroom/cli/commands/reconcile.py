@@ -22,7 +22,7 @@ from postroom.cli.filters import (
     parse_selection,
 )
 from postroom.cli.loader import Consumers
-from postroom.cli.output import echo, eprint, format_time, print_json, print_table
+from postroom.cli.output import echo, eprint, format_time, print_json, print_wide_table
 from postroom.cli.runtime import DryRun, Json, Yes, chosen_consumers, examples
 from postroom.cli.targets import Targets, outbox_field, run_on_targets
 from postroom.operations import Change, MissingMessage, Operations, Reconciliation
@@ -178,7 +178,8 @@ def _print(reports: Reports, listed: list[tuple[str, MissingMessage]]) -> None:
     document = _document(reports, listed)
     messages = [row | {"sent_at": format_time(row["sent_at"])} for row in document["messages"]]
     for rows in filter(None, (document["consumers"], messages)):
-        print_table([name.replace("_", " ") for name in rows[0]], (row.values() for row in rows))
+        columns = [name.replace("_", " ") for name in rows[0]]
+        print_wide_table(columns, [list(row.values()) for row in rows])
         echo("")
     if not _checked(reports):
         echo(f"{counted(document['sent'], 'sent message')}: nothing was compared")
