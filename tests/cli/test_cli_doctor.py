@@ -10,6 +10,7 @@ import pytest
 
 from postroom.message import Message
 from tests.cli.shop import Shop
+from tests.cli.two_applications import apps, sql  # noqa: F401
 
 HOUR = 3_600_000_000
 WITHOUT_TABLES = """
@@ -273,3 +274,19 @@ def test_a_consumer_that_was_moved_by_half_is_found_before_it_runs(
     (found,) = run.json["findings"]
     assert "a connection to SQLite, but the store is on PostgreSQL" in found["problem"]
     assert "point the consumer's `begin` and `store` at the same database" in found["cure"]
+
+
+def test_every_suggested_command_keeps_the_app(apps):  # noqa: F811
+    apps.send(1)
+    sql("shop.db", "update postroom_outbox set settled_at = 1")
+    apps.bill()
+    apps.send(2)
+    apps.succeed("--app=shop:app", "pause", "--route=default")
+
+    for flags in ((), ("--json",)):
+        output = apps.cli("--app=shop:app", "doctor", *flags).out
+
+        assert "postroom --app shop:app resume --route default" in output
+        assert "run it: postroom --app shop:app consume" in output
+        assert "`postroom --app shop:app prune`" in output
+        assert output.count("postroom ") == output.count("postroom --app shop:app ")

@@ -1,5 +1,6 @@
 """Build the commands that the output suggests, so that a shell runs them as they are printed."""
 
+import re
 import shlex
 from collections.abc import Iterable, Mapping
 
@@ -11,6 +12,7 @@ from postroom.operations import Repair
 from postroom.route import DEFAULT_BROKER
 
 _ELSEWHERE = " in an empty folder"
+_UNQUOTED_COMMAND = re.compile(r"(?:^|(?<=: ))postroom (?!--app )([^;]+)")
 _CHANGES = {"replay_dead", "retry_waiting", "release"}
 _COMMANDS = {
     "replay_dead": ("dead", "replay"),
@@ -40,6 +42,12 @@ def for_program(hint: str, program: Program) -> str:
         if name == "postroom" and arguments and not runs_elsewhere:
             parts[index] = program.line(arguments.split(" "))
     return "`".join(parts)
+
+
+def fix_for_program(fix: str, program: Program) -> str:
+    """Adapt a finding's fix, which may also be a command, or have one after a colon."""
+    fix = _UNQUOTED_COMMAND.sub(lambda match: program.line(match[1].split(" ")), fix)
+    return for_program(fix, program)
 
 
 def command_line(

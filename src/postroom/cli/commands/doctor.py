@@ -24,7 +24,7 @@ from postroom.cli.runtime import (
     opened_all,
     run,
 )
-from postroom.cli.suggestions import program_of
+from postroom.cli.suggestions import fix_for_program, for_program, program_of
 from postroom.consumer import Consumer
 from postroom.drivers import MEMORY
 from postroom.errors import StoreUnavailable
@@ -60,6 +60,7 @@ def doctor(
     """
     many, chosen = covers_all(context), global_options(context).outbox
     reports = run((_check_all if many else _check_one)(context, chosen_consumers(context, paths)))
+    program = program_of(context)
     outboxes = sorted(filter(None, reports))
     checked = list(dict.fromkeys(name for report in reports.values() for name in report.checked))
     document: dict[str, object] = {**({"outboxes": outboxes} if many else {}), "asked": checked}
@@ -69,10 +70,12 @@ def doctor(
         entries: list[dict[str, object]] = []
         shared = outboxes_by_item({name: getattr(reports[name], kind) for name in sorted(reports)})
         for finding, keys in shared.items():
-            names, problem = list(filter(None, keys)), redacted(finding.problem)
+            names = list(filter(None, keys))
+            problem = redacted(finding.problem)
             # The fixes of drivers are free text.
             fix = with_outbox_option(redacted(finding.fix), names[0] if len(names) == 1 else chosen)
-            entry = {"about": finding.about, "problem": problem, "cure": fix}
+            fix = fix_for_program(fix, program)
+            entry = {"about": finding.about, "problem": for_program(problem, program), "cure": fix}
             entries.append({**({"outboxes": names} if many else {}), **entry})
             text = f"{finding.about}: {problem}"
             lines.append(f"{prefix} {about(names, text) if names else text}")
