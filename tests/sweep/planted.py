@@ -67,7 +67,11 @@ BUGS = {
         seed=162,
     ),
     "memory-survives-a-failover": Bug(
-        "consumer/transactions/server_fence.py", "self.on_change()", "pass", "lost", seed=543
+        "consumer/transactions/server_fence.py",
+        "self.on_change()",
+        "pass",
+        "never committed",
+        seed=854,
     ),
     "transactions-pass-to-another-server": Bug(
         "consumer/transactions/server_fence.py",
@@ -85,8 +89,8 @@ BUGS = {
     ),
     "repair-does-not-warn": Bug(
         "operations/reconcile/repair.py",
-        'code="out_of_order"',
-        'code="skipped"',
+        '"out_of_order"',
+        '"skipped"',
         "reordered",
         seed=440,
     ),

@@ -73,7 +73,13 @@ class Tenant:
         replayed = {}
         while await self._drain():
             dead = {name: await self.dead_ids(name) for name in self.groups}
-            if dead == replayed or not any(dead.values()):
+            if not any(dead.values()):
+                break
+            if dead == replayed:
+                # Their replay was refused, as after a prune, so they still park their keys.
+                for name in dead:
+                    await self._operator.release(name)
+                await self._drain()
                 break
             for name in dead:
                 await self._operator.replay_dead(name)
