@@ -29,6 +29,9 @@ def take_published(celery):
 async def test_released_tasks_are_published(release, tmp_path):
     path = restore_sqlite(release / "celery.sql", tmp_path)
     with celery_tasks.celery_app() as celery:
+        # Kombu's memory transport drops a message if two threads create its queue at once.
+        with celery.connection_for_write() as connection:
+            celery.amqp.queues[QUEUE](connection.default_channel).declare()
         async with data.application(path, now=data.START + 2 * data.HOUR) as (app, begin):
             await data.consume_until(CeleryOutbox(app, celery, begin=begin).consumer)
         published = take_published(celery)
