@@ -4,7 +4,7 @@ from collections import Counter
 
 from postroom import events
 
-_OF_PAUSES = frozenset(
+_OUTAGE_EVENTS = frozenset(
     {
         events.Paused,
         events.Resumed,
@@ -17,7 +17,7 @@ _OF_PAUSES = frozenset(
 
 
 class EventCounter:
-    """Counts events by type, and tracks which routes and consumers are paused."""
+    """Counts events by type, and tracks the outages of stores, routes and consumers."""
 
     def __init__(self) -> None:
         """Start with all counts at zero."""
@@ -29,7 +29,7 @@ class EventCounter:
         """Count one event."""
         kind = type(event)
         self._counts[kind] += 1
-        if kind not in _OF_PAUSES:  # matching classes is slow, and most events are per message
+        if kind not in _OUTAGE_EVENTS:  # matching classes is slow, and most events are per message
             return
         match event:
             case events.Paused(route=name, error=error):
@@ -57,7 +57,7 @@ class EventCounter:
 
     @property
     def outage(self) -> str | None:
-        """Why the store cannot be used, or else `paused`."""
+        """Why the store is unusable, or why a route or consumer is paused; None if all work."""
         return next(iter(self._store_errors.values()), self.paused)
 
     @property

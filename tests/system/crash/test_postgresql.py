@@ -55,7 +55,7 @@ def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 @pytest.mark.parametrize("name", NAMES)
 def test_a_scenario_leaves_nothing_wrong(run: Run, name: str) -> None:
     if name in run.report["skipped"]:
-        if name == "full-disk":  # no package can supply the privilege
+        if name == "full-disk":  # it mounts a small file system, which needs a privilege
             pytest.skip(run.report["skipped"][name])
         missing(
             {"pooled": "pgbouncer", "pooled-clients": "pgbouncer", "clock-skew": "faketime"}[name]
