@@ -9,6 +9,7 @@ import pytest
 from postroom import Consumer, Message
 from postroom.connections import asyncpg_transactions
 from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.result import Result
 from tests.connections.turns import counting
@@ -50,7 +51,7 @@ async def handling(place, handler, url=None, **pool_options):
 
         def attempt():
             message = Message(type="order", payload=b"{}")
-            return attempts.attempt(message, 1, admission=Admission(), suspect=False)
+            return attempts.attempt(Attempt(message, 1, Admission()))
 
         yield attempt, pool
 

@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from postroom import events
 from postroom.connections import aiosqlite_transactions, run, run_async, sqlite3_transactions
 from postroom.consumer import AsyncBatchContext, BatchContext, Consumer
-from postroom.consumer.attempts.deduplication import Call, invocations
+from postroom.consumer.attempts.invocations import Call, invocations
 from postroom.consumer.handlers import BatchHandler
 from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy

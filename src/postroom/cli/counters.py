@@ -14,6 +14,7 @@ _OUTAGE_EVENTS = frozenset(
         events.StoreBack,
     }
 )
+_UNCOUNTED = frozenset({events.Handling, events.Handled, events.Acknowledged})
 
 
 class EventCounter:
@@ -44,6 +45,10 @@ class EventCounter:
                 self._store_errors.pop(name, None)
             case _:
                 pass
+
+    def _ignores(self, kind: type[events.Event]) -> bool:
+        """See `Observers.emit`."""
+        return kind in _UNCOUNTED
 
     def _tally(self, first: events.Event, count: int) -> bool:
         """See `Observers.emit_each`."""

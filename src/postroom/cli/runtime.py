@@ -334,6 +334,12 @@ class _CommandLog(LogObserver):
             self._restore()
         super().__call__(event)
 
+    def _tally(self, first: Event, count: int) -> bool:
+        """See `Observers.emit_each`."""
+        if self._logger.disabled or self._handler not in self._logger.handlers:
+            self._restore()
+        return super()._tally(first, count)
+
     def _restore(self) -> None:
         self._logger.addHandler(self._handler)
         for name, logger in logging.root.manager.loggerDict.copy().items():

@@ -70,6 +70,10 @@ class AllSubscribed(asyncio.Event):
         if not self._pending:
             self.set()
 
+    def _ignores(self, kind: type[events.Event]) -> bool:
+        """See `Observers.emit`."""
+        return kind not in (events.Subscribed, events.ConsumerPaused, events.OutboxFailed)
+
 
 def _outbox_names(host: AnyApp, consumer: AnyConsumer) -> list[str | None]:
     outboxes = outboxes_of(host)

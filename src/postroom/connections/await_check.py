@@ -137,10 +137,11 @@ class HookAwaitCheck(AwaitCheck):
 
     __slots__ = ("_callers", "_owner", "_remove_check", "_sites", "connection")
 
-    def __init__(self) -> None:
+    def __init__(self, owner: object) -> None:
+        """`owner` is the transaction's task or thread."""
         super().__init__()
         self.connection: object = None
-        self._owner = running_task_or_thread()
+        self._owner = owner
         self._callers: dict[_Call, object] = {}
         self._sites: dict[_Call, tuple[str, str, int]] = {}
         self._remove_check: Callable[[], None] | None = None

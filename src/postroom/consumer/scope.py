@@ -25,7 +25,7 @@ connections_in_use: set[int] = set()
 class ContextScope:
     """Ends the contexts of a transaction, before a pool lends its connection to another one."""
 
-    __slots__ = ("_ids", "_new_ids", "await_check", "ended", "owner", "puts")
+    __slots__ = ("_ids", "_new_ids", "await_check", "ended", "is_committing", "puts", "runner")
 
     def __init__(self, new_ids: Callable[[Message], DerivedIds | None] = lambda _: None) -> None:
         self._new_ids = new_ids
@@ -33,8 +33,10 @@ class ContextScope:
         self.await_check = AwaitCheck()
         self.ended = False
         """Whether the handlers have returned."""
-        self.owner: object = None
-        """The task or thread that is committing; its commit hooks may still put."""
+        self.runner: object = None
+        """The transaction's task or thread."""
+        self.is_committing = False
+        """While true, commit hooks in `runner` may still put."""
         self.puts: list[None] = []
         """An item for each running put; a list, because threads can change it without a lock."""
 
@@ -45,7 +47,7 @@ class ContextScope:
 
     def is_over(self) -> bool:
         """Return whether the caller may no longer use the transaction."""
-        return self.ended and self.owner != running_task_or_thread()
+        return self.ended and not (self.is_committing and self.runner == running_task_or_thread())
 
     def __enter__(self) -> None:
         """Begin a put, or refuse it."""

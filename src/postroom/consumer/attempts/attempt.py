@@ -14,16 +14,18 @@ from postroom.connections.outages import (
     conflict,
 )
 from postroom.consumer.attempts.active import ActiveTasks
-from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, Claim, NotAdmittedError
+from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, NotAdmittedError
 from postroom.consumer.attempts.calls import CallFailedError, CallRunner
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.attempts.deduplication import (
     BatchFailedError,
-    Call,
     Deduplicator,
     NotBegunError,
     is_cancelled,
 )
+from postroom.consumer.attempts.invocations import Call
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.failures import (
     AmbiguousError,
     OutageClassifier,
@@ -48,7 +50,7 @@ from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import SettingsError, printable
 from postroom.message import Message
 from postroom.retry import RetryAfter
-from postroom.tracing import ProcessSpan, tracer
+from postroom.tracing import NO_SPAN, ProcessSpan, tracer
 
 
 def _record(span: ProcessSpan, outcome: AttemptOutcome) -> str:
@@ -63,6 +65,19 @@ def _record(span: ProcessSpan, outcome: AttemptOutcome) -> str:
         return "waiting"
     span.fail(outcome.error)
     return "failed"
+
+
+async def _traced(work: Awaitable[AttemptOutcome], span: ProcessSpan) -> AttemptOutcome:
+    ended = "interrupted"
+    try:
+        outcome = await work
+        ended = _record(span, outcome)
+    except BaseException as error:
+        span.fail(error)
+        raise
+    finally:
+        span.end(ended)
+    return outcome
 
 
 class AttemptRunner:
@@ -95,64 +110,41 @@ class AttemptRunner:
         self.delayed = BoundedCache[str, RetryAfter]()
         """By message id: a request that the next attempt must apply, without another call."""
         self._outages = OutageClassifier(options.clock)
+        self._turns = process_turns()
+        self._attempt_uncounted = partial(self._turns.share, self._attempt)
+        self._apply = self._apply_either if options.handlers.has_calls else self._transact
+        self._try = self._with_token if options.rate_limit else self._decode_and_apply
 
-    async def attempt(
-        self,
-        message: Message,
-        attempt: int,
-        *,
-        admission: Admission,
-        suspect: bool,
-        name: str | None = None,
-        is_head: bool = True,
-        after_crash: bool = False,
-        claim: Claim | None = None,
-    ) -> AttemptOutcome:
+    def attempt(self, attempt: Attempt) -> Awaitable[AttemptOutcome]:
         """Apply the message unless it already took effect, and return the outcome.
 
-        A `suspect` message may have crashed a process before; `name` identifies it across processes
-        if its id does not. Unless `is_head` is true, an earlier message of its key may be stored in
-        the inbox, in which case this one is stored behind it. `after_crash` means that a suspect's
-        previous owner has died.
+        It passes through only the layers that it needs.
         """
+        if not self._database.is_begin_verified:
+            return self._verify_and_attempt(attempt)
+        run = self._attempt_suspect if attempt.suspect else self._attempt_uncounted
+        span = tracer().process(attempt.message, attempt.number, self._consumer, self._driver)
+        if span is NO_SPAN:
+            return run(attempt)
+        attempt.span = span
+        return _traced(run(attempt), span)
+
+    async def _verify_and_attempt(self, attempt: Attempt) -> AttemptOutcome:
         reason = await self._database.verify_begin()
-        if reason is not None:
-            return Unavailable(reason)
-        span = tracer().process(message, attempt, self._consumer, self._driver)
-        ended = "interrupted"
+        return await self.attempt(attempt) if reason is None else Unavailable(reason)
+
+    async def _attempt_suspect(self, attempt: Attempt) -> AttemptOutcome:
         try:
-            work = partial(
-                self._attempt,
-                message,
-                attempt,
-                is_head,
-                span,
-                admission=admission,
-                suspect=suspect,
-                claim=claim,
+            return await self._crash_loops.run(
+                attempt.name or attempt.message.id,
+                attempt.number,
+                partial(self._attempt, attempt),
+                marked=attempt.name is None and self._handlers.uses_inbox(attempt.message),
+                after_crash=attempt.after_crash,
+                admission=attempt.admission,
             )
-            if suspect:
-                marked = name is None and self._handlers.uses_inbox(message)
-                outcome = await self._crash_loops.run(
-                    name or message.id,
-                    attempt,
-                    work,
-                    marked=marked,
-                    after_crash=after_crash,
-                    admission=admission,
-                )
-            else:
-                outcome = await self._crash_loops.run_uncounted(work)
-            ended = _record(span, outcome)
         except NotAdmittedError:
-            ended = _record(span, NOT_ADMITTED)
             return NOT_ADMITTED
-        except BaseException as error:
-            span.fail(error)
-            raise
-        finally:
-            span.end(ended)
-        return outcome
 
     async def attempt_batch(
         self,
@@ -175,12 +167,12 @@ class AttemptRunner:
             if call is None or call.message.id in calls:
                 return Split(index)
             calls[call.message.id] = call
-        work = partial(self._apply_batch, [*calls.values()], is_head, bool(suspects), admission)
-        guard = self._crash_loops
+        work = partial(self._apply_batch, is_head, bool(suspects), admission)
+        batch = [*calls.values()]
         if suspects:
-            outcome = await guard.run_batch(suspects, work, admission)
+            outcome = await self._crash_loops.run_batch(suspects, partial(work, batch), admission)
         else:
-            outcome = await guard.run_uncounted(work)
+            outcome = await self._turns.share(work, batch)
         if outcome is Result.DONE:
             seconds = self._clock.elapsed() - began
             consumer = self._consumer
@@ -209,105 +201,76 @@ class AttemptRunner:
         self._deduplicator.stopped.pop(message.id, None)
         self._outages.forget(message.id)
 
-    async def _attempt(
-        self,
-        message: Message,
-        attempt: int,
-        is_head: bool,
-        span: ProcessSpan,
-        *,
-        admission: Admission,
-        suspect: bool,
-        claim: Claim | None,
-    ) -> AttemptOutcome:
-        request = self.delayed.pop(message.id, None)
-        if request is not None:
-            reason = await self._check(self._deduplicator.unmark(message))
-            if reason is not None:
-                return Unavailable(reason)
-            if message.id not in self._deduplicator.stopped:
-                return Failed(request)
+    async def _attempt(self, attempt: Attempt) -> AttemptOutcome:
+        message = attempt.message
+        if message.id in self.delayed and (delay := await self._take_delay(message)):
+            return delay
         began = self._clock.elapsed()
-        outcome = await self._apply(
-            message, attempt, is_head, span, admission=admission, suspect=suspect, claim=claim
-        )
+        outcome: AttemptOutcome
+        try:
+            outcome = await self._apply(attempt)
+        except BaseException as error:
+            outcome = await self._failed(attempt, error)
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
         if isinstance(outcome, Failed) and self._failures.action(outcome.error) == "ignore":
-            outcome = await self._apply(
-                message,
-                attempt,
-                is_head,
-                span,
-                admission=Admission(),  # no handler starts
-                suspect=suspect,
-                ignored=True,
-            )
+            outcome = await self._ignore(attempt)
         if outcome is Result.DUPLICATE and message.id in self._active.stored:
             outcome = Result.STORED  # stored while it waited for its transaction
         if isinstance(outcome, Result):
             self._committed(outcome, message, self._clock.elapsed() - began)
         return outcome
 
-    async def _apply(
-        self,
-        message: Message,
-        attempt: int,
-        is_head: bool,
-        span: ProcessSpan,
-        *,
-        admission: Admission,
-        suspect: bool,
-        ignored: bool = False,
-        claim: Claim | None = None,
-    ) -> AttemptOutcome:
-        async def decode_and_apply() -> Result:
-            await admission.require_token()  # a try after a deadlock is another start
-            # For each try, because a handler may change its event.
-            handler, event = (
-                (None, None) if ignored else self._handlers.of(message, self._max_bytes)
-            )
-            return await self._deduplicator.apply(
-                handler,
-                event,
-                message,
-                attempt,
-                admission=admission,
-                is_head=is_head,
-                suspect=suspect,
-                span=span,
-            )
+    async def _take_delay(self, message: Message) -> Failed | Unavailable | None:
+        request = self.delayed.pop(message.id)
+        reason = await self._check(self._deduplicator.unmark(message))
+        if reason is not None:
+            return Unavailable(reason)
+        return None if message.id in self._deduplicator.stopped else Failed(request)
 
+    def _apply_either(self, attempt: Attempt) -> Awaitable[Result]:
+        if self._handlers.is_call(attempt.message):
+            return self.calls.apply(attempt)
+        return self._transact(attempt)
+
+    def _transact(self, attempt: Attempt) -> Awaitable[Result]:
+        return persistently_async(partial(self._try, attempt), self._clock)
+
+    def _decode_and_apply(self, attempt: Attempt) -> Awaitable[Result]:
+        # For each try, because a handler may change its event.
+        handler, event = self._handlers.of(attempt.message, self._max_bytes)
+        return self._deduplicator.apply(attempt, handler, event)
+
+    async def _with_token(self, attempt: Attempt) -> Result:
+        await attempt.admission.require_token()  # a try after a deadlock is another start
+        return await self._decode_and_apply(attempt)
+
+    async def _ignore(self, attempt: Attempt) -> AttemptOutcome:
+        """Write only the inbox row."""
         try:
-            if self._handlers.is_call(message) and not ignored:
-                return await self.calls.apply(
-                    message,
-                    attempt,
-                    admission=admission,
-                    claim=claim,
-                    is_head=is_head,
-                    suspect=suspect,
-                    span=span,
-                )
-            return await persistently_async(decode_and_apply, self._clock)
-        except NotAdmittedError:
+            return await persistently_async(partial(self._deduplicator.apply, attempt), self._clock)
+        except BaseException as error:
+            return await self._failed(attempt, error)
+
+    async def _failed(self, attempt: Attempt, error: BaseException) -> AttemptOutcome:
+        if isinstance(error, NotAdmittedError):
             return NOT_ADMITTED
-        except CallFailedError as failure:
-            raised = failure.__cause__ or failure
+        if isinstance(error, CallFailedError):
+            raised = error.__cause__ or error
             raised.__traceback__ = from_handler(raised)
             return self._by_policy(requested_retry(raised) or raised)
-        except BaseException as error:
-            if is_cancelled() or isinstance(error, KeyboardInterrupt):
-                raise
-            if isinstance(error, NotBegunError) and isinstance(error.__cause__, SettingsError):
-                raise error.__cause__ from None
-            error.__traceback__ = from_handler(error)
-            if not isinstance(error, VersionGapError):
-                cause = error.__cause__ if isinstance(error, NotBegunError) else None
-                span.fail(cause or error)
-            reason = await self._check(self._deduplicator.unmark(message))
-            if reason is not None:
-                return Unavailable(reason)
-            return self._refused_retry(message, error) or await self._classify(message, error)
+        if is_cancelled() or isinstance(error, KeyboardInterrupt):
+            raise error
+        cause = error.__cause__ if isinstance(error, NotBegunError) else None
+        if isinstance(cause, SettingsError):
+            raise cause from None
+        error.__traceback__ = from_handler(error)
+        if not isinstance(error, VersionGapError):
+            attempt.span.fail(cause or error)
+        message = attempt.message
+        reason = await self._check(self._deduplicator.unmark(message))
+        if reason is not None:
+            return Unavailable(reason)
+        return self._refused_retry(message, error) or await self._classify(message, error)
 
     def _refused_retry(self, message: Message, error: BaseException) -> Failed | None:
         """Return the final failure of a handler that has committed, unless its error is ignored."""
@@ -331,7 +294,7 @@ class AttemptRunner:
         return Call(handler, event, message, 1)
 
     async def _apply_batch(
-        self, calls: Sequence[Call], is_head: bool, suspect: bool, admission: Admission
+        self, is_head: bool, suspect: bool, admission: Admission, calls: Sequence[Call]
     ) -> BatchOutcome:
         messages = [call.message for call in calls]
         span, spans = tracer().process_batch(messages, self._consumer, self._driver)

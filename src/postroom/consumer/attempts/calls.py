@@ -18,8 +18,9 @@ from postroom._internal.observers import Observers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import CallScope, call_sessions_of
-from postroom.consumer.attempts.admission import Admission, Claim
+from postroom.consumer.attempts.admission import Claim
 from postroom.consumer.attempts.deduplication import Deduplicator
+from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
     AsyncCallContext,
@@ -82,46 +83,32 @@ class CallRunner:
         """Stop the threads."""
         self._threads.close()
 
-    async def apply(
-        self,
-        message: Message,
-        attempt: int,
-        *,
-        admission: Admission,
-        claim: Claim | None,
-        is_head: bool,
-        suspect: bool,
-        span: ProcessSpan,
-    ) -> Result:
+    async def apply(self, attempt: Attempt) -> Result:
         """Like `Deduplicator.apply`, but the handler's error is raised as a CallFailedError."""
         options = self._options
         result = None
-        record = partial(
-            self._deduplicator.record_call,
-            message,
-            claim=claim,
-            suspect=suspect,
-            span=span,
-        )
+        message = attempt.message
+        claim = attempt.claim
+        record = partial(self._deduplicator.record_call, attempt)
         puts = self.unrecorded.get((claim.seq, message.id)) if claim else None
         # Only a transaction of its own checks versions, and waits for a former owner's commit.
-        is_plain = claim is not None and not suspect and options.versions is None
+        is_plain = claim is not None and not attempt.suspect and options.versions is None
         # A record that has failed would also make each group fail.
         shared_record = self._shared_record if is_plain and puts is None else None
         if puts is None:
             handler, event = options.handlers.of(message, options.max_payload_bytes)
             if not (is_plain and await self._is_new(message)):
-                check = partial(record, None, is_head=is_head)
+                check = partial(record, None)
                 checked = await persistently_async(check, options.clock)
                 if checked is not Result.DONE:
                     return checked
-            admission.start()
+            attempt.admission.start()
         try:
             if puts is None:
-                puts = await self._call(handler, event, message, attempt, claim=claim, span=span)
+                puts = await self._call(handler, event, attempt)
                 if claim is not None:
                     self.unrecorded[claim.seq, message.id] = puts
-            alone = partial(persistently_async, partial(record, puts, is_head=True), options.clock)
+            alone = partial(persistently_async, partial(record, puts), options.clock)
             if shared_record is None or claim is None or puts:
                 result = await alone()
             else:
@@ -154,16 +141,10 @@ class CallRunner:
                 self._inbox = None  # its role may not read the inbox
             return False
 
-    async def _call(
-        self,
-        handler: Handler,
-        event: object,
-        message: Message,
-        attempt: int,
-        *,
-        claim: Claim | None,
-        span: ProcessSpan,
-    ) -> Puts:
+    async def _call(self, handler: Handler, event: object, attempt: Attempt) -> Puts:
+        message = attempt.message
+        claim = attempt.claim
+        span = attempt.span
         if claim is not None and claim.remaining() <= 0:
             raise LeaseLostError
         options = self._options
@@ -177,7 +158,7 @@ class CallRunner:
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
             message=private_copy(message),
-            attempt=attempt,
+            attempt=attempt.number,
             _tenant=options.tenant,
             _span=span,
             _scope=scope,

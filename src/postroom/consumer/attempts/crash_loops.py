@@ -12,7 +12,6 @@ during which no other handler runs.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
-from typing import TypeVar
 
 from postroom._internal.cache import BoundedCache
 from postroom.consumer.attempts.admission import Admission
@@ -30,8 +29,6 @@ from postroom.consumer.result import (
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.errors import HandlerNeverEnded
 
-T = TypeVar("T")
-
 _CLOSE_TIMEOUT = 2.0
 _FIRST_ATTEMPT = 1
 _RESET = 0
@@ -47,9 +44,8 @@ class CrashLoopGuard:
         self._store = options.store
         self._max_starts = options.starts
         self._database = database
-        self._process_turns = process_turns()
         # With one start, every redelivery takes a turn, which must not stop all other messages.
-        self._turns = Turns() if options.starts == 1 else self._process_turns
+        self._turns = Turns() if options.starts == 1 else process_turns()
         self._resetting = asyncio.Lock()
         self._ended: set[str] = set()
         """Messages with no running handler, whose count is not yet reset in the database."""
@@ -58,10 +54,6 @@ class CrashLoopGuard:
 
         One that is evicted is counted again, and therefore tried alone.
         """
-
-    def run_uncounted(self, work: Callable[[], Awaitable[T]]) -> Awaitable[T]:
-        """Run the work of first deliveries, outside the turns of others."""
-        return self._process_turns.share(work)
 
     async def run_batch(
         self,

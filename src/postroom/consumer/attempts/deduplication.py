@@ -5,8 +5,8 @@ there, the message is a duplicate and its handler is not called.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple, NoReturn, TypeVar
@@ -24,12 +24,13 @@ from postroom.connections.commit_guard import (
 )
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.attempts.admission import Admission, Claim
+from postroom.consumer.attempts.invocations import Call, Invocation, invocations
+from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.failures import LeaseLostError, reason_of, warning
-from postroom.consumer.handlers import BatchHandler, Handler
+from postroom.consumer.handlers import Handler
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
-from postroom.consumer.scope import ContextScope
 from postroom.consumer.transactions.database import ConsumerDatabase, checks_of
 from postroom.consumer.transactions.executor import HandlerTransaction, Work
 from postroom.consumer.transactions.threads import Timeout
@@ -69,69 +70,6 @@ class BatchFailedError(Exception):
         self.index = index
         self.heads = {(message.key or message.id): message for message in messages[::-1]}.values()
         """The first message of each key among those of the last handler call."""
-
-
-@dataclass(slots=True)  # not frozen, which would triple the cost of each one
-class Call:
-    """A message, and the handler that takes its event."""
-
-    handler: Handler
-    event: object
-    message: Message
-    attempt: int
-
-
-@dataclass(slots=True)
-class Invocation:
-    """One run of a handler, for one message or for several."""
-
-    index: int
-    """The index of the call to take out of the batch if this run fails."""
-    messages: Sequence[Message]
-    handler: Handler
-    event: object
-    context: object
-
-    def as_cause(self, scope: ContextScope) -> AbstractContextManager[None]:
-        """Record the message as the cause of the handler's puts, if this run has only one."""
-        return scope.caused_by(self.messages[0]) if len(self.messages) == 1 else nullcontext()
-
-
-def invocations(calls: Sequence[Call], contexts: Sequence[object]) -> Iterator[Invocation]:
-    """Yield the handler runs, preserving the order of each key."""
-    for group in _grouped(calls):
-        handler = calls[group[0]].handler
-        if isinstance(handler, BatchHandler):
-            yield Invocation(
-                group[len(group) // 2],
-                [calls[index].message for index in group],
-                handler.call_batch,
-                [calls[index].event for index in group],
-                [contexts[index] for index in group],
-            )
-            continue
-        for index in group:
-            call = calls[index]
-            yield Invocation(index, [call.message], handler, call.event, contexts[index])
-
-
-def _grouped(calls: Sequence[Call]) -> list[list[int]]:
-    """Return the indexes of the calls, grouped by handler as far as key order allows.
-
-    A message joins its handler's last group, unless a message of its key is in a later group.
-    """
-    groups: list[list[int]] = []
-    of_key: dict[str | None, int] = {}
-    of_handler: dict[int, int] = {}
-    for index, call in enumerate(calls):
-        group = of_handler.get(id(call.handler), -1)
-        if group < of_key.get(call.message.key, 0):
-            group = of_handler[id(call.handler)] = len(groups)
-            groups.append([])
-        groups[group].append(index)
-        if call.message.key is not None:
-            of_key[call.message.key] = group
-    return groups
 
 
 @dataclass(slots=True)
@@ -196,18 +134,13 @@ class Deduplicator:
         self.stopped = BoundedCache[str, str]()
         """By message id: the failure of a handler that must not run again; see EndedByHandler."""
         self._warned_of_commit = False
+        self._has_direct_deliveries = options.mode == "direct" and options.broker is not None
+        self._fence = database.fence
+        self._lock_wait = database.locks.limited
+        self._admit = self._write_row if options.versions is None else self._write_row_and_version
 
     async def apply(
-        self,
-        handler: Handler | None,
-        event: object,
-        message: Message,
-        attempt: int | None,
-        *,
-        admission: Admission,
-        is_head: bool,
-        suspect: bool,
-        span: ProcessSpan,
+        self, attempt: Attempt, handler: Handler | None = None, event: object = None
     ) -> Result:
         """Commit the effect and the inbox row together, once; without a handler, only the row.
 
@@ -217,47 +150,42 @@ class Deduplicator:
         error before the handler ran. In these cases nothing is committed.
         """
         progress = _Progress()
+        message = attempt.message
         # A peer may have stored it because its row is locked.
-        from_inbox = is_head and self._options.mode == "direct" and self._options.broker is not None
-        likely_locked = self._database.locks.is_likely_locked(
-            message, suspect=suspect or from_inbox
-        )
-        mark = partial(self._admit, message, is_head)
+        suspect = attempt.suspect or (attempt.is_head and self._has_direct_deliveries)
 
         async def work(transaction: HandlerTransaction) -> Result:
             self._require_running()
-            guard = await self._mark(transaction, mark, likely_locked)
+            joined = transaction.joined
+            async with self._lock_wait(transaction, message, suspect):
+                guard = await self._admit(joined, message, attempt.is_head)
+            await self._fence.require(joined)
             if isinstance(guard, Result):
                 return guard
             if handler is not None:
                 progress.marked = True
                 if message.id in self.stopped:
                     raise EndedByHandler(self.stopped[message.id])
-                admission.start()
-                context = transaction.context(message, attempt, span)
+                attempt.admission.start()
+                context = transaction.context(message, attempt.number, attempt.span)
                 invocation = Invocation(0, [message], handler, event, context)
                 await self._call(transaction, invocation, guard, progress)
-            await self._versions.wake_successor(transaction.joined, message)
+            if self._options.versions is not None:
+                await self._versions.wake_successor(joined, message)
             if handler is not None:
                 progress.handled = True
                 self._observers.emit(Handled(consumer=self._options.name, message=message))
             return Result.DONE
 
         try:
-            await self.unmark(message)
-            return await self._run(work, progress, span, message)
+            if message.id in self._exposed:
+                await self.unmark(message)
+            return await self._run(work, progress, attempt.span, message)
         except Exception as error:
             progress.fail(error)
 
     async def record_call(
-        self,
-        message: Message,
-        puts: Sequence[Sequence[Message]] | None,
-        *,
-        claim: Claim | None,
-        is_head: bool,
-        suspect: bool,
-        span: ProcessSpan,
+        self, attempt: Attempt, puts: Sequence[Sequence[Message]] | None
     ) -> Result:
         """Like `apply`, with the puts of a handler that has run without a transaction.
 
@@ -266,12 +194,15 @@ class Deduplicator:
         follows the inbox row, for which a new owner waits.
         """
         progress = _Progress()
-        mark = partial(self._admit, message, is_head)
-        likely_locked = self._database.locks.is_likely_locked(message, suspect=suspect)
+        message = attempt.message
+        claim = attempt.claim
+        is_head = attempt.is_head or puts is not None
 
         async def work(transaction: HandlerTransaction) -> Result:
             joined = transaction.joined
-            result = await self._mark(transaction, mark, likely_locked)
+            async with self._lock_wait(transaction, message, attempt.suspect):
+                result = await self._admit(joined, message, is_head)
+            await self._fence.require(joined)
             if isinstance(result, Result):
                 return result
             if puts is None:
@@ -291,7 +222,7 @@ class Deduplicator:
         try:
             async with self._database.own_connection:
                 return await self._database.run(
-                    work, message, span, lambda: [message] if progress.handled else []
+                    work, message, attempt.span, lambda: [message] if progress.handled else []
                 )
         except _MayRun:
             return Result.DONE
@@ -305,11 +236,9 @@ class Deduplicator:
         """
         messages = [message for message, _ in calls]
         lanes = {claim.lane for _, claim in calls}
-        is_head = True
-        mark = partial(self._admit_all, messages, is_head)
 
         async def work(transaction: HandlerTransaction) -> None:
-            await self._mark(transaction, mark, likely_locked=True)
+            await self._mark_all(transaction, messages, is_head=True, suspect=True)
             if any(claim.is_forgotten() for _, claim in calls):
                 raise LeaseLostError
             if await transaction.joined.run(store.owned_many(lanes)) != len(lanes):
@@ -322,10 +251,10 @@ class Deduplicator:
             return False
         return True
 
-    async def _admit(
-        self, message: Message, is_head: bool, joined: JoinedTransaction
+    async def _write_row(
+        self, joined: JoinedTransaction, message: Message, is_head: bool
     ) -> CommitGuard | Result:
-        """Write the inbox row and the version; return a result if the handler must not run."""
+        """Write the inbox row; return a result if the handler must not run."""
         key = None if is_head else message.key
         if self._options.handlers.uses_inbox(message):
             guard = await self._inbox.mark(joined, message.id, key=key)
@@ -334,9 +263,28 @@ class Deduplicator:
         if guard is None:
             stored = not is_head and await self._inbox.keep(joined, message)
             return Result.STORED if stored else Result.DUPLICATE
-        versions = self._versions
-        is_stale = versions.applies_to(message) and not await versions.check(joined, message)
-        return Result.STALE if is_stale else guard
+        return guard
+
+    async def _write_row_and_version(
+        self, joined: JoinedTransaction, message: Message, is_head: bool
+    ) -> CommitGuard | Result:
+        guard = await self._write_row(joined, message, is_head)
+        if isinstance(guard, Result) or not self._versions.applies_to(message):
+            return guard
+        return guard if await self._versions.check(joined, message) else Result.STALE
+
+    async def _mark_all(
+        self,
+        transaction: HandlerTransaction,
+        messages: Sequence[Message],
+        *,
+        is_head: bool,
+        suspect: bool,
+    ) -> CommitGuard | None:
+        async with self._lock_wait(transaction, messages[0], suspect):
+            guard = await self._admit_all(messages, is_head, transaction.joined)
+        await self._fence.require(transaction.joined)
+        return guard
 
     async def _admit_all(
         self, messages: Sequence[Message], is_head: bool, joined: JoinedTransaction
@@ -378,15 +326,7 @@ class Deduplicator:
         """
         progress = _Progress()
         stored = is_head and self._options.mode != "broker"
-        likely_locked = self._database.locks.is_likely_locked(
-            calls[0].message, suspect=suspect or stored
-        )
-
-        async def mark(
-            transaction: HandlerTransaction, messages: Sequence[Message]
-        ) -> CommitGuard | None:
-            write = partial(self._admit_all, messages, is_head)
-            return await self._mark(transaction, write, likely_locked)
+        mark = partial(self._mark_all, is_head=is_head, suspect=suspect or stored)
 
         async def work(transaction: HandlerTransaction) -> None:
             self._require_running()
@@ -460,27 +400,6 @@ class Deduplicator:
     def _stop(self, messages: Sequence[Message], reason: str) -> None:
         if not self._repeats_commits:
             self.stopped.update((message.id, reason) for message in messages)
-
-    async def _mark(
-        self,
-        transaction: HandlerTransaction,
-        write: Callable[[JoinedTransaction], Awaitable[T]],
-        likely_locked: bool,
-    ) -> T:
-        """Run the writes before a handler, which wait for any transaction that has a duplicate."""
-        locks = self._database.locks
-        if not locks.has_row_locks:
-            result = await write(transaction.joined)
-        elif not likely_locked and locks.unlimited_waits.acquire(blocking=False):
-            try:
-                result = await locks.track(write(transaction.joined))
-            finally:
-                locks.unlimited_waits.release()
-        else:
-            async with transaction.interruptible(locks.limit()):
-                result = await locks.track(write(transaction.joined))
-        await self._database.fence.require(transaction.joined)
-        return result
 
     async def _run(
         self, work: Work[T], progress: _Progress, span: ProcessSpan, cause: Message | None = None

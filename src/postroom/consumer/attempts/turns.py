@@ -17,6 +17,7 @@ from weakref import WeakValueDictionary
 
 from postroom.consumer.attempts.admission import Admission
 
+A = TypeVar("A")
 T = TypeVar("T")
 
 _MAX_HOLD = 1.0
@@ -51,15 +52,16 @@ class Turns:
         """The queue has at most one writer, so that other messages run between two turns."""
         self._released = asyncio.Event()
 
-    async def share(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def share(self, work: Callable[[A], Awaitable[T]], argument: A) -> T:
         """Run the work like a shared holder, but cheaply; no turn waits for it once it is slow."""
         if self._holders or self._queue.locked():
             await self._wait(Turn.SHARED)
-        self._uncounted[work] = time.monotonic()
+        running = work(argument)
+        self._uncounted[running] = time.monotonic()
         try:
-            return await work()
+            return await running
         finally:
-            del self._uncounted[work]
+            del self._uncounted[running]
 
     @asynccontextmanager
     async def hold(self, turn: Turn, admission: Admission) -> AsyncIterator[None]:

@@ -13,6 +13,7 @@ from postroom.broker import Delivery
 from postroom.connections import outage
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import (
     AmbiguousError,
@@ -24,7 +25,7 @@ from postroom.consumer.failures import (
 )
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
-from postroom.consumer.receiving.former_ids import known_by_former_id
+from postroom.consumer.receiving.former_ids import former_id_of, known_by_former_id
 from postroom.consumer.receiving.identity import id_error, stable_name, with_position
 from postroom.consumer.result import BatchOutcome, Failed, Locked, Result, Split, Unavailable
 from postroom.consumer.transactions.database import ConsumerDatabase
@@ -112,7 +113,7 @@ class DeliveryProcessor:
         missing_id = id_error(delivery)
         if missing_id is not None:
             return await self._failed(delivery, missing_id, attempt)
-        result = await self._skip_if_known(delivery)
+        result = await self._skip_if_known(delivery) if former_id_of(delivery) else None
         if result is not None:
             return result
         if self._is_copy(message):
@@ -124,15 +125,20 @@ class DeliveryProcessor:
         self, delivery: Delivery, attempt: int, *, may_wait: bool
     ) -> Result | Locked:
         message = delivery.message
-        outcome = await self._attempts.attempt(
+        request = Attempt(
             message,
             attempt,
             admission=self._admission,
             suspect=delivery.redelivered,
-            name=stable_name(delivery),
+            name=stable_name(delivery) if delivery.redelivered else None,
             is_head=self._is_head,
         )
+        outcome = await self._attempts.attempt(request)
         match outcome:
+            case Result():
+                self._failed_attempts.pop(message.id, None)
+                await self._acks.ack(delivery)
+                return outcome
             case Unavailable(reason=reason):
                 return await self._requeue(delivery, reason)
             case Failed(error=error):
@@ -141,10 +147,6 @@ class DeliveryProcessor:
             case Locked():
                 waits = self._broker_retries
                 return outcome if waits else await self._leave_to_inbox(delivery, attempt)
-            case Result():
-                self._failed_attempts.pop(message.id, None)
-                await self._acks.ack(delivery)
-                return outcome
             case _:
                 assert_never(outcome)
 

@@ -12,14 +12,19 @@ from postroom.errors import StoreUnavailable
 from postroom.message import Message
 
 
+def former_id_of(delivery: Delivery) -> str | None:
+    """Return the broker's id, if the inbox may know the message by it."""
+    return delivery.former_id if isinstance(delivery, IdentifiedDelivery) else None
+
+
 async def known_by_former_id(
     options: ConsumerOptions, database: ConsumerDatabase, deliveries: Sequence[Delivery]
 ) -> list[int]:
     """Return the indexes of those that were handled or stored. Raises StoreUnavailable."""
     former_ids = {
-        index: delivery.former_id
+        index: former_id
         for index, delivery in enumerate(deliveries)
-        if isinstance(delivery, IdentifiedDelivery) and delivery.former_id
+        if (former_id := former_id_of(delivery))
     }
     if not former_ids:
         return []

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from postroom._internal.cache import BoundedCache
 from postroom.consumer.attempts.admission import Admission, Claim
+from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Split, Unavailable
@@ -44,14 +45,10 @@ class StoredAttempts:
         """Handle the message in a transaction of its own."""
         entry = row.entry
         suspect = row.suspect and self._is_suspect(row)
-        result = await self._attempts.attempt(
-            entry.message,
-            entry.attempts + 1,
-            admission=admission,
-            suspect=suspect,
-            after_crash=suspect,
-            claim=claim,
+        attempt = Attempt(
+            entry.message, entry.attempts + 1, admission, suspect, after_crash=suspect, claim=claim
         )
+        result = await self._attempts.attempt(attempt)
         if claim is not None and _ends_call(result):
             self._attempts.calls.unrecorded.pop((entry.seq, entry.message.id), None)
         if suspect and result is Result.DONE:

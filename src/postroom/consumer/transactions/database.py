@@ -115,7 +115,7 @@ class ConsumerDatabase:
             asyncio.Semaphore(_CALL_CONNECTIONS) if options.handlers.has_calls else nullcontext()
         )
         """Hundreds of handlers without a transaction must not need as many connections."""
-        self._begin_verified = False
+        self.is_begin_verified = False
         """Whether `begin` is known to commit. Before that, most errors mean a wrong setup."""
         self.stopping = False
         """Once true, no further handlers are called; it may be set at any time."""
@@ -215,7 +215,7 @@ class ConsumerDatabase:
         Raises SettingsError if `begin` is wrong.
         """
         try:
-            return None if self._begin_verified else await self.probe()
+            return None if self.is_begin_verified else await self.probe()
         except Exception as error:
             return pause_reason(error)
 
@@ -225,13 +225,13 @@ class ConsumerDatabase:
         Until the database has worked once, a wrong schema or `begin` raises an error instead.
         """
         try:
-            async with nullcontext() if self._begin_verified else self._first_probe:
+            async with nullcontext() if self.is_begin_verified else self._first_probe:
                 await self._probe_pool()
-                if not self._begin_verified:
+                if not self.is_begin_verified:
                     await self._require_commits()
                     await record_retention(self._options, self.write)
                     await self._enable_fence()
-                    self._begin_verified = True
+                    self.is_begin_verified = True
         except SettingsError:
             raise
         except Exception as error:
@@ -242,14 +242,14 @@ class ConsumerDatabase:
                 return explain_timeout(_TIMED_OUT)
             if caused_by_server(error):
                 return f"cannot write to Postroom's tables: {reason_without_sql(error)}"
-            if self._begin_verified:
+            if self.is_begin_verified:
                 return inbox_error(self._options.name, error).reason
             raise inbox_error(self._options.name, error) from error
         return None
 
     async def with_timeout(self, check: Awaitable[str | None]) -> str | None:
         """Return the result of `check`, or a reason if the database does not respond in time."""
-        least = 0 if self._begin_verified else _FIRST_PROBE_TIMEOUT
+        least = 0 if self.is_begin_verified else _FIRST_PROBE_TIMEOUT
         try:
             async with asyncio.timeout(max(self._options.lease.total_seconds() / 4, least)):
                 return await check

@@ -7,15 +7,16 @@ runs in a task. With sync handlers, `at_once` runs it in one thread, from `begin
 import asyncio
 import time
 import types
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
-    asynccontextmanager,
     nullcontext,
     suppress,
 )
+from contextvars import Context as EmptyContext
 from contextvars import copy_context
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
@@ -48,7 +49,7 @@ from postroom.consumer.scope import (
     ScopedSyncOutbox,
     connections_in_use,
 )
-from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeout
+from postroom.consumer.transactions.threads import ThreadBlock, ThreadJob, ThreadPool, Timeout
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
@@ -58,8 +59,29 @@ from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
 
+_NO_CAUSE = nullcontext()
 _KILL_WITHIN = 2.0
 """Seconds to wait for a connection on which to stop an interrupted handler's MySQL statement."""
+
+
+class Interruptible(Protocol):
+    """A block of a transaction that a timeout or a cancellation can end."""
+
+    async def __aenter__(self) -> None:
+        """Start the timeout, if there is one."""
+        ...
+
+    async def __aexit__(self, *_: object) -> None:
+        """Raise the error of an interruption, even if the block has swallowed it."""
+        ...
+
+    def interrupt(self, error: BaseException) -> None:
+        """Make the running block raise the error; call it on the event loop."""
+        ...
+
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Schedule a call on the event loop, from the transaction's task or thread."""
+        ...
 
 
 class HandlerTransaction(Protocol):
@@ -81,11 +103,11 @@ class HandlerTransaction(Protocol):
         """Return the context that a handler receives with the event."""
         ...
 
-    def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
+    def interruptible(self, timeout: Timeout | None) -> Interruptible:
         """Interrupt the block, and make it raise, at the timeout or on cancellation."""
         ...
 
-    async def call(self, handler: Handler, event: object, context: object) -> None:
+    def call(self, handler: Handler, event: object, context: object) -> Awaitable[None]:
         """Call the handler."""
         ...
 
@@ -207,12 +229,13 @@ class _Executor:
         span: ProcessSpan,
     ) -> T:
         scope = ContextScope(self._options.follow_up_ids)
-        as_cause: AbstractContextManager[None] = nullcontext()
+        as_cause: AbstractContextManager[None] = _NO_CAUSE
         if cause is not None:
             as_cause = scope.caused_by(cause)
         elif self._options.derive_ids:
             as_cause = without_cause(self._options.name)
-        hook_check = HookAwaitCheck()
+        scope.runner = running_task_or_thread()
+        hook_check = HookAwaitCheck(scope.runner)
         try:
             with as_cause, span.current(), hook_check:
                 async with self._begin() as connection:
@@ -232,14 +255,15 @@ class _Executor:
                         if isinstance(error, Exception):
                             await discard_if_wrong_server(connection, error)
                         raise
-                    scope.owner = running_task_or_thread()
+                    scope.is_committing = True
                     return result
         except Exception as error:
-            if scope.owner is not None:
+            if scope.is_committing:
                 tag_commit_error(error)
             raise
         finally:
-            scope.owner = None
+            scope.is_committing = False
+            scope.runner = None
         # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
         self.must_confirm = True
         raise failure
@@ -338,6 +362,7 @@ class _TaskTransaction:
         self._options = options
         self._outbox = ScopedOutbox(outbox, connection, scope)
         self._parent = parent
+        self._task = cast("asyncio.Task[Any]", scope.runner)
         self.scope = scope
 
     async def put(self, messages: Sequence[Message]) -> None:
@@ -361,14 +386,13 @@ class _TaskTransaction:
             _scope=self.scope,
         )
 
-    def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
+    def interruptible(self, timeout: Timeout | None) -> Interruptible:
         if driver_of(self._options.store) == "mysql":
             self._drivers[:] = mysql_connections(self.joined)
-        cancellable = _Cancellable(self._connection, self._parent)
-        return cancellable if timeout is None else self._limited(cancellable, timeout)
+        return _TaskBlock(self._connection, self._parent, self._task, timeout)
 
-    async def call(self, handler: Handler, event: object, context: object) -> None:
-        await _in_copied_context(self._call(handler, event, context))
+    def call(self, handler: Handler, event: object, context: object) -> Awaitable[None]:
+        return _in_copied_context(self._call(handler, event, context))
 
     async def _call(self, handler: Handler, event: object, context: object) -> None:
         await_check = self.scope.await_check
@@ -376,36 +400,43 @@ class _TaskTransaction:
             require_run(await handler(event, context))
             await await_check.finish(self._connection)
 
-    @asynccontextmanager
-    async def _limited(self, cancellable: "_Cancellable", timeout: Timeout) -> AsyncIterator[None]:
-        limit = asyncio.timeout(timeout.seconds)
-        async with cancellable:
-            try:
-                async with limit:
-                    yield
-            finally:
-                if limit.expired():
-                    await interrupt_async(self._connection)
-                    raise timeout.error() from None
 
+@dataclass(slots=True)
+class _TaskBlock:
+    """The `Interruptible` of a task."""
 
-class _Cancellable:
-    """Raises a swallowed cancellation again. A class, because it wraps every call of a handler."""
-
-    def __init__(self, connection: Any, parent: asyncio.Task[Any] | None) -> None:
-        self._connection = connection
-        self._parent = parent
+    connection: Any
+    parent: asyncio.Task[Any] | None
+    task: asyncio.Task[Any]
+    timeout: Timeout | None
+    _timer: asyncio.TimerHandle | None = None
+    _error: BaseException | None = None
 
     async def __aenter__(self) -> None:
-        pass
+        timeout = self.timeout
+        if timeout is not None:
+            loop = self.task.get_loop()
+            self._timer = loop.call_later(timeout.seconds, lambda: self.interrupt(timeout.error()))
 
     async def __aexit__(self, *_: object) -> None:
-        if self._parent is not None and self._parent.cancelling():
-            await interrupt_async(self._connection)
+        if self._timer is not None:
+            self._timer.cancel()
+        if self.parent is not None and self.parent.cancelling():
+            await interrupt_async(self.connection)
             raise asyncio.CancelledError
-        task = asyncio.current_task()
-        while task is not None and task.cancelling():
-            task.uncancel()  # left over from the handler
+        while self.task.cancelling():
+            self.task.uncancel()  # by `interrupt`, or left over from the handler
+        if self._error is not None:
+            await interrupt_async(self.connection)
+            raise self._error from None
+
+    def interrupt(self, error: BaseException) -> None:
+        if self._error is None:
+            self._error = error
+            self.task.cancel()
+
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        self.task.get_loop().call_later(seconds, callback, context=EmptyContext())
 
 
 @types.coroutine
@@ -513,9 +544,9 @@ class _ThreadTransaction:
             _scope=self.scope,
         )
 
-    def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
+    def interruptible(self, timeout: Timeout | None) -> Interruptible:
         on_mysql = driver_of(self._options.store) == "mysql"
-        return Awaited(self._job.guard(self._connection, timeout, on_mysql=on_mysql))
+        return ThreadBlock(self._job, self._connection, timeout, on_mysql=on_mysql)
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
         await_check = self.scope.await_check

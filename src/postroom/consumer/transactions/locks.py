@@ -1,17 +1,20 @@
 """Limit and report the waits of a consumer's own statements for other transactions' locks."""
 
 import asyncio
-import threading
+import math
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Coroutine
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.transactions.threads import Timeout
+from postroom.consumer.transactions.executor import HandlerTransaction, Interruptible
 from postroom.errors import HandlerTimeout
 from postroom.message import Message
 from postroom.store import driver_of
@@ -30,9 +33,24 @@ class LockTimeoutError(HandlerTimeout):
     """The write of an inbox row was interrupted; the handler has not run."""
 
 
-class _LockTimeout(Timeout):
-    def error(self) -> HandlerTimeout:
-        return LockTimeoutError(f"a message waits, because {LOCKED}")
+@dataclass(slots=True, eq=False)
+class _LimitedWrite:
+    """The block in which an inbox row is written."""
+
+    block: Interruptible
+    message_id: str
+    suspect: bool
+    started: float
+    running: dict[object, float]
+    is_exempt: bool = False
+
+    async def __aenter__(self) -> None:
+        await self.block.__aenter__()
+        self.running[self] = self.started
+
+    def __aexit__(self, *_: object) -> Coroutine[Any, Any, None]:
+        del self.running[self]
+        return self.block.__aexit__()
 
 
 class LockWaits:
@@ -49,16 +67,40 @@ class LockWaits:
         """The ids of stored messages that another process may still handle."""
         self._running: dict[object, float] = {}
         """The start times of the consumer's own statements; handler threads change it too."""
-        self.unlimited_waits = threading.Semaphore(options.concurrency // 2)
-        """A first delivery's row can be locked too, so only half the slots may skip the limit."""
+        self._max_exempt = options.concurrency // 2
+        """How many writes may outlast the limit, so that a slow database still makes progress."""
+        self._timer_covers = -math.inf
+        """Writes that start before this time share the last timer."""
 
-    def is_likely_locked(self, message: Message, *, suspect: bool) -> bool:
-        """Return whether its write always needs the limit, which costs a timer."""
-        return suspect or message.id in self._since or message.id in self.contested
+    def limited(
+        self, transaction: HandlerTransaction, message: Message, suspect: bool
+    ) -> AbstractAsyncContextManager[None]:
+        """Return a block for the write of an inbox row; it raises LockTimeoutError."""
+        if not self.has_row_locks:
+            return nullcontext()
+        block = transaction.interruptible(None)
+        now = time.monotonic()
+        if now >= self._timer_covers:
+            window = _LOCK_TIMEOUT / 10
+            self._timer_covers = now + window
+            block.call_later(_LOCK_TIMEOUT + window, partial(self._interrupt, now + window))
+        return _LimitedWrite(block, message.id, suspect, now, self._running)
 
-    def limit(self) -> Timeout:
-        """Return how long the write of an inbox row may wait for a lock."""
-        return _LockTimeout("", _LOCK_TIMEOUT)
+    def _interrupt(self, started_before: float) -> None:
+        writes = [write for write in self._running.copy() if isinstance(write, _LimitedWrite)]
+        exempt = sum(write.is_exempt for write in writes)
+        for write in writes:
+            if write.is_exempt or write.started >= started_before:
+                continue
+            if exempt < self._max_exempt and not self._is_likely_locked(write):
+                write.is_exempt = True
+                exempt += 1
+            else:
+                write.block.interrupt(LockTimeoutError(f"a message waits, because {LOCKED}"))
+
+    def _is_likely_locked(self, write: _LimitedWrite) -> bool:
+        message_id = write.message_id
+        return write.suspect or message_id in self._since or message_id in self.contested
 
     def postpone(self, message: Message) -> timedelta:
         """Report that the message's row is locked; return the delay before its next try."""

@@ -4,9 +4,9 @@ import asyncio
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
-from contextvars import copy_context
+from collections.abc import Callable
+from contextlib import suppress
+from contextvars import Context, copy_context
 from queue import SimpleQueue
 from typing import Any, NamedTuple, TypeVar
 
@@ -35,14 +35,14 @@ class ThreadJob:
 
     def __init__(self, work: "Callable[[ThreadJob], Any]") -> None:
         self._work = work
-        self._loop = asyncio.get_running_loop()
-        self.woken = asyncio.Event()
-        """Set when the work has ended or timed out."""
+        self.loop = asyncio.get_running_loop()
+        self.woken = self.loop.create_future()
+        """Done when the work has ended or timed out."""
         self.done = False
         self.value: Any = None
         self.error: BaseException | None = None
         self.aborted: BaseException | None = None
-        """Once set, the work cannot enter or leave `guard` without raising it."""
+        """Once set, `enter` and `leave` raise it."""
         self.disconnected: list[int] = []
         """The MySQL sessions that were disconnected to interrupt the handler."""
         self._guarded: Interruption | None = None
@@ -59,12 +59,10 @@ class ThreadJob:
         except BaseException as error:
             self.error = error
         self.done = True
-        _notify(self._loop, self.woken.set)
+        _notify(self.loop, self._wake)
 
-    @contextmanager
-    def guard(self, connection: Any, timeout: Timeout | None, *, on_mysql: bool) -> Iterator[None]:
-        """Let a timeout or a cancellation interrupt the block."""
-        guarded = Interruption(connection, on_mysql=on_mysql)
+    def enter(self, guarded: Interruption, timeout: Timeout | None) -> None:
+        """Let a timeout or a cancellation interrupt the work, until `leave`."""
         with self._state:
             if self.aborted is not None:
                 guarded.close()
@@ -72,27 +70,34 @@ class ThreadJob:
             self._guarded = guarded
             self.disconnected = guarded.disconnected
         if timeout is not None:
-            _notify(self._loop, lambda: self._start_timer(guarded, timeout))
-        try:
-            yield
-        finally:
-            with self._interrupting, self._state:
-                self._guarded = None
-                aborted = self.aborted
-            guarded.close()
-            if aborted is not None:
-                guarded.restore()
-                raise aborted from None
+            _notify(self.loop, lambda: self._start_timer(guarded, timeout))
+
+    def leave(self, guarded: Interruption) -> None:
+        """Raise if the work was interrupted."""
+        with self._interrupting, self._state:
+            self._guarded = None
+            aborted = self.aborted
+        guarded.close()
+        if aborted is not None:
+            guarded.restore()
+            raise aborted from None
+
+    def abort(self, guarded: Interruption, error: BaseException) -> None:
+        """Interrupt the work, unless it has left that block."""
+        with self._state:
+            if self._guarded is guarded and self.aborted is None:
+                self.aborted = error
+                self._wake()
+
+    def _wake(self) -> None:
+        if not self.woken.done():
+            self.woken.set_result(None)
 
     def _start_timer(self, guarded: Interruption, timeout: Timeout) -> None:
-        def expire() -> None:
-            with self._state:
-                if self._guarded is guarded and self.aborted is None:
-                    self.aborted = timeout.error()
-                    self.woken.set()
-
         self.stop_timer()
-        self._timer = self._loop.call_later(timeout.seconds, expire)
+        self._timer = self.loop.call_later(
+            timeout.seconds, lambda: self.abort(guarded, timeout.error())
+        )
 
     def stop_timer(self) -> None:
         """Cancel the timeout."""
@@ -108,19 +113,49 @@ class ThreadJob:
     async def roll_back(self) -> None:
         """End the transaction of an aborted handler."""
         for step in (Interruption.cancel_statement, Interruption.roll_back):
-            self.woken.clear()
+            self.woken = self.loop.create_future()
             if self.done:
                 return
             # In a thread, because both steps may block on the network.
             threading.Thread(target=self._interrupt, args=(step,), daemon=True).start()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RETURN_WITHIN):
-                    await self.woken.wait()
+                    await self.woken
 
     def _interrupt(self, step: Callable[[Interruption], None]) -> None:
         with self._interrupting:
             if self._guarded is not None:
                 step(self._guarded)
+
+
+class ThreadBlock:
+    """The `Interruptible` of a thread; it never suspends."""
+
+    __slots__ = ("_guarded", "_job", "_timeout")
+
+    def __init__(
+        self, job: ThreadJob, connection: Any, timeout: Timeout | None, *, on_mysql: bool
+    ) -> None:
+        self._job = job
+        self._guarded = Interruption(connection, on_mysql=on_mysql)
+        self._timeout = timeout
+
+    async def __aenter__(self) -> None:
+        """Start the timeout, if there is one."""
+        self._job.enter(self._guarded, self._timeout)
+
+    async def __aexit__(self, *_: object) -> None:
+        """Raise the error of an interruption."""
+        self._job.leave(self._guarded)
+
+    def interrupt(self, error: BaseException) -> None:
+        """Make the running block raise the error."""
+        self._job.abort(self._guarded, error)
+
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Schedule a call on the event loop."""
+        loop = self._job.loop
+        _notify(loop, lambda: loop.call_later(seconds, callback, context=Context()))
 
 
 class ThreadPool:
@@ -143,7 +178,7 @@ class ThreadPool:
         self._awaited += 1
         try:
             self._submit(job)
-            await job.woken.wait()
+            await job.woken
             if job.aborted is not None:
                 await job.roll_back()
         except asyncio.CancelledError:
