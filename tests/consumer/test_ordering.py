@@ -145,7 +145,7 @@ async def test_whoever_else_wants_room_is_not_first_every_time() -> None:
     turns: list[str] = []
     capacity = asyncio.Semaphore(1)
 
-    async def work(delivery: Delivery) -> bool:
+    async def work(delivery: Delivery, _backlog) -> bool:
         turns.append(delivery.message.id)
         await delivery.ack()
         return True
@@ -176,7 +176,7 @@ async def test_nothing_of_a_key_begins_after_an_error() -> None:
     begun: list[str] = []
     reasons: list[str] = []
 
-    async def fail(delivery: Delivery) -> bool:
+    async def fail(delivery: Delivery, _backlog) -> bool:
         begun.append(delivery.message.id)
         raise LookupError("not foreseen")
 

@@ -1,4 +1,4 @@
-"""Return a connection that is already reset to its asyncpg pool, without a round trip or a task.
+"""Release or reuse an asyncpg pool's connection that is already reset, without a round trip.
 
 asyncpg has no public way to do that. If its attributes change, the ordinary release is used.
 """
@@ -34,6 +34,29 @@ async def release_without_reset(connection: Any) -> bool:
     finally:
         bare._reset_query = reset_query
     return True
+
+
+def may_skip_pool(pool: Any, connection: Any) -> bool:
+    """Return whether a release and a new acquire would do nothing but `lend_again`."""
+    try:
+        bare = connection._con
+        has_listeners = bare._listeners or bare._log_listeners
+        has_waiters = pool._queue._getters
+        needs_pool = has_listeners or has_waiters or pool._closing or connection._holder._setup
+    except AttributeError:
+        return False
+    return not needs_pool
+
+
+def lend_again(connection: Any, transaction: Any) -> Any:
+    """Return a new proxy, in the open transaction; the old one and its statements stop working."""
+    holder = connection._holder
+    bare = connection._detach()
+    bare._pool_release_ctr += 1
+    transaction._con_release_ctr = bare._pool_release_ctr
+    bare._top_xact = transaction
+    holder._proxy = type(connection)(holder, bare)
+    return holder._proxy
 
 
 def _stays_open(holder: Any) -> bool:

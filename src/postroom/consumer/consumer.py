@@ -146,6 +146,7 @@ class _Runtime:
             try:
                 await self._parts.active.wait()
                 await self._parts.attempts.close()
+                await self._database.executor.release_connections()
                 # A thread may still be waiting for a connection; do not block the event loop.
                 await asyncio.to_thread(self.close)
             finally:

@@ -16,6 +16,7 @@ from postroom._internal.call_groups import CallGroups
 from postroom._internal.derived_ids import refusing_puts_without_cause
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import to_its_end
+from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.connections.commit_guard import (
     CommitGuard,
     EndedByHandler,
@@ -180,7 +181,7 @@ class Deduplicator:
         try:
             if message.id in self._exposed:
                 await self.unmark(message)
-            return await self._run(work, progress, attempt.span, message)
+            return await self._run(work, progress, attempt.span, message, attempt.backlog)
         except Exception as error:
             progress.fail(error)
 
@@ -402,11 +403,18 @@ class Deduplicator:
             self.stopped.update((message.id, reason) for message in messages)
 
     async def _run(
-        self, work: Work[T], progress: _Progress, span: ProcessSpan, cause: Message | None = None
+        self,
+        work: Work[T],
+        progress: _Progress,
+        span: ProcessSpan,
+        cause: Message | None = None,
+        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         """Run the transaction; on failure, record inbox rows that handlers may have committed."""
         try:
-            result = await self._database.run(work, cause, span, progress.uncommitted_messages)
+            result = await self._database.run(
+                work, cause, span, progress.uncommitted_messages, backlog
+            )
         except BaseException as error:
             exposed: list[Message] = []
             is_interrupted = isinstance(error, HandlerTimeout | asyncio.CancelledError)

@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.consumer.attempts.admission import Admission, Claim
 from postroom.message import Message
 from postroom.tracing import NO_SPAN, ProcessSpan
@@ -23,4 +24,5 @@ class Attempt:
     is_head: bool = True
     """If false, the inbox may hold an earlier message of its key; it is then stored behind that."""
     claim: Claim | None = None
+    backlog: Backlog = NO_BACKLOG
     span: ProcessSpan = NO_SPAN

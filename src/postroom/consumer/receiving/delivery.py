@@ -11,6 +11,7 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.connections import outage
+from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
@@ -60,13 +61,13 @@ class DeliveryProcessor:
         self._failed_attempts = BoundedCache[str, int]()
         """By message id, for brokers that do not count attempts."""
 
-    async def work(self, delivery: Delivery) -> bool | timedelta:
+    async def work(self, delivery: Delivery, backlog: Backlog) -> bool | timedelta:
         """Process a delivery of the current subscription; return whether its key may continue.
 
         A delay means that the delivery is still open, and must be passed again after that time.
         """
         with self._acks.subscription.ending_on_error():
-            result = await self._process(delivery, may_wait=self._broker_retries)
+            result = await self._process(delivery, backlog, may_wait=self._broker_retries)
         if isinstance(result, Locked):
             return result.delay
         return result not in (Result.FAILED, Result.RETURNED)
@@ -100,12 +101,14 @@ class DeliveryProcessor:
         reason = await self._database.verify_begin()
         if reason is not None:
             return await self._requeue(delivery, reason)
-        result = await self._process(delivery)
+        result = await self._process(delivery, NO_BACKLOG)
         if isinstance(result, Locked):
             return await self._requeue(delivery, f"a message waits, because {LOCKED}")
         return result
 
-    async def _process(self, delivery: Delivery, *, may_wait: bool = False) -> Result | Locked:
+    async def _process(
+        self, delivery: Delivery, backlog: Backlog, *, may_wait: bool = False
+    ) -> Result | Locked:
         message = delivery.message
         attempt = delivery.attempt
         if attempt is None:
@@ -119,10 +122,10 @@ class DeliveryProcessor:
         if self._is_copy(message):
             # Handling it now would bypass its row's backoff, or revive it out of order if dead.
             return await self._leave_to_inbox(delivery, attempt)
-        return await self._attempt(delivery, attempt, may_wait=may_wait)
+        return await self._attempt(delivery, attempt, backlog, may_wait=may_wait)
 
     async def _attempt(
-        self, delivery: Delivery, attempt: int, *, may_wait: bool
+        self, delivery: Delivery, attempt: int, backlog: Backlog, *, may_wait: bool
     ) -> Result | Locked:
         message = delivery.message
         request = Attempt(
@@ -132,6 +135,7 @@ class DeliveryProcessor:
             suspect=delivery.redelivered,
             name=stable_name(delivery) if delivery.redelivered else None,
             is_head=self._is_head,
+            backlog=backlog,
         )
         outcome = await self._attempts.attempt(request)
         match outcome:

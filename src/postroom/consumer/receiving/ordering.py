@@ -1,6 +1,7 @@
 """Handle deliveries concurrently, but those of one key in arrival order."""
 
 import asyncio
+import math
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
@@ -9,6 +10,7 @@ from itertools import chain
 from typing import Any, cast
 
 from postroom.broker import Delivery
+from postroom.connections.chaining import Backlog
 from postroom.consumer.attempts.active import ActiveTasks, Job
 from postroom.consumer.failures import reason_of
 from postroom.consumer.result import BatchOutcome, Split
@@ -34,7 +36,7 @@ class KeyScheduler:
 
     def __init__(
         self,
-        work: Callable[[Delivery], Awaitable[bool | timedelta]],
+        work: Callable[[Delivery, Backlog], Awaitable[bool | timedelta]],
         *,
         capacity: asyncio.Semaphore,
         end_subscription: Callable[[str], None],
@@ -58,6 +60,8 @@ class KeyScheduler:
         self._active = active or ActiveTasks()
         self._queued: dict[Hashable, list[Delivery]] = {}
         """For each busy slot, the deliveries that wait for it."""
+        self._ready_since: dict[Hashable, float] = {}
+        """By slot: when its last delivery arrived, if the slot has not been busy since."""
         self._offloading: dict[Hashable, asyncio.Event] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._waiting = 0
@@ -73,6 +77,9 @@ class KeyScheduler:
     def add(self, delivery: Delivery) -> None:
         """Accept a delivery."""
         self._arrived.append(delivery)
+        slot = slot_of(delivery)
+        if self._batch == 1 and slot not in self._queued:
+            self._ready_since[slot] = time.monotonic()
         self._schedule()
 
     async def end(self, *, within: float | None = None) -> None:
@@ -191,12 +198,13 @@ class KeyScheduler:
         self, delivery: Delivery, later_parts: deque[list[Delivery]], keys: set[Hashable]
     ) -> None:
         """Handle one delivery; if its key must wait, take that key out of the rest of the batch."""
-        result = await self._work(delivery)
+        slot = slot_of(delivery)
+        backlog = Backlog(self._ready_since.pop(slot, math.inf), self._ready_since.__len__)
+        result = await self._work(delivery, backlog)
         key = delivery.message.key
         if result is True or (result is False and key is None):
             return
         await self._offloaded(keys)
-        slot = slot_of(delivery)
         keys.remove(slot)
         successors = []
         for part in later_parts:

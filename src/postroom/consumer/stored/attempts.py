@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from postroom._internal.cache import BoundedCache
+from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.consumer.attempts.admission import Admission, Claim
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -40,13 +41,23 @@ class StoredAttempts:
         return untried and self._attempts.may_share_batch(entry.message)
 
     async def attempt(
-        self, row: Row, admission: Admission, claim: Claim | None = None
+        self,
+        row: Row,
+        admission: Admission,
+        claim: Claim | None = None,
+        backlog: Backlog = NO_BACKLOG,
     ) -> Outcome | Unavailable:
         """Handle the message in a transaction of its own."""
         entry = row.entry
         suspect = row.suspect and self._is_suspect(row)
         attempt = Attempt(
-            entry.message, entry.attempts + 1, admission, suspect, after_crash=suspect, claim=claim
+            entry.message,
+            entry.attempts + 1,
+            admission,
+            suspect,
+            after_crash=suspect,
+            claim=claim,
+            backlog=backlog,
         )
         result = await self._attempts.attempt(attempt)
         if claim is not None and _ends_call(result):

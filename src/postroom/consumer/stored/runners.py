@@ -9,6 +9,7 @@ from datetime import timedelta
 from functools import partial
 
 from postroom._internal.load import Load
+from postroom.connections.chaining import Backlog
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, Claim
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import LeaseLostError, reason_of
@@ -196,7 +197,12 @@ class Runners:
             return self._attempts.attempt_batch(rows, admission)
         if self._options.handlers.is_call(rows[0].entry.message):
             return self._call(rows[0], admission)
-        return self._attempts.attempt(rows[0], admission)
+        backlog = Backlog(rows[0].ready_at, self._waiting)
+        return self._attempts.attempt(rows[0], admission, backlog=backlog)
+
+    def _waiting(self) -> int:
+        """Return how many messages could start at once, each in a transaction of its own."""
+        return len(self._ahead.ready) if self.limiter is None and self._options.batch == 1 else 0
 
     def _may_still_start(self, rows: Sequence[Row]) -> bool:
         for row in rows:

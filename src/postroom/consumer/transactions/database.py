@@ -12,6 +12,7 @@ from postroom._internal.observers import Observers
 from postroom._internal.reserved_rows import probe_id
 from postroom.abilities.failover import OtherServerError
 from postroom.connections import outage
+from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.connections.logins import explain_timeout
 from postroom.connections.outages import (
     caused_by_data,
@@ -131,11 +132,12 @@ class ConsumerDatabase:
         cause: Message | None = None,
         span: ProcessSpan = NO_SPAN,
         handled: HandledMessages = tuple,
+        backlog: Backlog = NO_BACKLOG,
     ) -> Awaitable[T]:
         """Run `work` in a new transaction, and raise unless it commits."""
         if self.executor.must_confirm:
             return self._commits.run_confirmed(work, cause, span, handled)
-        return self.executor.run(work, cause, span)
+        return self.executor.run(work, cause, span, backlog)
 
     def note_failure(self, error: BaseException) -> bool:
         """Return whether one of Postroom's statements raised the error; probes then repeat it."""

@@ -21,9 +21,10 @@ from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
 from postroom._internal.derived_ids import without_cause
-from postroom.connections.asyncpg import PooledTransaction
+from postroom.connections.asyncpg import PooledTransaction, release_unused
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
+from postroom.connections.chaining import NO_BACKLOG, Backlog, KeptConnections
 from postroom.connections.commit_errors import raises_commit_errors
 from postroom.connections.interrupts import (
     closed_sessions,
@@ -125,7 +126,11 @@ class HandlerExecutor(Protocol):
         ...
 
     async def run(
-        self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
+        self,
+        work: Work[T],
+        cause: Message | None = None,
+        span: ProcessSpan = NO_SPAN,
+        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         """Run `work` in a new transaction and commit; an error or a cancellation rolls it back.
 
@@ -133,6 +138,10 @@ class HandlerExecutor(Protocol):
         is current for as long. Raises SettingsError if `begin` is async and the handlers are not,
         or the reverse.
         """
+        ...
+
+    async def release_connections(self) -> None:
+        """Return the connections that were kept for waiting messages."""
         ...
 
     def close(self) -> None:
@@ -172,17 +181,25 @@ class _AdaptiveExecutor:
         return self._guess.must_confirm or self._other.must_confirm
 
     async def run(
-        self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
+        self,
+        work: Work[T],
+        cause: Message | None = None,
+        span: ProcessSpan = NO_SPAN,
+        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         if self._chosen is None:
             try:
-                result = await self._guess.run(work, cause, span)
+                result = await self._guess.run(work, cause, span, backlog)
             except SettingsError:  # `begin` is of the other kind
                 self._chosen = self._other
             else:
                 self._chosen = self._guess
                 return result
-        return await self._chosen.run(work, cause, span)
+        return await self._chosen.run(work, cause, span, backlog)
+
+    async def release_connections(self) -> None:
+        await self._guess.release_connections()
+        await self._other.release_connections()
 
     def close(self) -> None:
         self._threads.close()
@@ -211,6 +228,10 @@ class _Executor:
     def __init__(self, options: ConsumerOptions) -> None:
         self._options = options
         self.must_confirm = options.confirm_commits is True
+        self._kept = KeptConnections(release_unused)
+
+    async def release_connections(self) -> None:
+        await self._kept.release_all()
 
     def _new_block(self) -> Any:
         block = self._options.begin()
@@ -218,7 +239,7 @@ class _Executor:
             self.must_confirm = True
         return block
 
-    def _begin(self) -> AbstractAsyncContextManager[Any]:
+    def _begin(self, backlog: Backlog) -> AbstractAsyncContextManager[Any]:
         raise NotImplementedError
 
     async def _transact(
@@ -227,6 +248,7 @@ class _Executor:
         work: Work[T],
         cause: Message | None,
         span: ProcessSpan,
+        backlog: Backlog,
     ) -> T:
         scope = ContextScope(self._options.follow_up_ids)
         as_cause: AbstractContextManager[None] = _NO_CAUSE
@@ -238,7 +260,7 @@ class _Executor:
         hook_check = HookAwaitCheck(scope.runner)
         try:
             with as_cause, span.current(), hook_check:
-                async with self._begin() as connection:
+                async with self._begin(backlog) as connection:
                     try:
                         transaction = wrap(connection, scope)
                         hook_check.connection = connection
@@ -297,11 +319,27 @@ class _TaskExecutor(_Executor):
         self._outbox = Outbox(options.store, routes=options.routes, limits=options.limits)
 
     async def run(
-        self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
+        self,
+        work: Work[T],
+        cause: Message | None = None,
+        span: ProcessSpan = NO_SPAN,
+        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         parent = asyncio.current_task()
         drivers: list[Any] = []
-        value, error = await asyncio.create_task(self._run(work, cause, span, parent, drivers))
+
+        def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
+            return _TaskTransaction(
+                connection, self._options, self._outbox, parent, drivers, scope=scope
+            )
+
+        async def in_task() -> tuple[T | None, BaseException | None]:
+            try:
+                return await self._transact(wrap, work, cause, span, backlog), None
+            except BaseException as error:  # a task that raises SystemExit would stop the loop
+                return None, error
+
+        value, error = await asyncio.create_task(in_task())
         if error is not None:
             if isinstance(error, HandlerTimeout | asyncio.CancelledError):
                 await _kill_queries(self, closed_sessions(drivers))
@@ -311,30 +349,11 @@ class _TaskExecutor(_Executor):
     def close(self) -> None:
         pass
 
-    async def _run(
-        self,
-        work: Work[T],
-        cause: Message | None,
-        span: ProcessSpan,
-        parent: asyncio.Task[Any] | None,
-        drivers: list[Any],
-    ) -> tuple[T | None, BaseException | None]:
-        """Return the error as a value: a task that raises SystemExit would stop the event loop."""
-
-        def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
-            return _TaskTransaction(
-                connection, self._options, self._outbox, parent, drivers, scope=scope
-            )
-
-        try:
-            return await self._transact(wrap, work, cause, span), None
-        except BaseException as error:
-            return None, error
-
-    def _begin(self) -> AbstractAsyncContextManager[Any]:
+    def _begin(self, backlog: Backlog) -> AbstractAsyncContextManager[Any]:
         block = self._new_block()
         if isinstance(block, PooledTransaction):
-            block.resets_with_commit = not self._options.handlers.skips_inbox
+            block.kept = None if self._options.handlers.skips_inbox else self._kept
+            block.backlog = backlog
         elif not hasattr(block, "__aenter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
@@ -475,7 +494,11 @@ class _ThreadExecutor(_Executor):
         self._pool = ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
 
     async def run(
-        self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
+        self,
+        work: Work[T],
+        cause: Message | None = None,
+        span: ProcessSpan = NO_SPAN,
+        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         jobs: list[ThreadJob] = []
 
@@ -485,7 +508,7 @@ class _ThreadExecutor(_Executor):
             def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
                 return _ThreadTransaction(connection, self._options, self._outbox, job, scope)
 
-            return at_once(self._transact(wrap, work, cause, span))
+            return at_once(self._transact(wrap, work, cause, span, backlog))
 
         try:
             return await self._pool.run(in_thread)
@@ -498,7 +521,8 @@ class _ThreadExecutor(_Executor):
     def close(self) -> None:
         self._pool.close()
 
-    def _begin(self) -> AbstractAsyncContextManager[Any]:
+    def _begin(self, backlog: Backlog) -> AbstractAsyncContextManager[Any]:
+        del backlog  # sync clients send their own BEGIN
         block = self._new_block()
         if not hasattr(block, "__enter__"):
             raise SettingsError(
