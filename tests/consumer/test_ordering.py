@@ -31,7 +31,7 @@ class Desk:
         self.most = 0
         self._now: set[str] = set()
 
-    async def alone(self, delivery: Delivery) -> bool:
+    async def alone(self, delivery: Delivery, _backlog) -> bool:
         """Work on one, and say whether its key may go on."""
         if delivery.message.id in self.poison:
             await delivery.reject("poison")

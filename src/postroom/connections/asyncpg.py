@@ -1,5 +1,7 @@
 """Run statements and open transactions on asyncpg connections, pooled or not."""
 
+from contextlib import contextmanager
+from collections.abc import Iterator
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Generator
@@ -50,8 +52,8 @@ class AsyncpgConnection(Protocol):
         ...
 
 
-_CHECKED: set[Any] = set()
-"""Connections in a transaction whose commit result is checked by `PooledTransaction`."""
+_CHECKED: set[int] = set()
+"""The `id` of each connection in a transaction whose commit will be checked."""
 
 
 class AsyncpgPool(Protocol):
@@ -107,12 +109,23 @@ def reported_setting(connection: Any, setting: str) -> str | None:
     """Return the last value of a setting reported by the server; None outside of a transaction.
 
     asyncpg cannot distinguish a failed transaction from a healthy one, so the result is also None
-    unless `PooledTransaction` will check the commit.
+    unless the commit will be checked.
     """
     bare = _bare(connection)
-    if bare not in _CHECKED or not bare.is_in_transaction():
+    if id(bare) not in _CHECKED or not bare.is_in_transaction():
         return None
     return getattr(bare.get_settings(), setting, None)
+
+
+@contextmanager
+def checked_commit(connection: object) -> Iterator[None]:
+    """Let `reported_setting` trust the transaction, because the caller looks up its commit."""
+    bare = _bare(connection)
+    _CHECKED.add(id(bare))
+    try:
+        yield
+    finally:
+        _CHECKED.discard(id(bare))
 
 
 def asyncpg_transactions(
@@ -183,7 +196,7 @@ class PooledTransaction:
             checkout = await self._begin(checkout)
         self._checkout = checkout
         self._bare = _bare(checkout.connection)
-        _CHECKED.add(self._bare)
+        _CHECKED.add(id(self._bare))
         return checkout.connection
 
     def _may_use(self, checkout: Checkout) -> bool:
@@ -206,7 +219,7 @@ class PooledTransaction:
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         """Commit or roll back, and return the connection."""
-        _CHECKED.discard(self._bare)
+        _CHECKED.discard(id(self._bare))
         checkout = self._checkout
         pool = checkout.pool
         connection = checkout.connection

@@ -29,6 +29,8 @@ class Backlog(NamedTuple):
     """When this message became free to start, by `time.monotonic`."""
     waiting: Callable[[], int]
     """Returns how many other messages are free to start."""
+    free_slot: Callable[[], None] = lambda: None
+    """Lets one of them start, once this message's transaction has ended."""
 
 
 NO_BACKLOG = Backlog(math.inf, lambda: 0)

@@ -30,6 +30,31 @@ class Claim(NamedTuple):
     """Returns whether the server from which the message was read has been replaced."""
 
 
+class Slot:
+    """One task's share of the consumer's concurrency; it can be freed before its block ends."""
+
+    __slots__ = ("_is_held", "_slots")
+
+    def __init__(self, slots: asyncio.Semaphore) -> None:
+        self._slots = slots
+        self._is_held = False
+
+    async def __aenter__(self) -> None:
+        """Wait for a free slot."""
+        await self._slots.acquire()
+        self._is_held = True
+
+    async def __aexit__(self, *_: object) -> None:
+        """Free the slot."""
+        self.free()
+
+    def free(self) -> None:
+        """Free the slot, if it is still held."""
+        if self._is_held:
+            self._is_held = False
+            self._slots.release()
+
+
 @dataclass(slots=True)
 class Admission:
     """The permission of a task to run a handler."""

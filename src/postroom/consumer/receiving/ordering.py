@@ -1,5 +1,6 @@
 """Handle deliveries concurrently, but those of one key in arrival order."""
 
+from postroom.consumer.attempts.admission import Slot
 import asyncio
 import math
 import time
@@ -150,7 +151,8 @@ class KeyScheduler:
 
     async def _run_next(self) -> None:
         """Wait for the semaphore, then handle the next batch of deliveries."""
-        async with self._capacity:
+        capacity = Slot(self._capacity)
+        async with capacity:
             self._waiting -= 1
             taken = self._take()
             keys = {slot_of(delivery) for delivery in taken}
@@ -160,7 +162,7 @@ class KeyScheduler:
             self._queued |= {key: [] for key in keys}
             self._schedule()
             try:
-                await self._run_batch(taken, keys)
+                await self._run_batch(taken, keys, capacity)
                 await self._offloaded(keys)
             except BaseException as error:
                 # Stop, so that the redelivered messages run before later ones of their keys.
@@ -182,7 +184,7 @@ class KeyScheduler:
                 behind_running.append(delivery)
         return taken
 
-    async def _run_batch(self, taken: list[Delivery], keys: set[Hashable]) -> None:
+    async def _run_batch(self, taken: list[Delivery], keys: set[Hashable], capacity: Slot) -> None:
         """Handle the batch, splitting it on failure; keys that may not continue are dropped."""
         parts = deque([taken])
         while parts and not self._stopping:
@@ -192,14 +194,15 @@ class KeyScheduler:
                 if isinstance(outcome, Split):
                     parts.extendleft(reversed(outcome.of(part)))
             elif part:
-                await self._run_alone(part[0], parts, keys)
+                await self._run_alone(part[0], parts, keys, capacity)
 
     async def _run_alone(
-        self, delivery: Delivery, later_parts: deque[list[Delivery]], keys: set[Hashable]
+        self, delivery: Delivery, later_parts: deque[list[Delivery]], keys: set[Hashable], capacity: Slot
     ) -> None:
         """Handle one delivery; if its key must wait, take that key out of the rest of the batch."""
         slot = slot_of(delivery)
-        backlog = Backlog(self._ready_since.pop(slot, math.inf), self._ready_since.__len__)
+        ready_at = self._ready_since.pop(slot, math.inf)
+        backlog = Backlog(ready_at, self._ready_since.__len__, capacity.free)
         result = await self._work(delivery, backlog)
         key = delivery.message.key
         if result is True or (result is False and key is None):

@@ -1,5 +1,6 @@
 """Make the handler of a stored message wait for the rate limit."""
 
+from postroom.consumer.attempts.admission import Slot
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
@@ -13,6 +14,7 @@ from postroom.consumer.rate_limit import RateLimiter
 class StoredAdmission(Admission):
     """The permission of one runner of stored messages, which may also need a token."""
 
+    slot: Slot
     limiter: RateLimiter | None
     acquire_token: Callable[[RateLimiter, bool], Awaitable[bool]]
     """Waits for a token; the flag is true if the runner has already taken its message."""

@@ -1,5 +1,6 @@
 """Admit stored messages to their handlers: a free slot takes the next key."""
 
+from postroom.consumer.attempts.admission import Slot
 import asyncio
 import time
 from collections import deque
@@ -30,6 +31,8 @@ _EXPIRY_GRACE = timedelta(seconds=1)
 
 In a backlog, each message that is taken is about to expire, so a strict check would run none.
 """
+_MAX_CONFIRMING = 24
+"""Additional tasks, because one that waits for the lookup of its commit holds no slot."""
 _RECORD_LEASES = 4
 """For how many leases a process keeps a lane while it cannot record a call."""
 
@@ -86,6 +89,8 @@ class Runners:
         """Start a task for each key that is ready, up to the limit."""
         if self._may_start():
             room = self._max_tasks - len(self.tasks)
+            if self._parts.database.executor.must_confirm:
+                room += _MAX_CONFIRMING
             for _ in range(min(len(self._ahead.ready), room)):
                 self.tasks.add(self._parts.active.start(self._run()))
 
@@ -100,13 +105,14 @@ class Runners:
     async def _run(self) -> None:
         admission = StoredAdmission(
             slots=self._parts.slots,
+            slot=Slot(self._parts.slots),
             limiter=self.limiter,
             acquire_token=self._take_token,
             extra_runner=self._extra_runner,
         )
         try:
             while self._ahead.ready and self._may_start():
-                async with self._parts.slots:
+                async with admission.slot:
                     if not self._may_start():
                         break
                     if not await admission.take_token():
@@ -144,7 +150,7 @@ class Runners:
         is_being_delivered = row.entry.message.id in self._parts.active.stored
         return self._attempts.may_share_batch(row.entry) and not is_being_delivered
 
-    async def _handle(self, rows: list[Row], admission: Admission) -> None:
+    async def _handle(self, rows: list[Row], admission: StoredAdmission) -> None:
         """Handle the rows in one transaction; if it fails, split them around the one at fault."""
         batches = deque([rows])
         while batches:
@@ -190,14 +196,14 @@ class Runners:
         return True
 
     def _attempt(
-        self, rows: list[Row], admission: Admission
+        self, rows: list[Row], admission: StoredAdmission
     ) -> Awaitable[Outcome | Unavailable | Split]:
         admission.is_open = partial(self._may_still_start, rows)
         if len(rows) > 1:
             return self._attempts.attempt_batch(rows, admission)
         if self._options.handlers.is_call(rows[0].entry.message):
             return self._call(rows[0], admission)
-        backlog = Backlog(rows[0].ready_at, self._waiting)
+        backlog = Backlog(rows[0].ready_at, self._waiting, admission.slot.free)
         return self._attempts.attempt(rows[0], admission, backlog=backlog)
 
     def _waiting(self) -> int:
@@ -213,7 +219,7 @@ class Runners:
                 return False
         return not self.is_paused
 
-    async def _call(self, row: Row, admission: Admission) -> Outcome | Unavailable:
+    async def _call(self, row: Row, admission: StoredAdmission) -> Outcome | Unavailable:
         """Keep the lane for a while if the result cannot be recorded: a peer would call again."""
         claim = Claim(
             seq=row.entry.seq,

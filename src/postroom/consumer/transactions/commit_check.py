@@ -3,6 +3,8 @@
 The test rows are handler starts of ids that no message has; `prune` deletes them.
 """
 
+from postroom.connections.chaining import Backlog
+from postroom.connections.asyncpg import checked_commit
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -54,6 +56,8 @@ NOT_VISIBLE = Problem(
     "is not enough), or uses a different database or schema",
     fix=f"{MISMATCH_FIX}, and {_FIX}",
 )
+_GROUP_SECONDS = 0.008
+"""How long a lookup waits for others, while enough messages are ready to use every slot."""
 _REPLICA_LAG = 0.5
 """Seconds until a second lookup, for a proxy that sends reads to a replica."""
 
@@ -69,6 +73,7 @@ class CommitCheck:
         self._numbers = count(1)
         self._options = options
         self._store_sees_inbox = False
+        self._group: asyncio.Event | None = None
         self._lookup = SharedStep(self._are_marked)
 
     async def problem(self, *, wait_for_store: bool) -> Problem | None:
@@ -97,7 +102,7 @@ class CommitCheck:
         return NO_COMMIT
 
     async def run_confirmed(
-        self, work: Work[T], cause: Message | None, span: ProcessSpan, handled: HandledMessages
+        self, work: Work[T], cause: Message | None, span: ProcessSpan, handled: HandledMessages, backlog: Backlog
     ) -> T:
         """Run a transaction, and raise unless it committed; for a `begin` that may hide errors.
 
@@ -109,7 +114,8 @@ class CommitCheck:
 
         async def with_proof(transaction: HandlerTransaction) -> T:
             nonlocal test_row
-            result = await work(transaction)
+            with checked_commit(transaction.joined.connection):
+                result = await work(transaction)
             messages = handled() if self._store_sees_inbox else ()
             if messages and all(map(self._options.handlers.uses_inbox, messages)):
                 inbox_ids.extend(message.id for message in messages)
@@ -120,20 +126,30 @@ class CommitCheck:
 
         try:
             result = await self._executor.run(with_proof, cause, span)
-            if not await self._is_committed(inbox_ids, test_row):
+            if not await self._is_committed(inbox_ids, test_row, backlog):
                 raise StoreUnavailable(SUPPRESSED)
         finally:
             self._free_ids.append(row_id)
         return result
 
-    async def _is_committed(self, inbox_ids: list[str], test_row: Statement | None) -> bool:
+    async def _is_committed(self, inbox_ids: list[str], test_row: Statement | None, backlog: Backlog) -> bool:
         try:
             if test_row is not None:
                 return not await self._dry_run(test_row)
+            if backlog.waiting() >= self._options.concurrency:
+                backlog.free_slot()
+                await self._next_group()
             alone = partial(self._are_marked, [inbox_ids])
             return await self._lookup.run(inbox_ids, success=True, alone=alone)
         except Exception as error:
             raise StoreUnavailable("the commit could not be confirmed") from error
+
+    async def _next_group(self) -> None:
+        """Wait for more commits, so that they share one lookup."""
+        if self._group is None or self._group.is_set():
+            self._group = asyncio.Event()
+            asyncio.get_running_loop().call_later(_GROUP_SECONDS, self._group.set)
+        await self._group.wait()
 
     async def _are_marked(self, ids_by_transaction: Sequence[list[str]]) -> bool:
         ids = list({message_id for ids in ids_by_transaction for message_id in ids})

@@ -136,7 +136,7 @@ class ConsumerDatabase:
     ) -> Awaitable[T]:
         """Run `work` in a new transaction, and raise unless it commits."""
         if self.executor.must_confirm:
-            return self._commits.run_confirmed(work, cause, span, handled)
+            return self._commits.run_confirmed(work, cause, span, handled, backlog)
         return self.executor.run(work, cause, span, backlog)
 
     def note_failure(self, error: BaseException) -> bool:
