@@ -2,8 +2,8 @@
 
 import re
 import sys
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
+from contextlib import ContextDecorator
 from contextvars import ContextVar
 
 from postroom._internal.derived_ids import REPROCESS, DerivedIds, current_ids
@@ -34,16 +34,28 @@ _TRACEPARENT_BYTES = len(TRACEPARENT) + 55
 _cause: ContextVar[Message | None] = ContextVar("postroom_cause", default=None)
 
 
-@contextmanager
-def caused_by(message: Message, ids: DerivedIds | None = None) -> Iterator[None]:
+def caused_by(message: Message, ids: DerivedIds | None = None) -> "_Cause":
     """Record this message as the cause of every message that is put inside the block."""
-    token = _cause.set(message)
-    ids_token = current_ids.set(ids)
-    try:
-        yield
-    finally:
-        current_ids.reset(ids_token)
-        _cause.reset(token)
+    return _Cause(message, ids)
+
+
+class _Cause(ContextDecorator):
+    """A class, because a generator costs three times as much, for each message."""
+
+    def __init__(self, message: Message, ids: DerivedIds | None) -> None:
+        self._message = message
+        self._ids = ids
+
+    def _recreate_cm(self) -> "_Cause":
+        return _Cause(self._message, self._ids)
+
+    def __enter__(self) -> None:
+        self._token = _cause.set(self._message)
+        self._ids_token = current_ids.set(self._ids)
+
+    def __exit__(self, *_: object) -> None:
+        current_ids.reset(self._ids_token)
+        _cause.reset(self._token)
 
 
 def chained(

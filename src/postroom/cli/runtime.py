@@ -45,7 +45,7 @@ from postroom.cli.outbox_choice import settings_of_one
 from postroom.cli.output import eprint
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
-from postroom.events import Event, Observer
+from postroom.events import Event, Handled, Handling, Observer
 from postroom.observe.logs import LogObserver, handler
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.operations.status.monitor import Monitor, configured_meter_provider
@@ -333,6 +333,11 @@ class _CommandLog(LogObserver):
         if self._logger.disabled or self._handler not in self._logger.handlers:
             self._restore()
         super().__call__(event)
+
+    def _ignores(self, kind: type[Event]) -> bool:
+        """See `Observers.emit`."""
+        is_debug_only = kind in (Handling, Handled)
+        return is_debug_only and self._logger.getEffectiveLevel() > logging.DEBUG
 
     def _tally(self, first: Event, count: int) -> bool:
         """See `Observers.emit_each`."""

@@ -1,11 +1,9 @@
 """Run statements and open transactions on asyncpg connections, pooled or not."""
 
-from contextlib import contextmanager
-from collections.abc import Iterator
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Generator
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary
@@ -86,6 +84,7 @@ async def require(connection: AsyncpgConnection) -> None:
 
     asyncpg cannot detect a failed transaction without running a statement.
     """
+    connection = _bare(connection) or connection  # the proxy doubles the cost of each call
     try:
         # `is_in_transaction` raises on a terminated connection.
         closed = connection.is_closed()

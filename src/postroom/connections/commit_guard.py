@@ -40,6 +40,8 @@ _READ_ONLY = "default_transaction_read_only"
 _IS_MARKED = Statement(
     "select 1 where current_setting('postroom.marked', true) = 'on'", [{}], "is-marked"
 )
+_NONCE = "cast(:nonce as bigint)"
+"""A number in the built-in INSERT of an inbox row."""
 _RELEASE = "release"
 """The name of a marker that releases a savepoint."""
 ENDED = (
@@ -305,6 +307,8 @@ def _with_settings(sql: str, expected: _Setting | None) -> str:
     settings = f"set_config('postroom.marked', 'on', true){reported}"
     if sql.startswith("select"):
         return f"select {settings} from ({sql}) as checked"  # noqa: S608 - no user input
+    if _NONCE in sql:  # without a result row, for which an ORM would build its metadata
+        return sql.replace(_NONCE, f"{_NONCE} + num_nulls({settings})")
     return f"{sql} returning {settings}"
 
 

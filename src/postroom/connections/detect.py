@@ -30,12 +30,15 @@ A class belongs to the first that matches.
 
 def unwrapped(connection: T) -> T:
     """Return the connection behind transparent proxies, such as those of tracing libraries."""
+    cls: type = type(connection)
+    if client_name(cls):
+        return connection
     inner: Any = connection
     for _ in range(_MAX_PROXIES):
-        cls: type = type(inner)
-        if client_name(cls):
-            return cast("T", inner)
         inner = _target(inner)
+        inner_class: type = type(inner)
+        if client_name(inner_class):
+            return cast("T", inner)
     return connection
 
 

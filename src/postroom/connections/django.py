@@ -6,7 +6,7 @@ Django is imported on first use, so that this module can be imported without it.
 import logging
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import Any, Protocol
 
@@ -14,7 +14,13 @@ from postroom.connections import mysql, mysql_errors, psycopg, psycopg2
 from postroom.connections.at_once import at_once
 from postroom.connections.call_scope import with_call_scope
 from postroom.connections.detect import unwrapped
-from postroom.connections.django_scope import call_sessions, like_a_request, nothing_uncommitted
+from postroom.connections.django_scope import (
+    NothingUncommitted,
+    call_sessions,
+    django_db,
+    recycle_connections,
+    used_connections,
+)
 from postroom.connections.outages import ROLLED_BACK, FailedTransaction, wrong_server
 from postroom.connections.paramstyle import bind, positional
 from postroom.connections.redaction import redact_error
@@ -98,7 +104,10 @@ async def _execute(connection: Any, sql: str, values: Row) -> Result:
 
 def _in_block(connection: Any) -> bool:
     # Django makes the same exception for the blocks of a TestCase in atomic(durable=True).
-    return not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+    for block in connection.atomic_blocks:  # noqa: SIM110 - a generator triples the cost
+        if not getattr(block, "_from_testcase", False):
+            return True
+    return False
 
 
 def _in_allowed_test_case(connection: Any) -> bool:
@@ -161,14 +170,19 @@ async def _require_mysql(connection: Any, driver: Any) -> None:
 
 
 def _require_postgresql(driver: Any) -> None:
-    status = psycopg.UNKNOWN if driver.closed else driver.info.transaction_status
+    if hasattr(driver, "pgconn"):
+        status = driver.pgconn.transaction_status  # `info` builds an object and an enum
+    else:
+        status = psycopg.UNKNOWN if driver.closed else driver.info.transaction_status
+    if status == psycopg.IN_TRANSACTION:
+        return
     if status == psycopg.UNKNOWN:
         raise NoTransaction(CLOSED)
     if status == psycopg.IN_ERROR:
         raise FailedTransaction(_FAILED)
     # An idle connection is fine if the driver will send BEGIN before the next statement.
     begins = not driver.autocommit and getattr(driver, "status", None) != _PSYCOPG2_BEGUN
-    if status != psycopg.IN_TRANSACTION and not begins:
+    if not begins:
         raise NoTransaction(_ENDED)
 
 
@@ -214,24 +228,34 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
 
     @contextmanager
     def begin() -> Iterator[Any]:
-        from django.db import connections
-
         _require_native_thread()
-        connection = connections[using]
+        connection = django_db().connections[using]
         if connection.in_atomic_block:
-            with savepoint(connection), nothing_uncommitted():
+            with savepoint(connection), NothingUncommitted(used_connections()):
                 yield connection
             return
-        with ExitStack() as stack:
-            stack.enter_context(like_a_request())
-            if connection.vendor == "sqlite":
-                release = stack.enter_context(writers.turn())
-                connection.ensure_connection()
-                stack.enter_context(releasing(connection.connection, release))
-            with _transaction(connection), nothing_uncommitted():
+        used = recycle_connections()
+        try:
+            with (
+                _writer_turn(connection, writers)
+                if connection.vendor == "sqlite"
+                else nullcontext(),
+                _transaction(connection),
+                NothingUncommitted(used),
+            ):
                 yield connection
+        finally:
+            recycle_connections()
 
     return with_call_scope(begin, call_sessions)
+
+
+@contextmanager
+def _writer_turn(connection: Any, writers: WriterQueue) -> Iterator[None]:
+    with writers.turn() as release:
+        connection.ensure_connection()
+        with releasing(connection.connection, release):
+            yield
 
 
 def _require_native_thread() -> None:
@@ -253,12 +277,10 @@ def _require_native_thread() -> None:
 
 @contextmanager
 def _transaction(connection: Any) -> Iterator[None]:
-    from django.db import transaction
-
     committed: list[None] = []
     driver: Any = None
     try:
-        with transaction.atomic(using=connection.alias):
+        with django_db().transaction.atomic(using=connection.alias):
             driver = connection.connection
             connection.on_commit(lambda: committed.append(None))  # before the hooks of the block
             yield

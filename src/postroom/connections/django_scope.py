@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from functools import cache
 from typing import Any
 
 from postroom.connections import psycopg
@@ -23,36 +24,41 @@ def call_sessions(awaited: bool) -> CallSessions:
     return _async_call() if awaited else nullcontext(_sync_call)
 
 
-@contextmanager
-def like_a_request() -> Iterator[None]:
-    """Close this thread's broken and obsolete connections before and after the block."""
-    _recycle_connections()
-    try:
-        yield
-    finally:
-        _recycle_connections()
+@cache
+def django_db() -> Any:
+    """Return the module `django.db`; an import statement is too slow for each message."""
+    import django.db.transaction
+
+    return django.db
 
 
-@contextmanager
-def nothing_uncommitted() -> Iterator[None]:
-    """End the transactions that the block leaves open; see `_end_transactions`."""
-    outer_blocks = {
-        connection.alias: len(connection.atomic_blocks)
-        for connection in _used_connections()
-        if connection.in_atomic_block
-    }
-    try:
-        yield
-    except BaseException:
-        _roll_back(outer_blocks)
-        raise
-    _end_transactions(outer_blocks)
+class NothingUncommitted:
+    """Ends the transactions that its block leaves open; see `_end_transactions`."""
+
+    def __init__(self, connections: list[Any]) -> None:
+        """Take the result of `used_connections`."""
+        self._outer_blocks = {
+            connection.alias: len(connection.atomic_blocks) for connection in connections
+        }
+
+    def __enter__(self) -> None:
+        """Start the block."""
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        """Commit, or roll back after an error."""
+        if kind is None:
+            _end_transactions(self._outer_blocks)
+        else:
+            _roll_back(self._outer_blocks)
 
 
 @contextmanager
 def _sync_call() -> Iterator[None]:
-    with like_a_request(), nothing_uncommitted():
-        yield
+    try:
+        with NothingUncommitted(recycle_connections()):
+            yield
+    finally:
+        recycle_connections()
 
 
 @asynccontextmanager
@@ -83,7 +89,7 @@ def _end_thread(*, has_returned: bool) -> None:
         else:
             _roll_back({})
     finally:
-        for connection in _used_connections():
+        for connection in used_connections():
             with suppress(Error):
                 connection.close()
 
@@ -93,7 +99,7 @@ def _end_transactions(outer_blocks: Mapping[str, int]) -> None:
 
     Failing for the second kind would also fail a handler that has only read since its commit.
     """
-    connections = _used_connections()
+    connections = used_connections()
     try:
         for connection in connections:
             if len(connection.atomic_blocks) > outer_blocks.get(connection.alias, 0):
@@ -108,7 +114,7 @@ def _end_transactions(outer_blocks: Mapping[str, int]) -> None:
 def _roll_back(outer_blocks: Mapping[str, int]) -> None:
     from django.db import Error
 
-    for connection in _used_connections():
+    for connection in used_connections():
         depth = outer_blocks.get(connection.alias, 0)
         for block in reversed(connection.atomic_blocks[depth:]):
             with suppress(Error):
@@ -138,10 +144,9 @@ def _has_run_begin(connection: Any) -> bool:
     return bool(getattr(driver, "server_status", 0) & _MYSQL_IN_TRANSACTION)
 
 
-def _used_connections() -> list[Any]:
-    from django.db import connections
-
-    return list(connections.all(initialized_only=True))
+def used_connections() -> list[Any]:
+    """Return the connection objects that this thread has created."""
+    return list(django_db().connections.all(initialized_only=True))
 
 
 class _ThreadConnections:
@@ -158,17 +163,17 @@ class _ThreadConnections:
                     connection.close()
 
 
-def _recycle_connections() -> None:
-    """Do what Django does before and after a request."""
-    from django.db import Error
-
-    used = _used_connections()
+def recycle_connections() -> list[Any]:
+    """Do what Django does before and after a request; return `used_connections`."""
+    used = used_connections()
     for connection in used:
         if not connection.in_atomic_block:
             connection.queries_log.clear()
-            with suppress(Error):  # must not turn a commit into a failure
+            with suppress(django_db().Error):  # must not turn a commit into a failure
                 connection.close_if_unusable_or_obsolete()
-    if threading.current_thread() is not threading.main_thread():
-        if not hasattr(_thread, "owned"):
-            _thread.owned = _ThreadConnections()
+    if not hasattr(_thread, "owned"):
+        is_main = threading.current_thread() is threading.main_thread()
+        _thread.owned = None if is_main else _ThreadConnections()
+    if _thread.owned is not None:
         _thread.owned.connections = used
+    return used

@@ -299,6 +299,8 @@ def _connection(caller: Connection | Session) -> Connection:
         if caller.closed:
             raise NoTransaction("the connection is closed; put the message before closing it")
         return caller
+    if (connection := sessions.joined_before(caller)) is not None:
+        return connection
     if not caller.in_transaction():
         raise NoTransaction(
             "the session has no open transaction (it is new, committed, rolled back or closed); "
@@ -345,15 +347,17 @@ def _require_steps(connection: Connection) -> None:
 
 
 def _require_postgresql(connection: Connection) -> None:
-    driver: Any = connection.connection.driver_connection
-    adapted: Any = connection.connection.dbapi_connection
-    status = _status(driver)
+    pooled = connection.connection
+    adapted: Any = pooled.dbapi_connection
+    status = _status(pooled.driver_connection)
+    if status == IN_TRANSACTION:
+        return
     # Without autocommit, the driver sends BEGIN before the first statement.
-    if adapted.autocommit and status != IN_TRANSACTION:
+    if adapted.autocommit:
         raise NoTransaction(_AUTOCOMMIT)
     if status == IN_ERROR:
         raise FailedTransaction(FAILED)
-    if status != IN_TRANSACTION and _has_begun(connection, adapted):
+    if _has_begun(connection, adapted):
         # Ended by raw SQL: the driver will not send BEGIN again, so later writes would autocommit.
         raise NoTransaction(_ENDED)
 

@@ -98,6 +98,18 @@ def join(session: Session, arguments: Mapping[str, Any]) -> Connection:
     return connection
 
 
+def joined_before(session: Session) -> Connection | None:
+    """Return what `join` has returned in this transaction, if it would only do so again."""
+    transaction = session._transaction  # noqa: SLF001 - the innermost one
+    joined = None if transaction is None else _joined.get(transaction)
+    if transaction is None or not joined or len(joined) > 1 or not transaction.is_active:
+        return None
+    if getattr(transaction, "_current_fn", None) is not None or _overrides_get_bind(session):
+        return None
+    (connection,) = joined
+    return connection if connection.engine is session.bind else None
+
+
 def connections_of(session: Session) -> set[Connection]:
     """Return the connections that the session's transaction has opened."""
     transaction = session.get_transaction()

@@ -38,7 +38,8 @@ class JoinedTransaction(NamedTuple):
         check must precede the effect. `store` is the name of the store's driver. Raises PutRefused
         if the connection is to another kind of database.
         """
-        require_database(self.client, self.connection, store)
+        if store:
+            require_database(self.client, self.connection, store)
         try:
             await self.client.require(self.connection)
         except NoTransaction as error:

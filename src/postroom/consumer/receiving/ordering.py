@@ -1,6 +1,5 @@
 """Handle deliveries concurrently, but those of one key in arrival order."""
 
-from postroom.consumer.attempts.admission import Slot
 import asyncio
 import math
 import time
@@ -13,6 +12,7 @@ from typing import Any, cast
 from postroom.broker import Delivery
 from postroom.connections.chaining import Backlog
 from postroom.consumer.attempts.active import ActiveTasks, Job
+from postroom.consumer.attempts.admission import Slot
 from postroom.consumer.failures import reason_of
 from postroom.consumer.result import BatchOutcome, Split
 from postroom.errors import BrokerUnavailable, DeliveryLost
@@ -197,7 +197,11 @@ class KeyScheduler:
                 await self._run_alone(part[0], parts, keys, capacity)
 
     async def _run_alone(
-        self, delivery: Delivery, later_parts: deque[list[Delivery]], keys: set[Hashable], capacity: Slot
+        self,
+        delivery: Delivery,
+        later_parts: deque[list[Delivery]],
+        keys: set[Hashable],
+        capacity: Slot,
     ) -> None:
         """Handle one delivery; if its key must wait, take that key out of the rest of the batch."""
         slot = slot_of(delivery)

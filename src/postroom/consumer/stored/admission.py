@@ -1,12 +1,11 @@
 """Make the handler of a stored message wait for the rate limit."""
 
-from postroom.consumer.attempts.admission import Slot
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 
-from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, NotAdmittedError
+from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, NotAdmittedError, Slot
 from postroom.consumer.rate_limit import RateLimiter
 
 

@@ -1,6 +1,5 @@
 """Admit stored messages to their handlers: a free slot takes the next key."""
 
-from postroom.consumer.attempts.admission import Slot
 import asyncio
 import time
 from collections import deque
@@ -11,7 +10,7 @@ from functools import partial
 
 from postroom._internal.load import Load
 from postroom.connections.chaining import Backlog
-from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, Claim
+from postroom.consumer.attempts.admission import NOT_ADMITTED, Claim, Slot
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import LeaseLostError, reason_of
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
@@ -69,9 +68,8 @@ class Runners:
     @property
     def is_paused(self) -> bool:
         """Whether a stop, an outage or an operator keeps handlers from starting."""
-        worker = self._worker
-        by_operator = worker.leases.is_paused(worker.route.name)
-        return self._parts.database.stopping or worker.outage.active or by_operator
+        database = self._parts.database
+        return database.stopping or self._worker.outage.active or database.pause.current is not None
 
     @property
     def load(self) -> Load:
@@ -182,7 +180,7 @@ class Runners:
             elif expiry and expiry <= self._worker.sweeper.now():
                 self._finish([row], EXPIRED)
         rows = [row for row in rows if self._ahead.is_running(row)]
-        if len(rows) == 1 and self._leave_to_delivery(rows[0]):
+        if self._parts.active.stored and len(rows) == 1 and self._leave_to_delivery(rows[0]):
             return []
         return rows
 

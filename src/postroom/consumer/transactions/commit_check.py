@@ -3,8 +3,6 @@
 The test rows are handler starts of ids that no message has; `prune` deletes them.
 """
 
-from postroom.connections.chaining import Backlog
-from postroom.connections.asyncpg import checked_commit
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -14,6 +12,8 @@ from typing import TypeVar, cast
 
 from postroom._internal.call_groups import CallGroups
 from postroom._internal.reserved_rows import probe_id
+from postroom.connections.asyncpg import checked_commit
+from postroom.connections.chaining import Backlog
 from postroom.connections.commit_errors import SUPPRESSED
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.checks import (
@@ -102,7 +102,12 @@ class CommitCheck:
         return NO_COMMIT
 
     async def run_confirmed(
-        self, work: Work[T], cause: Message | None, span: ProcessSpan, handled: HandledMessages, backlog: Backlog
+        self,
+        work: Work[T],
+        cause: Message | None,
+        span: ProcessSpan,
+        handled: HandledMessages,
+        backlog: Backlog,
     ) -> T:
         """Run a transaction, and raise unless it committed; for a `begin` that may hide errors.
 
@@ -132,7 +137,9 @@ class CommitCheck:
             self._free_ids.append(row_id)
         return result
 
-    async def _is_committed(self, inbox_ids: list[str], test_row: Statement | None, backlog: Backlog) -> bool:
+    async def _is_committed(
+        self, inbox_ids: list[str], test_row: Statement | None, backlog: Backlog
+    ) -> bool:
         try:
             if test_row is not None:
                 return not await self._dry_run(test_row)

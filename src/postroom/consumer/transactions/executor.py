@@ -411,13 +411,16 @@ class _TaskTransaction:
         return _TaskBlock(self._connection, self._parent, self._task, timeout)
 
     def call(self, handler: Handler, event: object, context: object) -> Awaitable[None]:
-        return _in_copied_context(self._call(handler, event, context))
+        steps = self._call(handler, event, context)
+        # A single message has the task's own copy, which commit hooks share with the handler.
+        return _in_copied_context(steps) if self._options.batch > 1 else steps
 
     async def _call(self, handler: Handler, event: object, context: object) -> None:
         await_check = self.scope.await_check
         with await_check:
             require_run(await handler(event, context))
-            await await_check.finish(self._connection)
+            if await_check.unfinished or await_check.failures:
+                await await_check.finish(self._connection)
 
 
 @dataclass(slots=True)

@@ -207,8 +207,9 @@ class ThreadPool:
     def _submit(self, job: ThreadJob) -> None:
         if not self._stop.alive:
             raise RuntimeError("the consumer is closed")
-        left = {other: value for other, value in self._unfinished.items() if not other.done}
-        self._unfinished = left
+        left = self._unfinished
+        if left:
+            left = self._unfinished = {other: left[other] for other in left if not other.done}
         if len(self._threads) < min(self._awaited + len(left), self._size + sum(left.values())):
             name = f"{self._name}_{len(self._threads)}"
             thread = threading.Thread(target=_serve, args=(self._queue,), name=name, daemon=True)
