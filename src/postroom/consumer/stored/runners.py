@@ -30,7 +30,7 @@ _EXPIRY_GRACE = timedelta(seconds=1)
 
 In a backlog, each message that is taken is about to expire, so a strict check would run none.
 """
-_MAX_CONFIRMING = 24
+_MAX_CONFIRMING = 32
 """Additional tasks, because one that waits for the lookup of its commit holds no slot."""
 _RECORD_LEASES = 4
 """For how many leases a process keeps a lane while it cannot record a call."""

@@ -56,7 +56,7 @@ NOT_VISIBLE = Problem(
     "is not enough), or uses a different database or schema",
     fix=f"{MISMATCH_FIX}, and {_FIX}",
 )
-_GROUP_SECONDS = 0.008
+_GROUP_SECONDS = 0.015
 """How long a lookup waits for others, while enough messages are ready to use every slot."""
 _REPLICA_LAG = 0.5
 """Seconds until a second lookup, for a proxy that sends reads to a replica."""
@@ -73,7 +73,6 @@ class CommitCheck:
         self._numbers = count(1)
         self._options = options
         self._store_sees_inbox = False
-        self._group: asyncio.Event | None = None
         self._lookup = SharedStep(self._are_marked)
 
     async def problem(self, *, wait_for_store: bool) -> Problem | None:
@@ -143,20 +142,14 @@ class CommitCheck:
         try:
             if test_row is not None:
                 return not await self._dry_run(test_row)
+            linger = 0.0
             if backlog.waiting() >= self._options.concurrency:
                 backlog.free_slot()
-                await self._next_group()
+                linger = _GROUP_SECONDS
             alone = partial(self._are_marked, [inbox_ids])
-            return await self._lookup.run(inbox_ids, success=True, alone=alone)
+            return await self._lookup.run(inbox_ids, success=True, alone=alone, linger=linger)
         except Exception as error:
             raise StoreUnavailable("the commit could not be confirmed") from error
-
-    async def _next_group(self) -> None:
-        """Wait for more commits, so that they share one lookup."""
-        if self._group is None or self._group.is_set():
-            self._group = asyncio.Event()
-            asyncio.get_running_loop().call_later(_GROUP_SECONDS, self._group.set)
-        await self._group.wait()
 
     async def _are_marked(self, ids_by_transaction: Sequence[list[str]]) -> bool:
         ids = list({message_id for ids in ids_by_transaction for message_id in ids})

@@ -28,8 +28,13 @@ class SharedStep(Generic[T]):
         self._waiting: _Group[T] | None = None
         self._running: _Group[T] | None = None
 
-    async def run(self, item: T, *, success: R, alone: Callable[[], Awaitable[R]]) -> R:
-        """Return `success` if the step succeeded for a whole group, or else call `alone`."""
+    async def run(
+        self, item: T, *, success: R, alone: Callable[[], Awaitable[R]], linger: float = 0
+    ) -> R:
+        """Return `success` if the step succeeded for a whole group, or else call `alone`.
+
+        A new group first waits `linger` seconds for more items.
+        """
         group = self._waiting
         if group is not None:
             group.items.append(item)
@@ -37,7 +42,7 @@ class SharedStep(Generic[T]):
             return success if group.succeeded else await alone()
         group = self._waiting = _Group([item])
         try:
-            await self._await_turn()
+            await self._await_turn(linger)
             self._running = group
             if len(group.items) == 1:
                 return await alone()
@@ -46,9 +51,9 @@ class SharedStep(Generic[T]):
             group.ended.set()
         return success if group.succeeded else await alone()
 
-    async def _await_turn(self) -> None:
+    async def _await_turn(self, linger: float) -> None:
         try:
-            await asyncio.sleep(0)  # calls that were woken together stay together
+            await asyncio.sleep(linger)  # even at 0, calls that were woken together stay together
             if self._running is not None and not self._running.ended.is_set():
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_MAX_WAIT):
