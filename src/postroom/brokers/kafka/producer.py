@@ -126,14 +126,14 @@ class BatchProducer:
 
     def _enqueue(self, records: Sequence[Record], failures: _Failures, until: float) -> int:
         """Queue the records in librdkafka; return how many were passed to it."""
-        for number, record in enumerate(records):
+        produce = self._produce
+        for number, (topic, key, value, headers, _) in enumerate(records):
             report = partial(_failed, failures, number)
-            topic, key, value, headers, _ = record
             while True:
                 if time.monotonic() >= until:
                     return number
                 try:
-                    self._produce(topic, value, key, on_delivery=report, headers=headers)
+                    produce(topic, value, key, on_delivery=report, headers=headers)
                 except BufferError:
                     if self.broken:
                         return number

@@ -1,5 +1,6 @@
 """Publish a batch: validate it, send it from a thread and return one result per message."""
 
+from dataclasses import dataclass
 import asyncio
 import math
 import threading
@@ -60,7 +61,8 @@ class _Bounds(NamedTuple):
     batch_bytes: int
 
 
-class _Item(NamedTuple):
+@dataclass(slots=True)
+class _Item:
     position: int
     key: str | None
     record: Record
