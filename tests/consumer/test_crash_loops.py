@@ -1,6 +1,7 @@
 """Messages that a process may have died of: found out, and no burden to the others."""
 
 import asyncio
+import operator
 import sqlite3
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
@@ -101,6 +102,7 @@ async def test_no_first_delivery_runs_beside_a_message_that_a_crash_ended(life, 
     monkeypatch.setattr(turns, "_MAX_HOLD", 3600)
     await life().run("crashed", 1, done, marked=True)  # leaves its count
     guard, log = life(), []
+    share = turns.process_turns().share
 
     def work(name):
         async def handle():
@@ -112,9 +114,9 @@ async def test_no_first_delivery_runs_beside_a_message_that_a_crash_ended(life, 
         return handle
 
     await asyncio.gather(
-        guard.run_uncounted(work("before")),
+        share(operator.call, work("before")),
         guard.run("crashed", 1, work("crashed"), marked=True),
-        guard.run_uncounted(work("after")),
+        share(operator.call, work("after")),
     )
 
     assert log == ["before", "before", "crashed", "crashed", "after", "after"]

@@ -1,6 +1,5 @@
 """Publish a batch: validate it, send it from a thread and return one result per message."""
 
-from dataclasses import dataclass
 import asyncio
 import math
 import threading
@@ -8,6 +7,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import groupby
 from typing import Any, NamedTuple, Self
 
