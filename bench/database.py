@@ -96,6 +96,7 @@ async def relay_rate(
     broker: RelayBroker | None = None,
     route: Route = fixtures.ROUTE,
     keep_sent: bool = True,
+    max_batch: int | None = None,
 ) -> float:
     """Return a relay's messages per second over the first `count` messages."""
     stop = asyncio.Event()
@@ -109,7 +110,7 @@ async def relay_rate(
             store,
             target,
             routes=Routes([route]),
-            options=RelayOptions(keep_sent=keep_sent),
+            options=RelayOptions(keep_sent=keep_sent, max_batch=max_batch),
             observers=[watch.observe],
         ).run(stop)
     return watch.rate

@@ -3,10 +3,12 @@
 import asyncio
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from bench import fixtures
 from bench.database import Database, refill, relay_rate
+from bench.mysql.database import MysqlDatabase
 from bench.postgresql import bare
 from bench.postgresql.database import PostgresqlDatabase, prepared
 from bench.postgresql.lanes import owning
@@ -71,16 +73,24 @@ async def _store_rate(database: PostgresqlDatabase, count: int, *, keep: bool) -
         return count / (time.perf_counter() - began)
 
 
-def measure_mysql(database: Database, scale: Scale, *, postgresql_url: str) -> Iterator[Result]:
-    """Drain equal outboxes on both servers in turn."""
+def measure_mysql(
+    database: MysqlDatabase, scale: Scale, *, postgresql_url: str
+) -> Iterator[Result]:
+    """Drain equal outboxes on both servers in turn: with their defaults, and on equal terms."""
+    name = "relay without a broker, against PostgreSQL"
+    separator = "&" if "?" in database.url else "?"
+    without_tls = replace(database, url=f"{database.url}{separator}ssl_mode=disabled")
     with prepared(postgresql_url, "rate", database.directory) as baseline:
-        pairs = asyncio.run(_against_database(database, baseline, scale))
-    name = f"relay without a broker, against PostgreSQL{scale.suffix}"
-    yield compared(name, pairs, unit="messages/s", goal=0.6, bound="at least")
+        pairs = asyncio.run(_against_database(database, baseline, scale, None))
+        yield compared(name + scale.suffix, pairs, unit="messages/s", goal=0.6, bound="at least")
+        for size in (500, 2_000):
+            pairs = asyncio.run(_against_database(without_tls, baseline, scale, size))
+            label = f"{name}, both without TLS and with batches of {size:,}{scale.suffix}"
+            yield compared(label, pairs, unit="messages/s", goal=0.7, bound="at least")
 
 
 async def _against_database(
-    database: Database, baseline: Database, scale: Scale
+    database: Database, baseline: Database, scale: Scale, max_batch: int | None
 ) -> list[tuple[float, float]]:
     """Begin with either in turn; the first round only warms up."""
     pairs = []
@@ -88,6 +98,6 @@ async def _against_database(
         rates = {}
         for current in (database, baseline) if number % 2 else (baseline, database):
             await refill(current, scale.rows)
-            rates[current] = await relay_rate(current, scale.rows)
+            rates[current] = await relay_rate(current, scale.rows, max_batch=max_batch)
         pairs.append((rates[database], rates[baseline]))
     return pairs[1:]
