@@ -15,6 +15,7 @@ from postroom._internal.reserved_rows import probe_id
 from postroom.connections.asyncpg import checked_commit
 from postroom.connections.chaining import Backlog
 from postroom.connections.commit_errors import SUPPRESSED
+from postroom.connections.outages import conflict
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.checks import (
     MISMATCH,
@@ -149,7 +150,9 @@ class CommitCheck:
             alone = partial(self._are_marked, [inbox_ids])
             return await self._lookup.run(inbox_ids, success=True, alone=alone, linger=linger)
         except Exception as error:
-            raise StoreUnavailable("the commit could not be confirmed") from error
+            # A conflict as the cause would repeat the transaction at once, perhaps without a slot.
+            cause = None if test_row is None and conflict(error) else error
+            raise StoreUnavailable("the commit could not be confirmed") from cause
 
     async def _are_marked(self, ids_by_transaction: Sequence[list[str]]) -> bool:
         ids = list({message_id for ids in ids_by_transaction for message_id in ids})
