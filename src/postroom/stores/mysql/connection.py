@@ -120,8 +120,6 @@ class MysqlConnection:
         cursor = self._driver.cursor()
         if values is None:
             await cursor.execute(sql)
-            while await cursor.nextset():
-                pass
         else:
             text, names, expanded = _prepared(sql)
             given = [values[name] for name in names]
@@ -129,6 +127,8 @@ class MysqlConnection:
                 if type(value) is list:
                     given[place] = tuple(value) if names[place] in expanded else _json(value)
             await cursor.execute(text, given)
+        while await cursor.nextset():
+            pass
         columns = [column[0] for column in cursor.description or ()]
         rows = await cursor.fetchall() if columns else ()
         return Result(rows, columns, cursor.rowcount, cursor.lastrowid or 0)

@@ -258,24 +258,52 @@ for update;
 -- The first entry of the index. With ORDER BY in a correlated subquery, MySQL sorts the whole lane.
 and route = own.route and lane = own.number limit 1;
 
+-- name: uncommitted
+-- For the next query only. While an old snapshot stops purge, `by_state` keeps a delete-marked entry
+-- for each row that was ready. Other levels look up each entry's row; this one just skips it.
+set transaction isolation level read uncommitted;
+
+-- name: highest-seq
+select null, null, max(seq) from postroom_outbox having max(seq) is not null;
+
+-- name: head-of-lane
+(select seq from {in-state} = 'ready' {first-of-lane});
+
 -- name: poll
 -- The highest seq, and each lane's first ready row, which finds a put that committed late.
-select null, null, max(seq) from postroom_outbox having max(seq) is not null
+{uncommitted}; {highest-seq}
 union all
 select * from (
-    select own.route, own.number, (select seq from {in-state} = 'ready' {first-of-lane}) as head
-    from postroom_lane as own where (select 1 from {in-state} = 'ready' limit 1)
+    select own.route, own.number, {head-of-lane} as head
+    from (select route, lane from {in-state} = 'ready' limit 1) as lowest
+    straight_join postroom_lane as own on (own.route, own.number) >= (lowest.route, lowest.lane)
+) as heads where head is not null;
+
+-- name: poll-committed
+-- A lane is searched only if the head that `poll` found is not committed.
+{highest-seq}
+union all
+select * from (
+    select own.route, own.number, coalesce(
+        (select seq from postroom_outbox force index (by_seq) where seq = given.seq and state = 'ready'),
+        {head-of-lane}
+    ) as head
+    from json_table(:heads, '$[*]' columns (
+        route varchar(510) path '$[0]', number int path '$[1]', seq bigint path '$[2]'
+    )) as given
+    straight_join postroom_lane as own on own.route = unhex(given.route) and own.number = given.number
 ) as heads where head is not null;
 
 -- name: first-ready
-select own.number, (select seq from {in-state} = 'ready' {first-of-lane})
-from postroom_lane as own
+{uncommitted};
+select own.number, {head-of-lane} from postroom_lane as own
 where own.route = :route and own.number in :numbers
-    and (select 1 from {in-state} = 'ready' and route = :route limit 1);
+    and own.number >= (select lane from {in-state} = 'ready' and route = :route limit 1);
 
 -- name: ready-seqs
+-- No range at the start of a lane: MariaDB would scan the delete-marked entries of later lanes too.
 (select seq, lane, size from {in-state} = 'ready' and route = :route and lane = :lane
-    and due_at is null and seq > :after
+    and due_at is null and (:after = 0 or seq > :after)
  order by seq limit :limit);
 
 -- name: blockers-of-entry

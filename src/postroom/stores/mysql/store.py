@@ -1,9 +1,9 @@
 """Implement the store contract on MySQL and MariaDB."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
-from typing import cast
+from typing import Any, cast
 
 from postroom._internal.clock import Clock
 from postroom.diagnostics import Problem
@@ -88,6 +88,8 @@ class MysqlStore(PollingStore):
     )
     _waits_on_full_disk = True
     _caller = _MysqlCaller
+    _chooses_lanes_first = True
+    _polled: frozenset[Any] = frozenset()
 
     def __init__(
         self,
@@ -157,6 +159,18 @@ class MysqlStore(PollingStore):
     async def server_problems(self) -> Sequence[Problem]:
         """Return a problem if the server is a node of a cluster."""
         return await self._pool.run(None, cluster_problems)
+
+    async def _poll(self) -> Collection[Any]:
+        """Report only committed rows: after an early wakeup, the commit would go unnoticed."""
+
+        async def poll(tx: Transaction) -> frozenset[Any]:
+            if (found := frozenset(await tx.raw("poll"))) == self._polled:
+                return found
+            heads = [row for row in found if row[0] is not None]
+            return frozenset(await tx.raw("poll-committed", heads=heads))
+
+        self._polled = await self._pool.run(None, poll)
+        return self._polled
 
     async def _check(self, tx: Transaction) -> None:
         try:

@@ -2,6 +2,9 @@
 
 All queries of one read must see the same snapshot. Otherwise a key's head could become ready after
 its successor was chosen, and neither be chosen nor hold the successor back.
+
+Only the choice of lanes may come from outside that snapshot. A chosen lane is read from its start,
+so a wrong choice can delay a lane, but cannot skip or reorder its rows.
 """
 
 from collections.abc import Collection, Sequence
@@ -42,13 +45,15 @@ async def read(
     lanes: Sequence[Lane],
     backlog: Backlog,
     *,
+    firsts: Backlog | None,
     limit: int,
     per_lane: int,
     max_bytes: int,
     skip: Collection[int],
 ) -> list[Entry]:
-    """Return entries, oldest first."""
-    firsts = await _firsts(tx, lanes, backlog)
+    """Return entries, oldest first; `firsts` is the result of `choose_lanes`, if that has run."""
+    if firsts is None:
+        firsts = await choose_lanes(tx, lanes, backlog)
     queues = [_Queue(*lane_id, first in skip) for lane_id, first in firsts.items()]
     await _fill(tx, queues, limit=limit, per_lane=per_lane, skip=skip)
     backlog.update(
@@ -71,7 +76,7 @@ async def read(
     return sorted(entries, key=lambda entry: entry.seq)
 
 
-async def _firsts(tx: Transaction, lanes: Sequence[Lane], backlog: Backlog) -> Backlog:
+async def choose_lanes(tx: Transaction, lanes: Sequence[Lane], backlog: Backlog) -> Backlog:
     """Return the lanes that may have ready rows; those with a backlog are not checked again."""
     firsts: Backlog = {}
     for route, owned in by_route(lanes).items():

@@ -48,6 +48,8 @@ class PollingStore(ServerStore):
 
     features = StoreFeatures(wakes=True, durable=True, many_processes=True)
     _caller: type[steps.Caller]
+    _chooses_lanes_first = False
+    """Whether `first-ready` sets its own isolation level, and so runs before a read's snapshot."""
 
     def __init__(
         self,
@@ -158,10 +160,16 @@ class PollingStore(ServerStore):
         """Return ready rows, oldest first; each lane that has any gets a share of `limit`."""
         if not lanes:
             return []
+        firsts = None
+        if self._chooses_lanes_first:
+            choose = partial(reading.choose_lanes, lanes=lanes, backlog=self._backlog)
+            if not (firsts := await self._pool.run(None, choose)):
+                return []
         read = partial(
             reading.read,
             lanes=lanes,
             backlog=self._backlog,
+            firsts=firsts,
             limit=limit,
             per_lane=per_lane,
             max_bytes=max_bytes,
@@ -236,7 +244,7 @@ class PollingStore(ServerStore):
             seqs.reverse()  # discarding a head first would free its held rows between two batches
         return await self._apply_to(seqs, action, query, actor=actor, size=_BATCH)
 
-    async def _poll(self) -> Sequence[Any]:
+    async def _poll(self) -> Collection[Any]:
         return await self._pool.run(None, lambda tx: tx.rows("poll"))
 
     async def _check(self, tx: Transaction) -> None:
