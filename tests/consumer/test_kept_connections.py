@@ -4,11 +4,13 @@
 import asyncio
 import subprocess
 import sys
+import time
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
+from types import SimpleNamespace
 
 import asyncpg
 import pytest
@@ -20,6 +22,7 @@ from postroom.brokers.memory import MemoryBroker
 from postroom.connections import asyncpg_transactions, chaining, run
 from postroom.connections import sqlalchemy_sessions as sessions
 from postroom.consumer.receiving.ack import Acknowledger
+from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept, inbox_route
 from tests.consumer.test_asyncpg_reset import CHANGE_SESSION, SESSION_STATE
@@ -297,6 +300,7 @@ async def test_a_listener_ends_with_its_message(worker):
 
 @only_delivered
 @pytest.mark.parametrize("isolation", [None, "serializable"])
+@pytest.mark.soak_cases("None")
 async def test_each_message_has_the_configured_settings_and_a_new_snapshot(worker, isolation):
     seen = []
     sql = (
@@ -321,7 +325,7 @@ async def test_each_message_has_the_configured_settings_and_a_new_snapshot(worke
     assert seen == [(isolation or "repeatable read", "5MB", parts) for parts in range(3)]
 
 
-@pytest.mark.soak_cases("stored", "deferrable", "reset")
+@pytest.mark.soak_cases("stored", "deferrable", "reset", "setup")
 @pytest.mark.parametrize("reason", ["chain", "deferrable", "setup", "reset", "hold"])
 async def test_each_message_passes_through_the_pool_if_it_must(worker, monkeypatch, reason):
     async def hook(_connection):
@@ -363,7 +367,7 @@ async def test_a_waiting_user_of_the_pool_goes_before_the_next_message(worker):
     assert await users[0] == (2, False)
 
 
-@repeated
+@pytest.mark.soak
 async def test_a_pool_below_the_concurrency_is_enough(worker, monkeypatch):
     monkeypatch.setattr(chaining, "_IDLE", IDLE)
     await worker.open_pool(2)
@@ -450,7 +454,7 @@ async def test_a_transaction_does_not_wait_for_a_slow_broker(worker, monkeypatch
     assert open_at_commit == [1, 0]
 
 
-@repeated
+@pytest.mark.soak
 async def test_no_transaction_stays_open_during_a_pause(worker, monkeypatch):
     route = inbox_route("billing")
 
@@ -469,6 +473,7 @@ async def test_no_transaction_stays_open_during_a_pause(worker, monkeypatch):
         assert worker.chained() == [False, True]
 
 
+@repeated
 async def test_a_stop_returns_the_kept_connection(worker):
     async def stop(_connection, _run):
         if len(worker.runs) == 2:
@@ -488,12 +493,14 @@ async def test_a_stop_returns_the_kept_connection(worker):
 # The time of a transaction
 
 
-async def test_now_follows_the_commit_of_the_previous_message_of_the_key(worker):
+@pytest.mark.soak
+async def test_now_follows_the_commit_of_the_previous_message_of_the_key(worker, monkeypatch):
     committed_at = {}
 
     def note_commit():
         committed_at[worker.runs[-1].number] = worker.place.query("select clock_timestamp()")[0][0]
 
+    monkeypatch.setattr(chaining.KeptConnections, "wants", lambda *_: True)
     worker.on_commit = note_commit
     await worker.open_pool()
     await worker.send("aabbcacbaa")
@@ -510,17 +517,22 @@ async def test_now_follows_the_commit_of_the_previous_message_of_the_key(worker)
 
 async def test_now_follows_the_previous_message_on_another_connection(worker, monkeypatch):
     """The commit of `b` begins a transaction while the first message of `a` is still running."""
-    ended_at = {}
+    ended_at, is_sent = {}, asyncio.Event()
 
     async def overlap(connection, run):
+        if run.number == 1:
+            await is_sent.wait()
         if run.number == 0:
+            await worker.send("a")
+            await asyncio.sleep(0.1)  # lets it arrive while its key is busy
+            is_sent.set()
             await until(lambda: worker.count(events.Committed))
             assert worker.open_transactions() == 2
         ended_at[run.number] = await connection.fetchval("select clock_timestamp()")
 
     monkeypatch.setattr(chaining.KeptConnections, "wants", lambda *_: True)
     await worker.open_pool(2)
-    await worker.send("aba")
+    await worker.send("ab")
 
     await worker.drain(worker.on_asyncpg(overlap, concurrency=2))
 
@@ -563,6 +575,29 @@ async def test_a_transaction_that_is_too_old_is_replaced(worker, monkeypatch):
     assert worker.runs[2].now > waited[0]
 
 
+async def test_a_delivery_is_not_ready_while_its_key_is_busy():
+    """The memory broker holds such a delivery back, but other brokers do not."""
+    times = []
+
+    def deliver():
+        scheduler.add(SimpleNamespace(message=Message(type="order", key="a", payload=b"")))
+
+    async def work(_delivery, backlog):
+        if not times:
+            deliver()
+        times.append((backlog.ready_at, time.monotonic()))
+        return True
+
+    scheduler = KeyScheduler(work, capacity=asyncio.Semaphore(2), end_subscription=pytest.fail)
+
+    deliver()
+    await until(lambda: len(times) == 2)
+    await scheduler.end()
+
+    (first_ready, first_ended), (second_ready, _) = times
+    assert first_ready <= first_ended <= second_ready
+
+
 # Failures
 
 
@@ -598,7 +633,7 @@ async def test_a_failure_in_a_backlog_affects_only_its_message(worker, failure):
 
 
 @pytest.mark.parametrize("is_noticed", [False, True], ids=["unnoticed", "noticed"])
-@pytest.mark.soak_cases(("stored", "noticed"))
+@pytest.mark.soak_cases("noticed")
 async def test_a_kept_connection_that_the_server_ends_costs_no_attempt(worker, is_noticed):
     ended = []
 
@@ -771,6 +806,7 @@ async def test_no_handler_runs_without_a_slot_after_a_failed_lookup(worker, monk
 
 
 @only_delivered
+@pytest.mark.soak
 async def test_a_failed_transaction_does_not_pass_for_confirmed(worker):
     async def fail_in_a_savepoint(connection, _run):
         if len(worker.runs) == 1:
