@@ -408,3 +408,19 @@ async def test_a_put_that_commits_late_ends_the_wait(stage):
     await asyncio.wait_for(stage.store.wait(timedelta(hours=1)), 30)
 
     assert await stage.send_all(lanes) == ["late"]
+
+
+@pytest.mark.parametrize("gone", [0, 1])
+async def test_a_settle_of_several_statements_waits_for_no_put_between_its_ids(stage, gone):
+    lanes = await stage.lease()
+    await stage.put(*(message(f"{number:03}") for number in range(502)))
+    entries = await stage.read(lanes)
+    if gone:
+        query(stage.hooks.url, "delete from postroom_outbox where id = '501'")
+
+    async with caller(stage) as run:
+        await run(stage.insert(*(message(one) for one in ("0", "250x", "500x", "501x"))))
+        done = await stage.settle(lanes, *map(sent, entries))
+
+    assert done == {entry.seq for entry in entries[: 502 - gone]}
+    assert len(await stage.ids(State.SENT)) == 502 - gone

@@ -346,8 +346,10 @@ straight_join postroom_outbox as entry force index (primary)
 delete entry from {named} where entry.seq = given.seq and entry.state = 'ready';
 
 -- name: sent-if-ready
-update {named} set entry.state = 'sent', entry.settled_at = :now, entry.error = null
-where entry.seq = given.seq and entry.state = 'ready';
+-- A joined UPDATE reads each row twice. This IN list is safe: it names whole primary keys, and even
+-- a scan of that index would pass uncommitted puts, by a semi-consistent read.
+update postroom_outbox force index (primary) set state = 'sent', settled_at = :now, error = null
+where id in :ids and route = :route and seq in :seqs and state = 'ready';
 
 -- name: retry
 update postroom_outbox

@@ -17,6 +17,8 @@ CHUNK = 500
 """The most held rows of one key that become ready at once."""
 _ROOM = 2_000
 """The most held rows that one settle makes ready; the next sweep frees the other keys."""
+_IN_LIST = 500
+"""The most rows that one statement settles; MariaDB turns an IN list of 1,000 into a subquery."""
 
 
 class Blocked(NamedTuple):
@@ -120,9 +122,11 @@ async def _settle_without_reading(tx: Transaction, entries: Sequence[Entry], *, 
     ((now, held),) = await tx.raw("some-held", route=route)
     if held:
         return False
-    rows = [(entry.seq, entry.message.id) for entry in entries]
-    if await tx.change(query, route=route, rows=rows, now=now) != len(rows):
-        raise RowsChanged
+    for start in range(0, len(entries), _IN_LIST):
+        rows = [(entry.seq, entry.message.id) for entry in entries[start : start + _IN_LIST]]
+        seqs, ids = map(list, zip(*rows, strict=True))
+        if await tx.change(query, route=route, rows=rows, seqs=seqs, ids=ids, now=now) != len(rows):
+            raise RowsChanged
     return True
 
 
