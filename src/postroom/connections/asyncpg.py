@@ -148,7 +148,7 @@ def asyncpg_transactions(
     `lambda: asyncpg.create_pool(...)`. It is called on the event loop that uses the pool, so it can
     be passed at import time, when no loop is running.
     """
-    pools = _Pools(pool)
+    pools = Pools(pool)
     chained_begin = _begin_sql(options) if chain else None
 
     def begin() -> PooledTransaction:
@@ -170,7 +170,7 @@ class PooledTransaction:
 
     def __init__(
         self,
-        pools: "_Pools",
+        pools: "Pools",
         patience: timedelta,
         options: dict[str, Any],
         chained_begin: str | None,
@@ -306,7 +306,7 @@ async def release_unused(checkout: Checkout) -> None:
             await _released(checkout.pool, checkout.connection)
 
 
-class _Pools:
+class Pools:
     """Provides the open pool: the given one, or one per event loop from the given factory."""
 
     def __init__(self, pool: AsyncpgPool | Callable[[], AsyncpgPool]) -> None:
@@ -317,15 +317,16 @@ class _Pools:
         self._opened = WeakKeyDictionary()
 
     async def opened(self) -> AsyncpgPool:
+        """Return the pool of the running loop."""
         loop = asyncio.get_running_loop()
-        if (found := self._opened.get(loop)) is not None:
-            return found
+        if (pool := self._opened.get(loop)) is not None:
+            return pool
         async with self._locks.setdefault(loop, asyncio.Lock()):
-            if (found := self._opened.get(loop)) is None:
-                found = self._pool() if callable(self._pool) else self._pool
-                await _open(found, loop)
-                self._opened[loop] = found
-            return found
+            if (pool := self._opened.get(loop)) is None:
+                pool = self._pool() if callable(self._pool) else self._pool
+                await _open(pool, loop)
+                self._opened[loop] = pool
+            return pool
 
 
 async def _open(pool: Any, loop: asyncio.AbstractEventLoop) -> None:

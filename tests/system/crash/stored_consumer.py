@@ -7,18 +7,53 @@ import sys
 import time
 from datetime import timedelta
 
+import asyncpg
+
 from postroom import Consumer, Postroom, Settings
+from postroom.connections import asyncpg_transactions
 from postroom.retry import Backoff, RetryPolicy
 from tests.compat.instance import execute, transactions
 
 
-async def main(url, name, batch, starts):
+def parse(message, name):
+    """Return the statement of the message's effect, its action, and how long it takes."""
+    number, action = message.payload.decode().split()
+    values = f"'{message.key}', {number}, '{name}'"
+    sql = f"insert into effect (customer, number, handler) values ({values})"  # noqa: S608
+    return sql, action, 0.05 if action in ("slow", "kills") else 0
+
+
+def act(action, attempt):
+    if action == "kills":
+        os.kill(os.getpid(), signal.SIGKILL)
+    if action == "fails" and attempt == 1:
+        raise ValueError("the first attempt fails")
+
+
+async def main(url, name, batch, starts, pool_url=""):
+    """With `pool_url`, the handler is async and uses an asyncpg pool."""
+
+    def handle(message, context):
+        sql, action, seconds = parse(message, name)
+        execute(context.connection, sql)
+        time.sleep(seconds)
+        act(action, context.attempt)
+
+    async def handle_async(message, context):
+        sql, action, seconds = parse(message, name)
+        await context.connection.execute(sql)
+        await asyncio.sleep(seconds)
+        act(action, context.attempt)
+
+    def new_pool():
+        return asyncpg.create_pool(pool_url, min_size=0, max_size=8, statement_cache_size=0)
+
     stop = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
     async with Postroom(Settings(store=url, broker="memory:")) as postroom:
         consumer = Consumer(
             "billing",
-            begin=transactions(url),
+            begin=asyncpg_transactions(new_pool) if pool_url else transactions(url),
             store=postroom.store,
             broker=None,
             batch=int(batch),
@@ -26,19 +61,7 @@ async def main(url, name, batch, starts):
             lease=timedelta(seconds=1.5),
             retry=RetryPolicy(backoff=Backoff(initial=timedelta(milliseconds=50))),
         )
-
-        @consumer.on("order")
-        def handle(message, context):
-            number, action = message.payload.decode().split()
-            values = f"'{message.key}', {number}, '{name}'"
-            sql = f"insert into effect (customer, number, handler) values ({values})"  # noqa: S608
-            execute(context.connection, sql)
-            time.sleep(0.05 if action in ("slow", "kills") else 0)
-            if action == "kills":
-                os.kill(os.getpid(), signal.SIGKILL)
-            if action == "fails" and context.attempt == 1:
-                raise ValueError("the first attempt fails")
-
+        consumer.on("order")(handle_async if pool_url else handle)
         await consumer.run(None, stop)
 
 

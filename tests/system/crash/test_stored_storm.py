@@ -6,7 +6,7 @@ import random
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, nullcontext
 
 import pytest
 
@@ -14,6 +14,7 @@ from postroom import Message, Postroom, Settings
 from postroom.connections import run
 from postroom.store import Addressed, inbox_route
 from tests.compat.test_upgrade import ROOT, Deployment, old_source
+from tests.stores.pgbouncer import pooled
 from tests.support import mysql, postgresql
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.support.waiting import until
@@ -34,10 +35,10 @@ class Site(Deployment):
         super().__init__(url, folder)
         self.writer, self.placed, self.processes = writer, [], []
 
-    def spawn(self, name, source, *, batch, starts):
+    def spawn(self, name, source, *, batch, starts, pool_url=""):
         module = [sys.executable, "-m", "tests.system.crash.stored_consumer"]
         path = {"PYTHONPATH": os.pathsep.join([str(source), str(ROOT)])}
-        command = [*module, self.store, name, str(batch), str(starts)]
+        command = [*module, self.store, name, str(batch), str(starts), pool_url]
         self.processes.append(subprocess.Popen(command, env=os.environ | path))
         return self.processes[-1]
 
@@ -52,6 +53,9 @@ class Site(Deployment):
 
     def is_drained(self):
         return not self.rows("select count(*) from postroom_outbox where state <> 'dead'")[0][0]
+
+    def handlers(self):
+        return {name for (name,) in self.rows("select distinct handler from effect")}
 
     def assert_effects(self):
         effects = self.rows("select customer, number from effect order by n")
@@ -92,14 +96,36 @@ async def test_only_the_messages_that_kill_their_process_become_dead(site, batch
 
 @pytest.mark.parametrize("release", [ROOT / "tests/compat/releases/0.2.0"], ids=["0.2.0"])
 async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_source):
+    kinds = {"old": (old_source, 1), "single": (ROOT / "src", 1), "batch": (ROOT / "src", 20)}
+
+    await storm(site, kinds)
+
+    site.assert_effects()
+    assert site.handlers() == set(kinds)
+
+
+@pytest.mark.parametrize("site", needed(postgresql_servers()[:1], "PostgreSQL"), indirect=True)
+@pytest.mark.parametrize("release", [ROOT / "tests/compat/releases/0.3.0"], ids=["0.3.0"])
+@pytest.mark.parametrize("route", ["direct", "pgbouncer"])
+async def test_a_storm_on_kept_connections_beside_an_older_release(site, old_source, route):
+    kinds = {"old": (old_source, 1), "first": (ROOT / "src", 1), "second": (ROOT / "src", 1)}
+
+    with pooled(site.store) if route == "pgbouncer" else nullcontext(site.store) as pool_url:
+        await storm(site, kinds, pool_url)
+
+    site.assert_effects()
+    assert site.handlers() == set(kinds)
+
+
+async def storm(site, kinds, pool_url=""):
+    """Kill, stop and freeze a process of each kind, which is a source tree and a batch size."""
     seed = int(os.environ.get("POSTROOM_STORM_SEED", os.getpid()))
     sys.stdout.write(f"seed {seed}\n")
     chance = random.Random(seed)  # noqa: S311
-    kinds = {"old": (old_source, 1), "single": (ROOT / "src", 1), "batch": (ROOT / "src", 20)}
 
     def spawn(name):
         source, batch = kinds[name]
-        return site.spawn(name, source, batch=batch, starts=100)
+        return site.spawn(name, source, batch=batch, starts=100, pool_url=pool_url)
 
     processes = {name: spawn(name) for name in kinds}
     for _ in range(8):
@@ -114,6 +140,3 @@ async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_sour
         await asyncio.sleep(3)  # the length of the fault: twice the lease of the real processes
         processes[name].send_signal(signal.SIGCONT)
     await until(site.is_drained, within=240)
-
-    site.assert_effects()
-    assert {name for (name,) in site.rows("select distinct handler from effect")} == set(kinds)

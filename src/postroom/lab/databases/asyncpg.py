@@ -8,12 +8,13 @@ from contextlib import (
     suppress,
 )
 from datetime import timedelta
+from functools import partial
 from itertools import count
 from typing import Any
 
 import asyncpg
 
-from postroom.connections import asyncpg_transactions
+from postroom.connections.asyncpg import PooledTransaction, Pools
 from postroom.errors import NoTransaction
 from postroom.lab.async_helpers import LoopThread
 from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection
@@ -99,6 +100,23 @@ class AsyncpgConnection(ShopConnection):
             raise
 
 
+class _TransactionWithSettings(PooledTransaction):
+    """A subclass, because a consumer keeps no connection of a wrapped `asyncpg_transactions`."""
+
+    def __init__(self, pools: Pools, local: str) -> None:
+        super().__init__(pools, timedelta(seconds=CONNECT_TIMEOUT), {}, "BEGIN")
+        self._local = local
+
+    async def __aenter__(self) -> Any:
+        connection = await super().__aenter__()
+        try:
+            await connection.execute(self._local)
+        except BaseException as error:
+            await self.__aexit__(type(error), error, error.__traceback__)
+            raise
+        return connection
+
+
 @asynccontextmanager
 async def asyncpg_handler_client(url: str, local: str) -> AsyncIterator[HandlerClient]:
     """Open a pool; the SQL in `local` runs at the start of each transaction."""
@@ -110,14 +128,7 @@ async def asyncpg_handler_client(url: str, local: str) -> AsyncIterator[HandlerC
         timeout=CONNECT_TIMEOUT,
         command_timeout=STATEMENT_TIMEOUT,
     )
-    transactions = asyncpg_transactions(pool, patience=timedelta(seconds=CONNECT_TIMEOUT))
-
-    @asynccontextmanager
-    async def begin() -> AsyncIterator[Any]:
-        async with transactions() as connection:
-            await connection.execute(local)
-            yield connection
-
+    begin = partial(_TransactionWithSettings, Pools(pool), local)
     try:
         yield HandlerClient("asyncpg", begin, _run)
     finally:
