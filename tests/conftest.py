@@ -10,6 +10,7 @@ import asyncio
 import gc
 import os
 import signal
+import sys
 from pathlib import Path
 
 import certifi
@@ -106,6 +107,12 @@ def pytest_collection():
         gc.freeze()
         gc.set_threshold(20_000)  # most objects of a test are freed without a collection
         gc.enable()
+
+
+@pytest.fixture(autouse=True)
+def _without_sqlmodel():
+    """Once it is imported, `from_engine` creates SQLModel's sessions, which few tests expect."""
+    sys.modules.pop("sqlmodel", None)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -110,6 +110,7 @@ def test_a_server_is_named_with_its_own_options_and_with_those_of_its_client() -
 
 
 def test_a_client_library_that_is_missing_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("postroom.stores.postgresql")  # restores what the new import replaces
     for name in [name for name in sys.modules if name.startswith("postroom.stores.postgresql")]:
         monkeypatch.delitem(sys.modules, name)
     monkeypatch.setitem(sys.modules, "asyncpg", None)

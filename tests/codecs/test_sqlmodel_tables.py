@@ -16,8 +16,7 @@ from postroom.codecs.roundtrip import payload_of
 from postroom.errors import Undecodable
 from postroom.message import Message
 
-# Once it is imported, `from_engine` creates SQLModel's sessions, which other tests do not expect.
-SQLMODEL = sys.modules.pop("sqlmodel")
+SQLMODEL = sys.modules["sqlmodel"]
 
 
 @pytest.fixture(autouse=True)

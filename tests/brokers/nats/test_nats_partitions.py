@@ -239,7 +239,10 @@ async def test_the_consumer_of_another_program_is_named(connect, jetstream):
         await context.add_consumer(jetstream.stream, both)
         await publish(await connect(4, "billing"), jetstream.topic, "a")
 
-        assert (await context.consumer_info(jetstream.stream, "archive")).num_pending == 1
+        async def pending():
+            return (await context.consumer_info(jetstream.stream, "archive")).num_pending
+
+        assert await until(pending) == 1  # the server counts it after the confirm
 
 
 async def test_a_new_group_is_refused_if_older_keys_have_no_lanes(connect, jetstream):
