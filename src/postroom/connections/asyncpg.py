@@ -18,7 +18,7 @@ from postroom.connections.chaining import NO_BACKLOG, Checkout, KeptConnections
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.sqlite import CLOSED
-from postroom.errors import NoTransaction, StoreUnavailable
+from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 from postroom.statement import Statement
 
 if TYPE_CHECKING:
@@ -29,6 +29,7 @@ _NOT_BEGUN = (
     "use `async with connection.transaction():`"
 )
 _IN_FAILED_TRANSACTION = "25P02"
+_ISOLATION_LEVELS = ("read_uncommitted", "read_committed", "repeatable_read", "serializable")
 _ACQUIRE_TIMEOUT = timedelta(seconds=30)
 _CLOSE_TIMEOUT = 5.0
 """Timeout in seconds for a rollback or release, after which the connection counts as lost."""
@@ -148,6 +149,9 @@ def asyncpg_transactions(
     `lambda: asyncpg.create_pool(...)`. It is called on the event loop that uses the pool, so it can
     be passed at import time, when no loop is running.
     """
+    if not callable(pool):
+        _require_pool(pool)
+    _check_options(chain, options.get("isolation"))
     pools = Pools(pool)
     chained_begin = _begin_sql(options) if chain else None
 
@@ -157,8 +161,25 @@ def asyncpg_transactions(
     return begin
 
 
+def _require_pool(pool: object) -> None:
+    if not hasattr(pool, "acquire"):
+        raise SettingsError(
+            f"asyncpg_transactions needs a pool, not a {type(pool).__name__}; pass "
+            "`lambda: asyncpg.create_pool(url)`"
+        )
+
+
+def _check_options(chain: object, isolation: object) -> None:
+    """Refuse them now; in a consumer, the error would look like an outage."""
+    if not isinstance(chain, bool):
+        raise SettingsError(f"chain must be True or False, not {chain!r}")
+    if isolation and isolation not in _ISOLATION_LEVELS:
+        levels = ", ".join(_ISOLATION_LEVELS)
+        raise SettingsError(f"isolation must be one of {levels}, not {isolation!r}")
+
+
 def _begin_sql(options: dict[str, Any]) -> str | None:
-    """Return what `connection.transaction` sends, which has checked the options by then."""
+    """Return what `connection.transaction` sends; None for options other than `isolation`."""
     if options.keys() - {"isolation"}:
         return None
     isolation = str(options.get("isolation") or "").replace("_", " ")
@@ -324,6 +345,7 @@ class Pools:
         async with self._locks.setdefault(loop, asyncio.Lock()):
             if (pool := self._opened.get(loop)) is None:
                 pool = self._pool() if callable(self._pool) else self._pool
+                _require_pool(pool)
                 await _open(pool, loop)
                 self._opened[loop] = pool
             return pool
