@@ -21,8 +21,10 @@ from postroom import Consumer, Message, events
 from postroom.brokers.memory import MemoryBroker
 from postroom.connections import asyncpg_transactions, chaining, run
 from postroom.connections import sqlalchemy_sessions as sessions
+from postroom.consumer.attempts.attempt import AttemptRunner
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.ordering import KeyScheduler
+from postroom.consumer.stored.read_ahead import ReadAhead
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept, inbox_route
 from tests.consumer.test_asyncpg_reset import CHANGE_SESSION, SESSION_STATE
@@ -151,14 +153,14 @@ class Worker:
         ]
 
     def chained(self):
-        return [one.is_chained for one in self.runs]
+        return [call.is_chained for call in self.runs]
 
     def count(self, kind):
         return sum(isinstance(event, kind) for event in self.events)
 
     def open_transactions(self):
         sql = "select 1 from pg_stat_activity where pid = any(%s) and state <> 'idle'"
-        return len(self.place.query(sql, [one.pid for one in self.runs]))
+        return len(self.place.query(sql, [call.pid for call in self.runs]))
 
     def is_released(self):
         return self.pool.get_idle_size() == self.pool.get_size() and not self.open_transactions()
@@ -167,6 +169,18 @@ class Worker:
         self.events.append(event)
         if isinstance(event, events.Committed):
             self.on_commit()
+
+
+def record_calls(monkeypatch, cls, name):
+    """Return a list that receives the arguments of each call of the method."""
+    method, calls = getattr(cls, name), []
+
+    def record(*arguments):
+        calls.append(arguments)
+        return method(*arguments)
+
+    monkeypatch.setattr(cls, name, record)
+    return calls
 
 
 @pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))
@@ -376,7 +390,7 @@ async def test_a_pool_below_the_concurrency_is_enough(worker, monkeypatch):
     await worker.drain(worker.on_asyncpg(concurrency=6))
 
     assert sorted(worker.effects()) == list(range(24))
-    assert len({one.pid for one in worker.runs}) <= 2
+    assert len({call.pid for call in worker.runs}) <= 2
     assert worker.is_released()
 
 
@@ -509,8 +523,8 @@ async def test_now_follows_the_commit_of_the_previous_message_of_the_key(worker,
 
     assert any(worker.chained())
     for key in "abc":
-        runs = [one for one in worker.runs if one.key == key]
-        assert [one.number for one in runs] == sorted(one.number for one in runs)
+        runs = [call for call in worker.runs if call.key == key]
+        assert [call.number for call in runs] == sorted(call.number for call in runs)
         for previous, following in pairwise(runs):
             assert following.now > committed_at[previous.number]
 
@@ -518,13 +532,15 @@ async def test_now_follows_the_commit_of_the_previous_message_of_the_key(worker,
 async def test_now_follows_the_previous_message_on_another_connection(worker, monkeypatch):
     """The commit of `b` begins a transaction while the first message of `a` is still running."""
     ended_at, is_sent = {}, asyncio.Event()
+    rows_read = record_calls(monkeypatch, ReadAhead, "add")
 
     async def overlap(connection, run):
         if run.number == 1:
             await is_sent.wait()
         if run.number == 0:
             await worker.send("a")
-            await asyncio.sleep(0.1)  # lets it arrive while its key is busy
+            if worker.source == "stored":  # the broker withholds a message whose key is busy
+                await until(lambda: len(rows_read) == 3)
             is_sent.set()
             await until(lambda: worker.count(events.Committed))
             assert worker.open_transactions() == 2
@@ -536,7 +552,7 @@ async def test_now_follows_the_previous_message_on_another_connection(worker, mo
 
     await worker.drain(worker.on_asyncpg(overlap, concurrency=2))
 
-    assert sorted(one.number for one in worker.runs) == [0, 1, 2]
+    assert sorted(call.number for call in worker.runs) == [0, 1, 2]
     assert worker.runs[2].now > ended_at[0]
 
 
@@ -627,7 +643,9 @@ async def test_a_failure_in_a_backlog_affects_only_its_message(worker, failure):
     assert failed[0].is_chained
     assert sorted(effects) == list(range(8))
     assert all(effects.index(first) < effects.index(first + 4) for first in range(4))
-    assert [(one.number, one.attempt) for one in worker.runs if one.attempt > 1] == [(number, 2)]
+    assert [(call.number, call.attempt) for call in worker.runs if call.attempt > 1] == [
+        (number, 2)
+    ]
     assert len(worker.runs) == 9
     assert worker.is_released()
 
@@ -778,21 +796,21 @@ async def test_a_lost_commit_in_a_group_is_repeated_alone(worker, monkeypatch):
         await worker.finished()
 
     assert sorted(worker.effects()) == [0, 1, 2, 3]
-    assert [one.number for one in worker.runs[4:]] == [worker.runs[1].number]
+    assert [call.number for call in worker.runs[4:]] == [worker.runs[1].number]
 
 
 @repeated
 async def test_no_handler_runs_without_a_slot_after_a_failed_lookup(worker, monkeypatch):
     lookups, losses, beside_second = Lookups(worker, monkeypatch), [], []
     lookups.errors.append(asyncpg.LockNotAvailableError("lock timeout"))
+    failures = record_calls(monkeypatch, AttemptRunner, "_failed")
 
     async def outlast_lookup(_connection, _run):
         if len(worker.runs) == 1:
             losses.append(True)
         elif len(worker.runs) == 2:
             lookups.proceed.set()
-            await until(lambda: not lookups.errors)
-            await asyncio.sleep(0.2)  # longer than the delay after a conflict
+            await until(lambda: failures or worker.runs[2:])
             beside_second.extend(worker.runs[2:])
 
     pool = await worker.open_pool(2)

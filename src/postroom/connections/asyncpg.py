@@ -170,7 +170,7 @@ def _require_pool(pool: object) -> None:
 
 
 def _check_options(chain: object, isolation: object) -> None:
-    """Refuse them now; in a consumer, the error would look like an outage."""
+    """Refuse wrong values at once; in a consumer, their errors would look like an outage."""
     if not isinstance(chain, bool):
         raise SettingsError(f"chain must be True or False, not {chain!r}")
     if isolation and isolation not in _ISOLATION_LEVELS:

@@ -89,7 +89,8 @@ class MysqlStore(PollingStore):
     _waits_on_full_disk = True
     _caller = _MysqlCaller
     _chooses_lanes_first = True
-    _polled: frozenset[Any] = frozenset()
+    _last_poll: frozenset[Any] = frozenset()
+    """Its rows were committed, so an equal result needs no second query."""
 
     def __init__(
         self,
@@ -164,13 +165,14 @@ class MysqlStore(PollingStore):
         """Report only committed rows: after an early wakeup, the commit would go unnoticed."""
 
         async def poll(tx: Transaction) -> frozenset[Any]:
-            if (found := frozenset(await tx.raw("poll"))) == self._polled:
-                return found
-            heads = [row for row in found if row[0] is not None]
+            rows = frozenset(await tx.raw("poll"))  # may include uncommitted ones
+            if rows == self._last_poll:
+                return rows
+            heads = [row for row in rows if row[0] is not None]
             return frozenset(await tx.raw("poll-committed", heads=heads))
 
-        self._polled = await self._pool.run(None, poll)
-        return self._polled
+        self._last_poll = await self._pool.run(None, poll)
+        return self._last_poll
 
     async def _check(self, tx: Transaction) -> None:
         try:
