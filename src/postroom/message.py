@@ -17,6 +17,8 @@ from postroom.errors import MessageTooLarge, SettingsError
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 REPLAY = "postroom-replay"
 """The header that a relay adds to a replay of a sent message; its value is the row's seq."""
+SENSITIVE = "postroom-sensitive"
+"""The header of a message whose payload is never displayed or archived, nor kept once done."""
 _VERSION = 7
 _RANDOM_BITS = 0x0FFF_3FFF_FFFF_FFFF_FFFF
 _VERSION_AND_VARIANT = 0x7000_8000_0000_0000_0000
@@ -159,6 +161,7 @@ class MessageType:
     version: str | None = None
     topic: str = ""
     revision: int = 1
+    sensitive: bool = False
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -175,12 +178,14 @@ def message(
     version: str | None = None,
     topic: str = "",
     revision: int = 1,
+    sensitive: bool = False,
 ) -> Callable[[type[T]], type[T]]:
     """Give a class the stable type name under which its messages are sent.
 
     `aliases` are older names that decode to this class. `key` and `version` name the fields that
     hold the ordering key and the aggregate's version. Increase `revision` by one whenever older
-    messages no longer fit the class; see `upcast`.
+    messages no longer fit the class; see `upcast`. The payload of a `sensitive` message is never
+    displayed or archived, and is deleted once the message is sent or handled.
 
         @message("shop.order-placed", key="order_id")
         @dataclass
@@ -191,10 +196,17 @@ def message(
     check_arguments(
         message, SettingsError, name=name, aliases=aliases, key=key, version=version, topic=topic
     )
+    check_arguments(message, SettingsError, sensitive=sensitive)
     if type(revision) is not int or revision < 1:
         raise SettingsError(f"revision of {name} is {revision!r}; revisions are 1, 2, 3 and so on")
     declared = MessageType(
-        name=name, aliases=aliases, key=key, version=version, topic=topic, revision=revision
+        name=name,
+        aliases=aliases,
+        key=key,
+        version=version,
+        topic=topic,
+        revision=revision,
+        sensitive=sensitive,
     )
 
     def mark(cls: type[T]) -> type[T]:

@@ -13,7 +13,7 @@ from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
 from postroom.codecs.validation import check_fields
 from postroom.errors import InvalidMessage
-from postroom.message import NO_HEADERS, Message, MessageType, message_type, new_id_text
+from postroom.message import NO_HEADERS, SENSITIVE, Message, MessageType, message_type, new_id_text
 
 
 class PutOptions(TypedDict, total=False):
@@ -65,7 +65,7 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
     message.content_type = "application/json"
     message.key = key if type(key) is str else _key(key)
     message.version = version
-    message.headers = _headers(options.get("headers"), declared.revision)
+    message.headers = _headers(options.get("headers"), declared)
     message.topic = options.get("topic") or declared.topic or topic_of(declared.name)
     message.deliver_at = options.get("deliver_at")
     message.expires_at = options.get("expires_at")
@@ -134,12 +134,14 @@ def _key(value: object) -> str | None:
     raise InvalidMessage(f"key must be a string, a UUID or an int, not {type(value).__name__}")
 
 
-def _headers(headers: Mapping[str, str] | None, revision: int) -> Mapping[str, str]:
-    if not headers and revision == 1:
+def _headers(headers: Mapping[str, str] | None, declared: MessageType) -> Mapping[str, str]:
+    if not headers and declared.revision == 1 and not declared.sensitive:
         return NO_HEADERS
     if headers is not None and not isinstance(headers, Mapping):
         raise InvalidMessage(f"headers must be a mapping, not {type(headers).__name__}")
     made = dict(headers or {})
-    if revision > 1:
-        made[REVISION] = str(revision)
+    if declared.revision > 1:
+        made[REVISION] = str(declared.revision)
+    if declared.sensitive:
+        made[SENSITIVE] = "true"
     return MappingProxyType(made)

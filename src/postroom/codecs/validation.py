@@ -8,7 +8,7 @@ from functools import lru_cache
 from postroom.codecs.revisions import REVISION, revision_of
 from postroom.codecs.roundtrip import surrogate
 from postroom.errors import InvalidMessage, Undecodable
-from postroom.message import Message
+from postroom.message import SENSITIVE, Message
 
 MAX_TYPE_BYTES = 255
 MAX_TOPIC_BYTES = 255
@@ -95,7 +95,7 @@ def _check_headers(headers: Mapping[str, str]) -> None:
             raise InvalidMessage(
                 f"header name {name!r:.80} must be visible ASCII without spaces and colons"
             )
-        if name.lower().startswith(RESERVED) and name != REVISION:
+        if name.lower().startswith(RESERVED) and name not in {REVISION, SENSITIVE}:
             raise InvalidMessage(f"header {name}: names that begin with {RESERVED} are reserved")
         if not isinstance(value, str):
             raise InvalidMessage(
