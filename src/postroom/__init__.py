@@ -34,6 +34,7 @@ from postroom.retry import Backoff, RetryAfter, RetryPolicy
 from postroom.route import Route, Routes
 from postroom.settings import Settings
 from postroom.store import Query
+from postroom.tasks import Task
 
 _compat.register()
 
@@ -74,6 +75,7 @@ __all__ = [
     "SyncBoundOutbox",
     "SyncOutbox",
     "SyncOutboxPort",
+    "Task",
     "TenantConsumer",
     "message",
     "upcast",

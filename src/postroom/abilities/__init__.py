@@ -1,4 +1,4 @@
-"""What a store adds to its contract to support reconcile, erase, archives and failovers."""
+"""What a store adds to its contract to support reconcile, erase, archives, failovers and tasks."""
 
 from postroom._internal.reserved_rows import PruneRecord
 from postroom.abilities.archiving import Archivable
@@ -13,12 +13,14 @@ from postroom.abilities.failover import (
     ServerRecord,
 )
 from postroom.abilities.reconciling import Reconcilable, SentRow
+from postroom.abilities.tasks import DeadWithHook, RunsTasks, ScheduleRecord
 
 __all__ = [
     "PAUSE_ACTOR",
     "PAUSE_REASON",
     "Archivable",
     "CommitsLostError",
+    "DeadWithHook",
     "Erasable",
     "FollowsFailovers",
     "HandledOn",
@@ -26,6 +28,8 @@ __all__ = [
     "OtherServerError",
     "PruneRecord",
     "Reconcilable",
+    "RunsTasks",
+    "ScheduleRecord",
     "SentRow",
     "ServerRecord",
     "Subject",

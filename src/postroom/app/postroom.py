@@ -38,6 +38,7 @@ from postroom.relay import Relay
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, SettingsArguments, require_broker, url_text, with_arguments
 from postroom.store import Store
+from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
 
 applications: WeakSet[Any] = WeakSet()
 """Each `Postroom` and `Outboxes`, so that a command can find the application of a consumer."""
@@ -61,7 +62,7 @@ class _Resource(Generic[T]):
         delattr(app._resources, self._name)  # `mock.patch` deletes before it restores
 
 
-class Postroom:
+class Postroom(DeclaresTasks):
     """The application: its database, brokers and consumers.
 
         app = Postroom.from_engine(engine, broker="amqp://host")
@@ -305,6 +306,18 @@ class Postroom:
         consumer.handlers.app_sessions = self._sessions_of_call
         self._consumers.append(consumer)
         return consumer
+
+    def _task_consumer(self, given: Consumer | None) -> Consumer:
+        if given is None:
+            named = (consumer for consumer in self.consumers if consumer.name == DEFAULT_CONSUMER)
+            return next(named, None) or self.consumer(DEFAULT_CONSUMER, broker=None)
+        if getattr(given.store, "url", None) != getattr(self.store, "url", None):
+            raise SettingsError(
+                f"tasks are stored in this application's database, but consumer {given.name!r} "
+                "has another: leave out its `store`"
+            )
+        is_added = any(consumer.handlers is given.handlers for consumer in self.consumers)
+        return given if is_added else self.add_consumer(given)
 
     def middleware(self, function: M) -> M:
         """Add a middleware to all its consumers, outside their own; see `Consumer.middleware`."""

@@ -25,7 +25,14 @@ _NOT_AWAITED_BEFORE_COMMIT = (
     "%s() at %s:%d was not awaited before the commit, so nothing was committed; add `await`, or in "
     "a listener use app.put(session, ...), which needs none"
 )
-_FORWARDING_MODULES = frozenset({"postroom.app.postroom", "postroom.consumer.handlers"})
+_FORWARDING_MODULES = frozenset(
+    {
+        "postroom.app.postroom",
+        "postroom.consumer.handlers",
+        "postroom.tasks.task",
+        "postroom.tasks.declaring",
+    }
+)
 """Their callers are the ones that must await."""
 
 
@@ -218,8 +225,8 @@ class _Method:
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         name, caller = self._public_name, sys._getframe(1)  # noqa: SLF001
-        if caller.f_globals.get("__name__") in _FORWARDING_MODULES:
-            caller = caller.f_back or caller
+        while caller.f_globals.get("__name__") in _FORWARDING_MODULES and caller.f_back:
+            caller = caller.f_back
         call = _Call((name, caller.f_code.co_filename, caller.f_lineno), args)
         # A handler's context names its check, because a thread may lack the context variable.
         check = getattr(args[0], "_await_check", None)

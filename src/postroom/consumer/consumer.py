@@ -17,6 +17,7 @@ from postroom.consumer.receiving.delivery import DeliveryProcessor
 from postroom.consumer.receiving.identity import IdResolver
 from postroom.consumer.receiving.subscription import Subscription
 from postroom.consumer.result import Result
+from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.stored.messages import StoredMessages, wait_for_stored_messages
 from postroom.tracing import tracer
 
@@ -131,12 +132,14 @@ class _Runtime:
                     group.create_task(self._run_subscription(broker))
                 watching = group.create_task(self._watch_database(subscribes=broker is not None))
                 following = group.create_task(self._database.fence.run())
+                scheduling = group.create_task(self._run_scheduler())
                 try:
                     with self._catch_up.receiving() if broker is None else nullcontext():
                         await self._stop.wait()
                 finally:
                     cancel_until_done(watching)
                     cancel_until_done(following)
+                    cancel_until_done(scheduling)
                     # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
                     self._database.stopping = True
         except Exception as error:
@@ -161,6 +164,10 @@ class _Runtime:
         if not subscribes:  # the inbox worker would only pause for a wrong `begin`
             await self._database.verify_begin()
         await self._database.locks.watch()
+
+    async def _run_scheduler(self) -> None:
+        if self._options.handlers.tasks:
+            await Scheduler(self._options, self._parts.observers).run(self._stop)
 
     async def _run_stored_messages(self) -> None:
         if self._options.mode == "broker":

@@ -22,9 +22,10 @@ from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, must_await
 from postroom.connections.call_scope import CallScope, OpenCall, no_call_sessions
 from postroom.consumer.scope import ContextScope, guard_connection
+from postroom.consumer.task_rules import TaskRules
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
-from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox import Outbox, PreparedPut, SyncOutbox, prepare_put
 from postroom.retry import RetryAfter
 from postroom.route import Routes
 from postroom.tracing import NO_SPAN, ProcessSpan
@@ -115,7 +116,7 @@ class CallState:
     note: Callable[[str], None]
     in_thread: Callable[[Callable[[], Any], CallScope], Awaitable[Any]]
     thread_scope: CallScope = nullcontext
-    puts: list[tuple[Message, ...]] = field(default_factory=list)
+    puts: list[PreparedPut] = field(default_factory=list)
     interruption: Exception | None = None
     threads: list[asyncio.Future[Any]] = field(default_factory=list)
     """The calls of `run_sync`, which outlast a cancelled handler."""
@@ -136,9 +137,9 @@ class _BaseCallContext(_BaseContext):
 
     def _add_put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
         with self._scope, self._scope.caused_by(self.message), self._span.for_put():
-            messages = self._call.outbox.prepare(*events, **options)
-            self._call.puts.append(messages)
-        return messages
+            prepared = prepare_put(self._call.outbox, events, options)
+            self._call.puts.append(prepared)
+        return prepared.messages
 
     if not TYPE_CHECKING:
 
@@ -155,7 +156,10 @@ class CallContext(_BaseCallContext):
     """The message, for a plain function with `transaction=False`."""
 
     def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
-        """Put follow-up messages; they commit with the inbox row, after the handler returns."""
+        """Put follow-up messages; they commit with the inbox row, after the handler returns.
+
+        Only then is a unique put checked, so the result does not show a duplicate.
+        """
         return self._add_put(events, options)
 
 
@@ -166,7 +170,7 @@ class AsyncCallContext(_BaseCallContext):
     def put(
         self, *events: object, **options: Unpack[PutOptions]
     ) -> Coroutine[Any, Any, tuple[Message, ...]]:
-        """Put follow-up messages; they commit with the inbox row, after the handler returns."""
+        """Put follow-up messages; see `CallContext.put`."""
         return self._put(events, options)
 
     def run_sync(self, function: Callable[..., T], *arguments: object) -> Coroutine[Any, Any, T]:
@@ -189,12 +193,12 @@ Handler = Callable[[Any, Any], Any]
 Middleware = Callable[[Any], object]
 SHORTEST_TIMEOUT = timedelta(milliseconds=1)
 
-_UNEVALUATED: dict[str, Any] = {}
+UNEVALUATED: dict[str, Any] = {}
 if sys.version_info >= (3, 14):
     from annotationlib import Format
 
     # Annotations may use names that are imported only under TYPE_CHECKING.
-    _UNEVALUATED = {"annotation_format": Format.FORWARDREF}
+    UNEVALUATED = {"annotation_format": Format.FORWARDREF}
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,6 +238,8 @@ class Handlers:
         self._needs_inbox: Callable[[Message], bool] = lambda _: False
         self.complete = False
         """Whether a consumer has started; it reads topics and handler kinds only once."""
+        self.tasks: dict[str, TaskRules] = {}
+        """By message type, for the handlers that are tasks."""
         self.middleware: list[Middleware] = []
         self.app_middleware: Sequence[Middleware] = ()
         """The list of the consumer's application, which runs outside its own."""
@@ -437,7 +443,7 @@ def accepts(function: Callable[..., Any], count: int) -> bool:
 
 def _signature(function: Callable[..., Any]) -> inspect.Signature:
     # A decorator may supply extra arguments, so the wrapped function is not inspected.
-    return inspect.signature(function, follow_wrapped=False, **_UNEVALUATED)
+    return inspect.signature(function, follow_wrapped=False, **UNEVALUATED)
 
 
 def _forwards_event_only(handler: Callable[..., Any]) -> bool:

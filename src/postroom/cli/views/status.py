@@ -61,6 +61,18 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
             }
             for consumer in status.consumers
         },
+        "periodic": [
+            {
+                "name": schedule.name,
+                "consumer": schedule.consumer,
+                "schedule": schedule.expression,
+                "timezone": schedule.timezone,
+                "last_tick": schedule.last_tick,
+                "next_tick": schedule.next_tick,
+                "late": status.is_late(schedule),
+            }
+            for schedule in status.schedules
+        ],
         "broker": _broker_document(status.brokers[0]),
         "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
         "problems": [finding.sentence(outbox) for finding in status.findings],
@@ -89,12 +101,14 @@ def status_screen(status: Status, outbox: str | None, program: Program) -> Rende
 
 
 def tables(status: Status) -> list[RenderableType]:
-    """Render the relays, the consumers and the queues, if there are any."""
+    """Render the relays, consumers, periodic tasks and queues, if there are any."""
     parts: list[RenderableType] = []
     if status.relays:
         parts += [_relay_table(status), Text()]
     if status.consumers:
         parts += [_consumer_table(status), Text()]
+    if status.schedules:
+        parts += [_schedule_table(status), Text()]
     if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:
         parts += [_queue_table(status.brokers, status.at), Text()]
     owners = {
@@ -181,6 +195,26 @@ def _consumer_table(status: Status) -> RenderableType:
         for one in status.consumers
     ]
     return build_table(("consumer", *states, "oldest", "running", "handled ids"), rows)
+
+
+def _schedule_table(status: Status) -> RenderableType:
+    rows = [
+        (
+            schedule.name,
+            f"{schedule.expression} ({schedule.timezone})",
+            _tick(schedule.last_tick, "none yet"),
+            _tick(schedule.next_tick, "no longer declared"),
+            "late" if status.is_late(schedule) else "",
+        )
+        for schedule in status.schedules
+    ]
+    return build_table(
+        ("periodic task", "schedule", "last tick (UTC)", "next tick (UTC)", ""), rows
+    )
+
+
+def _tick(tick: datetime | None, otherwise: str) -> str:
+    return otherwise if tick is None else f"{tick:%Y-%m-%d %H:%M:%S}"
 
 
 def _queue_table(brokers: Sequence[BrokerStatus], now: datetime) -> RenderableType:

@@ -1,6 +1,7 @@
 """Attempt stored messages, singly or in batches, and decide the outcomes of their rows."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from postroom._internal.cache import BoundedCache
 from postroom.connections.chaining import NO_BACKLOG, Backlog
@@ -116,9 +117,15 @@ class StoredAttempts:
                 return Unavailable(pause_reason(failure))
         message = entry.message
         attempt = entry.attempts + 1
-        outcome = self._failures.store(error, attempt)
+        failures = self._failures
+        task = self._handlers.tasks.get(message.type)
+        if task is not None and task.retry is not None:
+            failures = replace(failures, retry=task.retry)
+        outcome = failures.store(error, attempt)
         if isinstance(outcome, Dead):
             self._attempts.forget(message)
+            if task is not None:
+                return task.with_hook(outcome, self._consumer, message)
         elif not isinstance(error, AmbiguousError):
             self._observers.emit(retry_event(self._consumer, message, attempt, outcome, error))
         return outcome

@@ -1,7 +1,8 @@
 """Postroom as a Django app: add `postroom.integrations.django` to INSTALLED_APPS."""
 
 from postroom.integrations.django.consumer import DjangoConsumer
+from postroom.integrations.django.declared_tasks import periodic, task
 from postroom.integrations.django.host import DjangoPostroom
 from postroom.integrations.django.outbox import get_postroom, put
 
-__all__ = ["DjangoConsumer", "DjangoPostroom", "get_postroom", "put"]
+__all__ = ["DjangoConsumer", "DjangoPostroom", "get_postroom", "periodic", "put", "task"]

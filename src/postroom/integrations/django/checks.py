@@ -11,6 +11,7 @@ from postroom.app import Postroom
 from postroom.checks.broker import uses_default_broker
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths, databases, settings_of
+from postroom.integrations.django.declared_tasks import declared_consumers
 from postroom.integrations.django.store_url import UnsupportedEngine
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.settings import Settings
@@ -30,7 +31,8 @@ def check_settings(**_: object) -> list[CheckMessage]:
 def _needs_broker(settings: Settings) -> bool:
     try:
         listed = [resolve_name(path) for path in consumer_paths()]
-        return uses_default_broker(settings, [*listed, *celery_consumers(), *backend_consumers()])
+        for_tasks = [*celery_consumers(), *backend_consumers(), *declared_consumers()]
+        return uses_default_broker(settings, [*listed, *for_tasks])
     except Exception:  # noqa: BLE001 - a broken consumer must not stop `migrate`; `run` reports it
         return True
 

@@ -27,24 +27,25 @@ def put(
     return get_postroom(alias).sync_outbox.put(connections[alias], *events, **options)
 
 
-def put_task(message: Message, alias: str, *, fix: str) -> None:
-    """Put the message into the open atomic block, or commit it if no database has one."""
+def put_task(
+    event: object, alias: str, *, fix: str, **options: Unpack[PutOptions]
+) -> tuple[Message, ...]:
+    """Put the task into the open atomic block, or commit it if no database has one."""
     in_block = [
         connection.alias
         for connection in connections.all(initialized_only=True)
         if not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
     ]
     if alias in in_block:
-        put(message, using=alias)
-    elif in_block:
+        return put(event, using=alias, **options)
+    if in_block:
         raise NoTransaction(
             f"the task is stored in the database {alias!r}, so it would not roll back with the "
             f"open atomic block on {in_block[0]!r}: {fix}, or accept that by opening "
             f"transaction.atomic(using={alias!r}) too"
         )
-    else:
-        with transaction.atomic(using=alias):
-            put(message, using=alias)
+    with transaction.atomic(using=alias):
+        return put(event, using=alias, **options)
 
 
 def get_postroom(using: str | None = None) -> Postroom:

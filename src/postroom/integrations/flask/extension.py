@@ -25,11 +25,12 @@ from postroom.errors import SettingsError
 from postroom.integrations.flask.scope import context_per_message, transactions
 from postroom.message import Message
 from postroom.settings import Settings, SettingsArguments, suggestion
+from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
 
 _OPTIONS = {*SettingsArguments.__annotations__, "store", "store_options", "settings", "observers"}
 
 
-class FlaskPostroom:
+class FlaskPostroom(DeclaresTasks):
     """Gives each Flask application a `Postroom`, and the command `flask postroom`.
 
         postroom = FlaskPostroom(db, app)  # or postroom.init_app(app), in a factory
@@ -138,6 +139,23 @@ class FlaskPostroom:
                 require_unique_names([declarations[self._app_count], consumer])
             declarations[self._app_count] = consumer
         return consumer
+
+    def _task_consumer(self, given: Consumer | None) -> Consumer:
+        name = DEFAULT_CONSUMER if given is None else given.name
+        with self._lock:
+            declared = [
+                consumer
+                for (group, _), declarations in self._declarations.items()
+                for consumer in declarations.values()
+                if group == name
+            ]
+        if given is None:
+            return declared[-1] if declared else self.consumer(name, broker=None)
+        if given not in declared:
+            raise SettingsError(
+                f'declare the consumer of a task with postroom.consumer("{name}", broker=None)'
+            )
+        return given
 
     def middleware(self, function: M) -> M:
         """Add a middleware to all consumers; see `Consumer.middleware`."""

@@ -31,6 +31,7 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
+from postroom.operations.status.schedules import late_ticks
 from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
@@ -50,6 +51,7 @@ def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> It
             about = ": ".join(filter(None, (f"the database of {name}", finding.about)))
             yield replace(finding, about=about, store=outbox.store)
     yield from status.findings
+    yield from late_ticks(status)
     if (connector := replication(status.replication)) and connector.severity == "problem":
         yield connector
     local = [inbox for inbox in status.consumers if sources.inbox(inbox.name) is sources.main]

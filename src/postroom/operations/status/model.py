@@ -6,10 +6,12 @@ from datetime import datetime
 from typing import Literal
 
 from postroom._internal.external import ReplicationStatus
+from postroom.abilities.tasks import ScheduleRecord
 from postroom.broker import QueueStatus
 from postroom.checks.finding import Finding
 from postroom.message import State
 from postroom.operations.notices import Notice, with_outbox_option
+from postroom.schedule import MISSED_AFTER
 from postroom.store import Pause, RelayStatus
 
 UNSENT = (State.READY, State.WAITING, State.HELD)
@@ -128,6 +130,12 @@ class Status:
     """The `problems`, with their parts and commands separate."""
     consumer_outboxes: Mapping[str, "Status"] = field(default_factory=dict)
     """By consumer, the routes and relays of its own database, where its handlers put messages."""
+    schedules: Sequence[ScheduleRecord] = ()
+    """The periodic tasks that a process has started, by consumer and name."""
+
+    def is_late(self, schedule: ScheduleRecord) -> bool:
+        """Return whether no process has put the task's next tick in time."""
+        return schedule.next_tick is not None and self.at - schedule.next_tick > MISSED_AFTER
 
     @property
     def health(self) -> HealthStatus:

@@ -53,6 +53,7 @@ from postroom.operations.status.model import (
 )
 from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
+from postroom.operations.status.schedules import read_schedules
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.settings import HealthOptions
@@ -285,6 +286,8 @@ class StatusReader:
         routes = [route for route in sorted({*stats.counts, *pauses}) if consumer_of(route) is None]
         connector = await replication_status(store, postroom.routes) if is_main else None
         failovers = await failover_notices(store, database.owner)
+        local = [given for given in sources.consumers if sources.inbox(given.name) is database]
+        schedules, unscheduled = await read_schedules(store, local)
         return Status(
             at=await store.now(),
             store=redacted(postroom.settings.store) if is_main else database.url or "URL",
@@ -303,7 +306,8 @@ class StatusReader:
             brokers=(),
             warnings=(*health.replication_notices(postroom, connector), *failovers),
             replication=connector,
-            findings=tuple(filter(None, probes)),
+            findings=tuple(filter(None, [*probes, *unscheduled])),
+            schedules=schedules,
         )
 
     async def _probe(self, postroom: Postroom, given: AnyConsumer) -> Finding | None:
@@ -417,6 +421,8 @@ def _with_databases(
         status,
         consumers=tuple(inboxes[name] for name in sorted(inboxes)),
         findings=[finding for part in parts for finding in part.findings],
+        # Another URL may lead to the same database.
+        schedules=tuple(dict.fromkeys(schedule for part in parts for schedule in part.schedules)),
         warnings=tuple(notice for part in parts for notice in part.warnings),
         consumer_outboxes={
             database.owner: reading

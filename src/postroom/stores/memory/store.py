@@ -11,6 +11,7 @@ from postroom._internal.reserved_rows import bucket_key, retention_key
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
 from postroom.abilities.reconciling import SentRow
+from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
@@ -40,6 +41,7 @@ from postroom.stores.actions import (
 from postroom.stores.balancing import LaneId
 from postroom.stores.intervals import Intervals
 from postroom.stores.memory import inboxes, leases
+from postroom.stores.memory.changes import Changes
 from postroom.stores.memory.erasing import erase_traces
 from postroom.stores.memory.locks import CommitSignal, WriteLock
 from postroom.stores.memory.statements import MemoryWriter
@@ -201,6 +203,7 @@ class MemoryStore(MemoryWriter):
                 if key is not None and not after.blocks:
                     unblocked.append(key)
             self._tables.free_held(unblocked, lane_ids, self._release_chunk)
+            self._keep_now(hooks_of(settled, done))
         return frozenset(done)
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
@@ -545,6 +548,38 @@ class MemoryStore(MemoryWriter):
         """Return the records of the relays and of all consumers."""
         with self._mutex:
             return list(self._tables.server_records.values())
+
+    # The methods of `RunsTasks`
+
+    async def schedules(self) -> Sequence[ScheduleRecord]:
+        """Return the records of the periodic tasks."""
+        with self._mutex:
+            return [record for _, record in sorted(self._tables.schedules.items())]
+
+    async def advance_schedule(
+        self, record: ScheduleRecord, ticks: Sequence[Kept], skipped: Sequence[datetime]
+    ) -> bool:
+        """Write the record with its ticks, unless another process has written that revision."""
+        with self._mutex:
+            stored = self._tables.schedules.get((record.consumer, record.name))
+            if record.revision != (1 if stored is None else stored.revision + 1):
+                return False
+            self._tables.schedules[record.consumer, record.name] = record
+            self._keep_now(ticks)
+        if skipped:
+            detail = skip_detail(record.name, skipped)
+            await self.record("skip", actor=record.consumer, detail=detail, count=len(skipped))
+        return True
+
+    def _keep_now(self, kept: Sequence[Kept]) -> None:
+        """Store messages while the mutex is held, without waiting for callers' transactions."""
+        if not kept:
+            return
+        changes = Changes(self._tables, self._clock)
+        for row in kept:
+            changes.keep(row)
+        changes.commit()
+        self._commits.notify()
 
     def _ready(self, lane_ids: set[LaneId], per_lane: int, skip: Collection[int]) -> list[Entry]:
         """Return ready rows: the first of each lane, then the second of each, and so on."""

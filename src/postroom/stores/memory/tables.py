@@ -7,6 +7,7 @@ from itertools import islice
 from typing import assert_never
 
 from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
+from postroom.abilities.tasks import ScheduleRecord
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Outcome, Retry, Sent
@@ -72,6 +73,8 @@ class Tables:
         self.server: str | None = None
         """The identity of a simulated server."""
         self.server_records: dict[str, ServerRecord] = {}
+        self.schedules: dict[tuple[str, str], ScheduleRecord] = {}
+        """By consumer and name."""
         self._last_seq = 0
 
     def append(self, entry: Entry) -> None:

@@ -121,6 +121,23 @@ where [key] = :key and route = :route and state in ('ready', 'held', 'waiting', 
 -- violates the unique key, which must not end its transaction. The setting ends with the statement.
 set xact_abort off;
 
+-- name: renew-claim
+update held set expires_at = {now} + :length
+from postroom_unique as held with (forceseek, index(postroom_unique_pk), readcommittedlock, rowlock)
+where digest = :digest and expires_at <= {now};
+
+-- name: claim
+{unless-duplicate};
+insert into postroom_unique (digest, expires_at)
+select :digest, {now} + :length
+where not exists (
+    select 1 from postroom_unique with (forceseek, index(postroom_unique_pk), readcommittedlock)
+    where digest = :digest
+);
+
+-- name: unclaim
+update postroom_unique set expires_at = 0 where digest = :digest;
+
 -- name: mark
 {unless-duplicate};
 insert into postroom_inbox (message_key, consumer, message_id, handled_at, nonce)
@@ -681,6 +698,10 @@ select iif(object_id(N'postroom_server', N'U') is null, 0, 1)
 {may-read-servers} * has_perms_by_name(N'postroom_server', N'OBJECT', N'INSERT')
     * has_perms_by_name(N'postroom_server', N'OBJECT', N'UPDATE');
 
+-- name: may-read-schedules
+select iif(object_id(N'postroom_schedule', N'U') is null, 0, 1)
+    * has_perms_by_name(N'postroom_schedule', N'OBJECT', N'SELECT');
+
 -- name: may-read-positions
 select iif(object_id(N'postroom_position', N'U') is null, 0, 1)
     * has_perms_by_name(N'postroom_position', N'OBJECT', N'SELECT');
@@ -698,6 +719,16 @@ delete entry from postroom_position as entry where {where-seqs};
 
 -- name: has-failures
 select 1;
+
+-- name: may-prune-claims
+select iif(object_id(N'postroom_unique', N'U') is null, 0, 1)
+    * has_perms_by_name(N'postroom_unique', N'OBJECT', N'SELECT')
+    * has_perms_by_name(N'postroom_unique', N'OBJECT', N'DELETE');
+
+-- name: prune-claims
+-- Waiting for a claim that is being renewed could deadlock with its transaction.
+delete top (:limit) from postroom_unique with (updlock, readpast, rowlock)
+where expires_at <= {now};
 
 -- name: may-prune-failures
 select 1;

@@ -93,6 +93,40 @@ show session status like 'Handler_savepoint';
 select 1 from postroom_outbox force index (by_key)
 where key_state in ('blocking', 'stored') and `key` = unhex(:key) and route = unhex(:route) limit 1;
 
+-- name: latest-rows
+-- MariaDB would roll back a transaction that locks a row which is newer than its snapshot.
+/*M!110602 set statement innodb_snapshot_isolation = off for */;
+
+-- name: claim-is-live
+select expires_at > {now} from postroom_unique where digest = unhex(:digest);
+
+-- name: locked-claim-is-live
+{latest-rows} {claim-is-live} lock in share mode;
+
+-- name: claim
+{latest-rows}
+insert into postroom_unique (digest, expires_at) values (unhex(:digest), {now} + :length);
+
+-- name: lock-claim
+{latest-rows} insert into postroom_unique (digest, expires_at) values (unhex(:digest), 0)
+on duplicate key update expires_at = expires_at;
+
+-- name: renew-claim
+{latest-rows} update postroom_unique set expires_at = {now} + :length
+where digest = unhex(:digest) and expires_at <= {now};
+
+-- name: unclaim
+update postroom_unique set expires_at = 0 where digest = unhex(:digest);
+
+-- name: claim-turn
+sha2(concat(hex(database()), 'postroom_unique', hex(unhex(:digest))), 256);
+
+-- name: take-claim-turn
+select get_lock({claim-turn}, @@innodb_lock_wait_timeout);
+
+-- name: end-claim-turn
+do release_lock({claim-turn});
+
 -- name: mark
 -- Not INSERT IGNORE, which also hides other errors, nor an upsert, whose count is ambiguous.
 insert into postroom_inbox (consumer, message_key, message_id, handled_at, nonce)
@@ -586,6 +620,11 @@ on duplicate key update gapless = 1;
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;
 
+-- name: may-read-schedules
+select count(*) from information_schema.columns
+where table_schema = database() and table_name = 'postroom_schedule'
+    and find_in_set('select', privileges);
+
 -- name: may-read-positions
 select count(*) from information_schema.columns
 where table_schema = database() and table_name = 'postroom_position'
@@ -605,6 +644,18 @@ straight_join postroom_position as moved force index (primary) on moved.seq = gi
 
 -- name: has-failures
 select 1;
+
+-- name: may-prune-claims
+{table-named} = 'postroom_unique';
+
+-- name: find-prune-claims
+-- Waiting for a claim that is being renewed could deadlock with its transaction.
+select digest from postroom_unique force index (by_time) where expires_at <= {now}
+order by expires_at limit :limit for update skip locked;
+
+-- name: prune-claims
+delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[0]')) as old
+straight_join postroom_unique as claim force index (primary) on claim.digest = unhex(old.digest);
 
 -- name: may-prune-failures
 select 1;

@@ -183,7 +183,12 @@ class PollingStore(ServerStore):
         """Record the outcomes of these entries; return the seqs that the relay still owned."""
         if not (used := used_lanes(lanes, (one.entry for one in settled))):
             return frozenset()
-        settle = partial(settling.settle, lanes=used, settled=settled, keep=keep)
+
+        async def settle(tx: Transaction, *, optimistic: bool) -> frozenset[int]:
+            done = await settling.settle(tx, used, settled, keep=keep, optimistic=optimistic)
+            await self._keep_hooks(tx, settled, done)
+            return done
+
         try:
             return await self._pool.run(Mode.WRITE, partial(settle, optimistic=True))
         except settling.RowsChanged:

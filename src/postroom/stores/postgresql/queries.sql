@@ -152,6 +152,27 @@ from (select (cast(:deliver_at as bigint[]))[1] as moment) as moved
 where entry.id = any (cast(:id as text[])) and entry.state = 'scheduled'
     and (entry.expires_at is null or entry.expires_at > moved.moment);
 
+-- name: claim
+-- Runs in a savepoint, and a unique violation means a duplicate. ON CONFLICT would be a
+-- serialization failure at REPEATABLE READ, if the other claim is newer than the snapshot.
+with renewed as (
+    update postroom_unique set expires_at = {now} + cast(:length as bigint)
+    where digest = cast(:digest as bytea) and expires_at <= {now}
+    returning 1
+),
+added as (
+    insert into postroom_unique (digest, expires_at)
+    select cast(:digest as bytea), {now} + cast(:length as bigint)
+    where not exists (select from renewed) and not exists (
+        select from postroom_unique where digest = cast(:digest as bytea) and expires_at > {now}
+    )
+    returning 1
+)
+select 1 from renewed union all select 1 from added;
+
+-- name: unclaim
+update postroom_unique set expires_at = 0 where digest = cast(:digest as bytea);
+
 -- name: mark
 -- The microseconds of the time are a nonce by which `unmark` identifies the row.
 insert into postroom_inbox (consumer, message_key, message_id, handled_at)
@@ -1040,6 +1061,9 @@ postroom_outbox as blocker
 where {blocking} and {hash-of-blocker} = hashtextextended(entry.key, 0)
     and blocker.route || '' = entry.route and blocker.key || '' = entry.key;
 
+-- name: may-read-schedules
+select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_schedule');
+
 -- name: may-read-positions
 select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_position');
 
@@ -1054,6 +1078,18 @@ select * from unnest((cast(:pairs as bigint[]))[:][1:1], (cast(:pairs as bigint[
 
 -- name: has-failures
 select exists (select from pg_class where oid = to_regclass('postroom_failure'));
+
+-- name: may-prune-claims
+select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'update')
+    and has_table_privilege(oid, 'delete')
+from pg_class where oid = to_regclass('postroom_unique');
+
+-- name: prune-claims
+-- Waiting for a claim that is being renewed could deadlock with its transaction.
+delete from postroom_unique where digest = any (array(
+    select digest from postroom_unique where expires_at <= (select {now})
+    order by expires_at limit :limit for update skip locked
+));
 
 -- name: may-prune-failures
 -- A role from before this table must still be able to prune the others.

@@ -385,9 +385,13 @@ class PostgresqlStore(ServerStore):
         used = used_lanes(lanes, (one.entry for one in settled))
         if not used:
             return frozenset()
-        return await self._database.write(
-            lambda tx: settling.settle(tx, self._marks, used, settled, keep=keep)
-        )
+
+        async def settle(tx: Transaction) -> frozenset[int]:
+            done = await settling.settle(tx, self._marks, used, settled, keep=keep)
+            await self._keep_hooks(tx, settled, done)
+            return done
+
+        return await self._database.write(settle)
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
         """Hold these ready rows behind their key's head; return how many the relay still owned."""

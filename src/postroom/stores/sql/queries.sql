@@ -158,6 +158,32 @@ where consumer = :consumer;
 -- name: server-records
 select server, previous, since from postroom_server;
 
+-- name: may-read-schedules
+-- A dialect with the table overrides this.
+select 0;
+
+-- name: schedules
+select name, consumer, expression, timezone, created_at, covered_until, last_tick, next_tick,
+    revision
+from postroom_schedule;
+
+-- name: has-schedule
+select revision from postroom_schedule where consumer = :consumer and name = :name;
+
+-- name: add-schedule
+insert into postroom_schedule
+    (name, consumer, expression, timezone, created_at, covered_until, last_tick, next_tick,
+     revision)
+values
+    (:name, :consumer, :expression, :timezone, :created_at, :covered_until, :last_tick, :next_tick,
+     :revision);
+
+-- name: change-schedule
+update postroom_schedule
+set expression = :expression, timezone = :timezone, covered_until = :covered_until,
+    last_tick = :last_tick, next_tick = :next_tick, revision = :revision
+where consumer = :consumer and name = :name and created_at = :created_at and revision = :previous;
+
 -- name: first-lanes
 select route, epoch, owner from postroom_lane where number = 0;
 

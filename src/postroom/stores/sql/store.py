@@ -12,11 +12,13 @@ from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.reserved_rows import bucket_key
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.reconciling import SentRow
+from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message, State
+from postroom.outcome import Settled
 from postroom.statement import Row
 from postroom.store import (
     Activity,
@@ -51,6 +53,7 @@ from postroom.stores.sql import (
     positions,
     reconciling,
     retention,
+    schedules,
     search,
     sequences,
 )
@@ -500,17 +503,51 @@ class SqlStore(SqlWriter):
             if seqs := [row.seq for row in stored if row.message.id in absent]:
                 await tx.change("prune-rows", seqs=seqs, before=2**62, horizon=None)
             kept = [Kept(consumer, message) for message in messages if message.id in absent]
-            rows = map(self._own_values, self.keep(kept).rows)
-            if count := sum([await tx.change("keep", **row) for row in rows]):
+            if count := await self._keep_in(tx, kept):
                 detail = audit_detail(Query(route=route, ids=[row.message.id for row in kept]))
                 await admin.record(tx, "repair", actor, detail, count)
             return count
 
         return await self._dialect.write(write, admin=True) if messages else 0
 
+    async def _keep_in(self, tx: Transaction, kept: Sequence[Kept]) -> int:
+        """Run `keep` in one of the store's own transactions."""
+        rows = map(self._own_values, self.keep(kept).rows)
+        return sum([await tx.change("keep", **row) for row in rows])
+
     def _own_values(self, row: Row) -> Row:
         """Return a `Statement`'s values in the form that the store's own connection needs."""
         return row
+
+    # The methods of `RunsTasks`
+
+    async def schedules(self) -> Sequence[ScheduleRecord]:
+        """Return the records of the periodic tasks."""
+        return await self._dialect.read(partial(schedules.read, location=self._dialect.location))
+
+    async def advance_schedule(
+        self, record: ScheduleRecord, ticks: Sequence[Kept], skipped: Sequence[datetime]
+    ) -> bool:
+        """Write the record with its ticks, unless another process has written that revision."""
+
+        async def write(tx: Transaction) -> bool:
+            if not await schedules.write(tx, record):
+                return False
+            await self._keep_in(tx, ticks)
+            if skipped:
+                detail = skip_detail(record.name, skipped)
+                await admin.record(tx, "skip", record.consumer, detail, len(skipped))
+            return True
+
+        return await self._dialect.write(write)
+
+    async def _keep_hooks(
+        self, tx: Transaction, settled: Sequence[Settled], done: Collection[int]
+    ) -> None:
+        """Store the hooks of failed tasks; a subclass's `settle` calls it in its transaction."""
+        hooks = hooks_of(settled, done)
+        if hooks:
+            await self._keep_in(tx, hooks)
 
     # The methods of `Erasable`
 

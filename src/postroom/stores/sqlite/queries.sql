@@ -29,6 +29,13 @@ delete from postroom_outbox where id = :id and state = 'scheduled';
 update postroom_outbox set due_at = :deliver_at, deliver_at = :deliver_at
 where id = :id and state = 'scheduled' and (expires_at is null or expires_at > :deliver_at);
 
+-- name: claim
+insert into postroom_unique as held (digest, expires_at) values (:digest, :now + :length)
+on conflict (digest) do update set expires_at = excluded.expires_at where held.expires_at <= :now;
+
+-- name: unclaim
+update postroom_unique set expires_at = 0 where digest = :digest;
+
 -- name: mark
 insert into postroom_inbox (consumer, message_key, message_id, handled_at)
 values (:consumer, :message_key, :message_id, :now)
@@ -372,6 +379,9 @@ postroom_outbox as blocker indexed by postroom_outbox_blockers
 where blocker.blocks = 1 and blocker.key is not null
     and blocker.route = entry.route and blocker.key = entry.key;
 
+-- name: may-read-schedules
+select count(*) from sqlite_master where type = 'table' and name = 'postroom_schedule';
+
 -- name: may-read-positions
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_position';
 
@@ -381,6 +391,14 @@ select json_extract(value, '$[0]'), json_extract(value, '$[1]') from json_each(:
 
 -- name: has-failures
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_failure';
+
+-- name: may-prune-claims
+select count(*) from sqlite_master where type = 'table' and name = 'postroom_unique';
+
+-- name: prune-claims
+delete from postroom_unique where digest in (
+    select digest from postroom_unique where expires_at <= :now order by expires_at limit :limit
+);
 
 -- name: may-prune-failures
 {has-failures};

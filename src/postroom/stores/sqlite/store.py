@@ -181,9 +181,13 @@ class SqliteStore(SqlStore):
         if not settled:
             return frozenset()
         used = used_lanes(lanes, (one.entry for one in settled))
-        return await self._write(
-            lambda session: settling.settle(session, self._owned(session, used), settled, keep=keep)
-        )
+
+        def settle(session: Session) -> frozenset[int]:
+            done = settling.settle(session, self._owned(session, used), settled, keep=keep)
+            run(session, lambda tx: self._keep_hooks(tx, settled, done))
+            return done
+
+        return await self._write(settle)
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
         """Hold these ready rows behind their key's head; return how many the relay still owned."""

@@ -19,7 +19,8 @@ create table postroom_schedule (
     timezone varbinary(255) not null,
     last_tick bigint null,
     next_tick bigint null,
+    created_at bigint not null,
     covered_until bigint not null,
     revision bigint not null,
-    constraint postroom_schedule_pk primary key (name)
+    constraint postroom_schedule_pk primary key (consumer, name)
 );

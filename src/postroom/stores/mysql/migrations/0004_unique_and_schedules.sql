@@ -16,7 +16,8 @@ create table if not exists postroom_schedule (
     timezone varbinary(255) not null,
     last_tick bigint,
     next_tick bigint,
+    created_at bigint not null,
     covered_until bigint not null,
     revision bigint not null,
-    primary key (name)
+    primary key (consumer, name)
 ) engine = InnoDB;

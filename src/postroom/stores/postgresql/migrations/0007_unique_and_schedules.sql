@@ -9,12 +9,14 @@ create index postroom_unique_expiry on postroom_unique (expires_at);
 -- One row for each periodic task. Its ticks up to `covered_until` were put or skipped. `next_tick`
 -- is null once no process declares the task, and `revision` counts changes, for compare-and-set.
 create table postroom_schedule (
-    name text collate "C" primary key,
+    name text collate "C" not null,
     consumer text collate "C" not null,
     expression text collate "C" not null,
     timezone text collate "C" not null,
     last_tick bigint,
     next_tick bigint,
+    created_at bigint not null,
     covered_until bigint not null,
-    revision bigint not null
+    revision bigint not null,
+    primary key (consumer, name)
 );

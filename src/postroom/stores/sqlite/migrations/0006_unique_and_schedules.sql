@@ -9,12 +9,14 @@ create index postroom_unique_expiry on postroom_unique (expires_at);
 -- One row for each periodic task. Its ticks up to `covered_until` were put or skipped. `next_tick`
 -- is null once no process declares the task, and `revision` counts changes, for compare-and-set.
 create table postroom_schedule (
-    name text not null primary key,
+    name text not null,
     consumer text not null,
     expression text not null,
     timezone text not null,
     last_tick integer,
     next_tick integer,
+    created_at integer not null,
     covered_until integer not null,
-    revision integer not null
+    revision integer not null,
+    primary key (consumer, name)
 ) without rowid;

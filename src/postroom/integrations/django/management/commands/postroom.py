@@ -19,6 +19,7 @@ from postroom.cli.runtime import GlobalOptions
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import command_settings, consumer_paths
+from postroom.integrations.django.declared_tasks import declared_consumers
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.settings import Settings
 
@@ -123,7 +124,7 @@ def _launcher(script: str) -> Sequence[str]:
 
 def _consumers() -> tuple[str | Consumer, ...]:
     try:
-        return (*consumer_paths(), *celery_consumers(), *backend_consumers())
+        return (*consumer_paths(), *celery_consumers(), *backend_consumers(), *declared_consumers())
     except SettingsError as error:
         raise CommandError(error.reason, returncode=Exit.USAGE) from error
 

@@ -1,0 +1,68 @@
+"""What periodic tasks and the hooks for failed tasks ask of a store."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Protocol, runtime_checkable
+
+from postroom.outcome import Dead, Settled
+from postroom.store import Kept
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ScheduleRecord:
+    """How far a periodic task has come."""
+
+    name: str
+    consumer: str
+    expression: str
+    timezone: str
+    created_at: datetime
+    covered_until: datetime
+    """The ticks up to this time were put or skipped."""
+    last_tick: datetime | None = None
+    """The last tick that was put."""
+    next_tick: datetime | None = None
+    """None if the running processes no longer declare the task."""
+    revision: int = 1
+    """Increases by one with each change."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeadWithHook(Dead):
+    """The outcome of a failed task; `settle` stores `hook` in the transaction that records it."""
+
+    hook: Kept = field(kw_only=True)
+
+
+@runtime_checkable
+class RunsTasks(Protocol):
+    """Optional: a store that records schedules, and whose `settle` knows `DeadWithHook`."""
+
+    async def schedules(self) -> Sequence[ScheduleRecord]:
+        """Return the records by consumer and name; raises SchemaMismatch without their table."""
+        ...
+
+    async def advance_schedule(
+        self, record: ScheduleRecord, ticks: Sequence[Kept], skipped: Sequence[datetime]
+    ) -> bool:
+        """Write the record, store the ticks and audit the skipped ones, in one transaction.
+
+        Returns False, and changes nothing, unless the stored record has the previous revision. A
+        record with revision 1 must be new.
+        """
+        ...
+
+
+def hooks_of(settled: Sequence[Settled], done: Collection[int]) -> list[Kept]:
+    """Return the hooks of the failed tasks among the rows that a settle has changed."""
+    return [
+        row.outcome.hook
+        for row in settled
+        if isinstance(row.outcome, DeadWithHook) and row.entry.seq in done
+    ]
+
+
+def skip_detail(name: str, skipped: Sequence[datetime]) -> str:
+    """Return the audit log's text for missed ticks."""
+    return f"missed ticks of {name}, {skipped[0].isoformat()} to {skipped[-1].isoformat()}"

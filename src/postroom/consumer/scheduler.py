@@ -1,0 +1,172 @@
+"""Put the ticks of a consumer's periodic tasks into its inbox.
+
+Every process tries, and there is no leader: a tick commits together with the next revision of the
+task's record, which only one process can write.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+from postroom._internal.observers import Observers
+from postroom.abilities.tasks import RunsTasks, ScheduleRecord
+from postroom.consumer.failures import reason_of, warning
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.task_rules import TaskRules
+from postroom.errors import SchemaMismatch, SettingsError, StoreError, StoreUnavailable
+from postroom.schedule import MISSED_AFTER, DueTicks, Schedule
+from postroom.store import Kept, Store
+
+_SHORTEST_WAIT = timedelta(milliseconds=10)
+_LONGEST_WAIT = timedelta(seconds=15)
+_ABANDONED_AFTER = MISSED_AFTER / 2
+"""A record that is overdue by this much has no running process with its declaration."""
+
+
+class Scheduler:
+    """Follows the database's clock, so the clocks of the processes need not agree."""
+
+    def __init__(self, options: ConsumerOptions, observers: Observers) -> None:
+        self._options = options
+        self._observers = observers
+        self._periodic = {
+            rules.name: (rules, rules.schedule)
+            for rules in options.handlers.tasks.values()
+            if rules.schedule is not None
+        }
+        self._started: set[str] = set()
+        """The tasks whose record has had this process's declaration."""
+        self._problem: str | None = None
+
+    async def run(self, stop: asyncio.Event) -> None:
+        """Put ticks until `stop` is set; survives every error of the store."""
+        while not stop.is_set():
+            try:
+                wait = await self.step()
+                self._problem = None
+            except StoreUnavailable:
+                wait = self._options.poll  # the consumer reports the outage
+            except StoreError as error:
+                self._warn(error)
+                wait = _LONGEST_WAIT
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait.total_seconds()):
+                    await stop.wait()
+
+    async def step(self) -> timedelta:
+        """Put the ticks that are due; return the time until the next step."""
+        store = self._options.store
+        if not (isinstance(store, RunsTasks) and isinstance(store, Store)):
+            return _LONGEST_WAIT
+        records = {
+            record.name: record
+            for record in await store.schedules()
+            if record.consumer == self._options.name
+        }
+        now = await store.now()
+        wait = _LONGEST_WAIT
+        for name, (rules, schedule) in self._periodic.items():
+            wait = min(wait, await self._advance(store, rules, schedule, records.get(name), now))
+        for record in records.values():
+            if record.name not in self._periodic and _is_abandoned(record, now):
+                retired = replace(record, next_tick=None, revision=record.revision + 1)
+                await store.advance_schedule(retired, (), ())
+        return wait
+
+    async def _advance(
+        self,
+        store: RunsTasks,
+        rules: TaskRules,
+        schedule: Schedule,
+        record: ScheduleRecord | None,
+        now: datetime,
+    ) -> timedelta:
+        """Make at most one change; return the time until the next one."""
+        if record is None:
+            record = ScheduleRecord(
+                name=rules.name,
+                consumer=self._options.name,
+                expression=schedule.expression,
+                timezone=schedule.timezone,
+                created_at=now,
+                covered_until=now,
+                revision=0,
+            )
+        is_same = (record.expression, record.timezone) == (schedule.expression, schedule.timezone)
+        if not is_same and rules.name not in self._started:
+            await self._replace_schedule(store, rules, schedule, record, now)
+            return _SHORTEST_WAIT
+        self._started.add(rules.name)
+        due = schedule.due(record.covered_until, now, rules.missed)
+        next_tick = schedule.next_after(record.covered_until)
+        is_unserved = record.next_tick is None or _is_abandoned(record, now)
+        if any(due) or (is_unserved and record.next_tick != next_tick):
+            await self._write(store, rules, schedule, record, due)
+            return _SHORTEST_WAIT
+        return _LONGEST_WAIT if next_tick is None else next_tick - now
+
+    async def _replace_schedule(
+        self,
+        store: RunsTasks,
+        rules: TaskRules,
+        schedule: Schedule,
+        record: ScheduleRecord,
+        now: datetime,
+    ) -> None:
+        """Finish the due ticks of the recorded schedule; the new one then starts now."""
+        # This process may not know the recorded time zone.
+        with suppress(SettingsError):
+            previous = Schedule.parse(record.expression, record.timezone)
+            due = previous.due(record.covered_until, now, rules.missed)
+            if any(due):
+                await self._write(store, rules, previous, record, due)
+                return
+        record = replace(record, covered_until=max(record.covered_until, now))
+        await self._write(store, rules, schedule, record, DueTicks([], []))
+
+    async def _write(
+        self,
+        store: RunsTasks,
+        rules: TaskRules,
+        schedule: Schedule,
+        record: ScheduleRecord,
+        due: DueTicks,
+    ) -> None:
+        consumer = self._options.name
+        covered_until = max([record.covered_until, *due.skipped, *due.to_put])
+        changed = replace(
+            record,
+            expression=schedule.expression,
+            timezone=schedule.timezone,
+            covered_until=covered_until,
+            last_tick=max(due.to_put, default=record.last_tick),
+            next_tick=schedule.next_after(covered_until),
+            revision=record.revision + 1,
+        )
+        ticks = [Kept(consumer, rules.tick_message(record, tick)) for tick in due.to_put]
+        if await store.advance_schedule(changed, ticks, due.skipped) and due.skipped:
+            self._report_skipped(rules, due.skipped)
+
+    def _report_skipped(self, rules: TaskRules, skipped: Sequence[datetime]) -> None:
+        problem = (
+            f"{rules.name} skips {len(skipped)} of its ticks, up to {skipped[-1].isoformat()}, "
+            "because no process put them in time"
+        )
+        fix = 'declare it with missed="all" if every tick must run'
+        self._observers.emit(warning(self._options.name, problem, fix))
+
+    def _warn(self, error: StoreError) -> None:
+        problem = f"its periodic tasks do not run: {reason_of(error)}"
+        if not self._periodic or problem == self._problem:
+            return
+        self._problem = problem
+        fix = "it keeps trying"
+        if not isinstance(error, SchemaMismatch):
+            fix += "; its role needs select, insert and update on postroom_schedule"
+        self._observers.emit(warning(self._options.name, problem, fix))
+
+
+def _is_abandoned(record: ScheduleRecord, now: datetime) -> bool:
+    return record.next_tick is not None and now - record.next_tick > _ABANDONED_AFTER
