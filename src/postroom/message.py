@@ -3,7 +3,7 @@
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime
 from enum import StrEnum
 from types import MappingProxyType
@@ -74,6 +74,14 @@ class Message:
     expires_at: datetime | None = None
     """The message becomes dead if it was not sent by this time."""
 
+    def __repr__(self) -> str:
+        """Show the fields, except for the payload of a sensitive message."""
+        shown = {each.name: repr(getattr(self, each.name)) for each in fields(self) if each.repr}
+        if isinstance(self.headers, Mapping) and is_sensitive(self):
+            shown["payload"] = "<hidden>"
+        listed = ", ".join(f"{name}={value}" for name, value in shown.items())
+        return f"{type(self).__qualname__}({listed})"
+
     def with_headers(self, headers: Mapping[str, str]) -> "Message":
         """Return the same message with these headers instead of its own."""
         # `dataclasses.replace` takes twenty times as long, and this runs for every message sent.
@@ -93,6 +101,11 @@ class Message:
 
 
 _draft = draft_of(Message)
+
+
+def is_sensitive(message: Message) -> bool:
+    """Return whether the message has the header `postroom-sensitive`, whatever its value."""
+    return SENSITIVE in message.headers
 
 
 class State(StrEnum):

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.errors import InvalidMessage
-from postroom.message import Entry, Message, State
+from postroom.message import Entry, Message, State, is_sensitive
 from postroom.statement import Statement
 from postroom.store import Addressed, Store, driver_of
 
@@ -206,6 +206,11 @@ def check_message(message: Message, route: str) -> None:
         raise InvalidMessage(
             f"route {route!r} is external, and its connector can neither schedule nor expire a "
             f"message: omit deliver_at and expires_at, or give {message.type} another route"
+        )
+    if is_sensitive(message):
+        raise InvalidMessage(
+            f"route {route!r} is external, and keeps its rows until a prune, but {message.type} "
+            "is sensitive and must be deleted once it is sent: give it another route"
         )
     if not _TOPIC.fullmatch(message.topic):
         raise InvalidMessage(

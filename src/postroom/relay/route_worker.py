@@ -14,12 +14,13 @@ from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import to_its_end
 from postroom.lane import Lane
-from postroom.message import Entry
+from postroom.message import SENSITIVE, Entry
 from postroom.outcome import Dead, Outcome, Retry, Settled
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
 from postroom.relay.outages import Outage
 from postroom.relay.results import Step
+from postroom.relay.sensitive import settle_calls
 from postroom.relay.sweeper import Sweeper
 from postroom.route import Route
 from postroom.store import Store
@@ -147,14 +148,27 @@ class RouteWorker(ABC):
     ) -> frozenset[int]:
         """Settle in the store; return the seqs that this relay still owned.
 
-        Shielded from cancellation, which would cause duplicates of confirmed messages.
+        Shielded from cancellation, which would cause duplicates of confirmed messages. A sensitive
+        row that is sent is deleted whatever `keep` says.
         """
-        done = await to_its_end(self.store.settle(tuple(lanes), settled, keep=keep))
+        if keep and any(SENSITIVE in row.entry.message.headers for row in settled):
+            done = await to_its_end(self._settle_sensitive(tuple(lanes), settled))
+        else:
+            done = await to_its_end(self.store.settle(tuple(lanes), settled, keep=keep))
         if len(done) < len(settled):
             refused = tuple(row.entry for row in settled if row.entry.seq not in done)
             self.observers.emit(events.SettleRefused(route=self.route.name, entries=refused))
             self.leases.invalidate()
         return done
+
+    async def _settle_sensitive(
+        self, lanes: Sequence[Lane], settled: Sequence[Settled]
+    ) -> frozenset[int]:
+        """Each call is fenced. As after any failed settle, an error may follow a commit."""
+        done: set[int] = set()
+        for call in settle_calls(settled):
+            done |= await self.store.settle(lanes, call.settled, keep=call.keep)
+        return frozenset(done)
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
         """Hold the rows behind their keys' heads, so that reads skip them; return how many."""

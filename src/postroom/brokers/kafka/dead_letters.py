@@ -8,6 +8,7 @@ from postroom.brokers.kafka.mapping import OFFSET, PARTITION, RESERVED, TOPIC, R
 from postroom.brokers.kafka.publisher import Deadline, Publisher
 from postroom.brokers.kafka.topics import TopicAdmin
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
+from postroom.message import SENSITIVE
 
 PART, PARTS = "postroom-part", "postroom-parts"
 TRUNCATED = "postroom-truncated"
@@ -53,7 +54,8 @@ class DeadLetterWriter:
         result = await self._whole(letter._replace(value=b"", headers=[*letter.headers, count]))
         if not isinstance(result, RefusedForGood):
             return result
-        ours = {name: data and data[:_SHORT] for name, data in letter.headers if name in RESERVED}
+        kept = {*RESERVED, SENSITIVE}
+        ours = {name: data and data[:_SHORT] for name, data in letter.headers if name in kept}
         key = letter.key and letter.key[:_SHORT]
         return await self._whole(
             Record(letter.topic, key, b"", [*ours.items(), count, (TRUNCATED, b"1")])

@@ -14,7 +14,7 @@ from sqlite3 import Connection
 
 from postroom.brokers.sqlite.mapping import COLUMNS, PLACEHOLDERS, Row, from_row
 from postroom.errors import DeliveryLost
-from postroom.message import Message
+from postroom.message import Message, is_sensitive
 
 _EXPIRED_AT_ONCE = 200
 """The most expired messages that one call dead-letters, to keep its transaction short."""
@@ -119,6 +119,14 @@ INSERT INTO dead_letter (grp, position, reason, attempts, died_at, {COLUMNS})
 VALUES (?, ?, ?, ?, ?, {PLACEHOLDERS})
 """
 
+_DELETE_IF_FINISHED = """
+DELETE FROM message
+ WHERE position = ?
+   AND NOT EXISTS (SELECT 1 FROM group_topic g
+                     JOIN delivery d ON d.grp = g.grp AND d.position = message.position
+                    WHERE g.topic = message.topic)
+"""
+
 _OWNED = "grp = ? AND position = ? AND state = 'out' AND owner = ? AND handed_out = ?"
 
 
@@ -204,6 +212,7 @@ def ack(connection: Connection, consumer: Consumer, delivered: DeliveryRow) -> N
         ).rowcount
     )
     _promote(connection, consumer.group, delivered.message.key)
+    _delete_if_sensitive(connection, delivered.position, delivered.message)
 
 
 def retry(
@@ -304,6 +313,13 @@ def _dead_letter(
     connection.execute(_DEAD_LETTER, (group, position, reason, attempts, now, *columns))
     connection.execute("DELETE FROM delivery WHERE grp = ? AND position = ?", (group, position))
     _promote(connection, group, columns[1])
+    _delete_if_sensitive(connection, position, from_row(tuple(columns)))
+
+
+def _delete_if_sensitive(connection: Connection, position: int, message: Message) -> None:
+    """Do not retain a sensitive message that all groups have finished; a dead letter is a copy."""
+    if is_sensitive(message):
+        connection.execute(_DELETE_IF_FINISHED, (position,))
 
 
 def _promote(connection: Connection, group: str, key: str | None) -> None:

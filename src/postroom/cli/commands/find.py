@@ -32,8 +32,9 @@ Complete = Annotated[
 _PAGE = 50
 _COLUMNS = ("id", "created", "type", "key", "where", "state", "attempts", "reason")
 _NOT_FOUND = (
-    "sent messages are deleted by prune, or immediately without keep_sent; MODULE:CONSUMER adds a "
-    "consumer's own database, and `postroom dead list --from GROUP` lists dead letters in a broker"
+    "sent messages are deleted by prune, or immediately without keep_sent or if sensitive; "
+    "MODULE:CONSUMER adds a consumer's own database, and "
+    "`postroom dead list --from GROUP` lists dead letters in a broker"
 )
 
 

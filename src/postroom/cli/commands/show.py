@@ -46,8 +46,9 @@ from postroom.store import InboxLookup, consumer_of, route_title
 app = typer.Typer()
 
 _DELETED = (
-    "sent messages are deleted by prune, or immediately without keep_sent; MODULE:CONSUMER adds a "
-    "consumer's own database, and `postroom find --key KEY` finds ids"
+    "sent messages are deleted by prune, or immediately without keep_sent or if sensitive; "
+    "MODULE:CONSUMER adds a consumer's own database, and "
+    "`postroom find --key KEY` finds ids"
 )
 _NO_CONSUMER = "no consumer is known to have it; MODULE:CONSUMER adds a consumer's database"
 _NO_SUBSCRIBER = "none of these consumers subscribes to its topic, {}, on its broker"

@@ -9,7 +9,7 @@ from pathlib import Path
 from postroom._internal.clock import to_micros
 from postroom.abilities.archiving import Archivable
 from postroom.errors import InvalidOperation
-from postroom.message import Entry
+from postroom.message import Entry, is_sensitive
 from postroom.operations.archive.files import encode_line, folder_of, write_file
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
@@ -39,21 +39,25 @@ async def archive_sent(
         folder_of(archive, sources.postroom.name, database.owner),
     )
     lines: dict[int, bytes] = {}
+    sensitive: list[int] = []  # kept by a relay before 0.4; deleted without a line
     deleted = size = 0
 
     async def flush() -> int:
         if lines:
             await asyncio.to_thread(write_file, folder, list(lines.values()))
-        return await store.prune_rows(list(lines), before=before, actor=actor)
+        return await store.prune_rows([*lines, *sensitive], before=before, actor=actor)
 
     async for row, position in _old_rows(database.store, before):
         if row.unreadable:
             sources.warnings.append(_UNREADABLE)
             continue
+        if is_sensitive(row.message):
+            sensitive.append(row.seq)
+            continue
         lines[row.seq] = encode_line(replace(row, seq=position))
         if (size := size + len(lines[row.seq])) >= _FILE_BYTES:
             deleted += await flush()
-            lines, size = {}, 0
+            lines, sensitive, size = {}, [], 0
     return deleted + await flush()
 
 

@@ -15,6 +15,7 @@ from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
 from postroom.operations.positions import OriginalOrder, ordered_pages, unknown_order
 from postroom.operations.selection import Selection, query_of, scan_rows, stored_ids, with_spellings
+from postroom.operations.sensitive import warn_of_sensitive
 from postroom.operations.sources import Sources
 from postroom.store import Query, consumer_of
 
@@ -120,6 +121,9 @@ async def plan_sent(
             problem = f"not among the sent or handled messages: {', '.join(missing)}"
             raise MessageNotFound(problem, ids=missing)
         queries = [replace(query, ids=sorted(ids)) for query in queries]
+    else:
+        affected = (each for each in sources.consumers if consumer in {None, each.name})
+        warn_of_sensitive(sources, affected, verb="replayed")
     plan = SentPlan(sources, consumer, queries, limit)
     await plan.refresh()
     plan.count = sum(map(len, plan.seqs))

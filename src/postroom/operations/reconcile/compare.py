@@ -13,6 +13,7 @@ from postroom.operations.notices import Notice
 from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
+from postroom.operations.sensitive import warn_of_sensitive
 from postroom.operations.sources import Sources, require_consumers
 from postroom.settings import suggestion
 
@@ -60,6 +61,7 @@ async def compare(
             for account in accounts
         ]
     await _note_gaps(sources)
+    warn_of_sensitive(sources, consumers, verb="compared")
     pruned_before = _note_prune(sources, histories[sources.main].sent_cutoff, selection.since)
     balances = tuple(task.result() for task in closings)
     empty = {
