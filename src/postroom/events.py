@@ -355,8 +355,8 @@ class HandlerFailed(Event):
     error: str
     attempt: int
     delay: timedelta
-    exception: BaseException | None = field(default=None, compare=False)
-    """The exception, with its traceback; it is never stored."""
+    exception: BaseException | None = field(default=None, compare=False, repr=False)
+    """The exception, with its traceback; it is never stored, and may quote a sensitive payload."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -366,8 +366,8 @@ class DeadLettered(Event):
     consumer: str
     message: Message
     error: str
-    exception: BaseException | None = field(default=None, compare=False)
-    """The exception, with its traceback; it is never stored."""
+    exception: BaseException | None = field(default=None, compare=False, repr=False)
+    """The exception, with its traceback; it is never stored, and may quote a sensitive payload."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

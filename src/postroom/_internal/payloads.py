@@ -7,6 +7,9 @@ import re
 from dataclasses import dataclass
 from itertools import accumulate
 
+from postroom.message import Message, is_sensitive
+
+HIDDEN = "The payload is hidden, because the message is sensitive."
 MAX_INDENTED = 65_536
 """Bytes up to which JSON is indented: indenting multiplies its size by its depth."""
 _MAX_DEPTH = 64
@@ -22,6 +25,14 @@ class Payload:
 
     data: bytes
     content_type: str
+    is_hidden: bool = False
+
+    @classmethod
+    def of(cls, message: Message) -> "Payload":
+        """Return the payload to display; that of a sensitive message has no data."""
+        if is_sensitive(message):
+            return cls(b"", message.content_type, is_hidden=True)
+        return cls(message.payload, message.content_type)
 
     @property
     def is_binary(self) -> bool:
@@ -34,6 +45,8 @@ class Payload:
 
     def fields(self) -> dict[str, object]:
         """Return the fields of a JSON document; `payload` stays unparsed until it is encoded."""
+        if self.is_hidden:
+            return {"payload_hidden": True}
         try:
             text = self.data.decode()
         except UnicodeDecodeError:
@@ -49,6 +62,8 @@ class Payload:
 
     def readable(self) -> str:
         """Return indented JSON, the text, or base64."""
+        if self.is_hidden:
+            return HIDDEN
         fields = self.fields()
         if fields.pop("payload", None) and len(self.data) <= MAX_INDENTED:
             return _indented(self.data.decode())

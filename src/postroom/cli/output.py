@@ -241,7 +241,7 @@ def message_document(message: Message) -> dict[str, Any]:
         "content_type": message.content_type,
         "deliver_at": message.deliver_at,
         "expires_at": message.expires_at,
-        "payload": Payload(message.payload, message.content_type),
+        "payload": Payload.of(message),
     }
 
 

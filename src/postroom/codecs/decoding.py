@@ -16,7 +16,7 @@ from postroom.codecs.foreign import (
 from postroom.codecs.revisions import known_revision, revision_of, upcast_payload
 from postroom.codecs.serializers import reader
 from postroom.errors import Undecodable, UnknownType
-from postroom.message import Message
+from postroom.message import Message, is_sensitive
 
 T = TypeVar("T")
 
@@ -73,12 +73,13 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
                     return read(other)
             raise
     except JSON_ERRORS as error:
+        detail = type(error).__name__ if is_sensitive(message) else error
         if received > known:
             raise UnknownType(
                 f"{message.type} has revision {received}, but {cls.__qualname__} has revision "
-                f"{known}: {error}"
+                f"{known}: {detail}"
             ) from error
-        raise Undecodable(f"{message.type} as {cls.__qualname__}: {error}") from error
+        raise Undecodable(f"{message.type} as {cls.__qualname__}: {detail}") from error
 
 
 def without_lone_surrogates(document: bytes) -> bytes:

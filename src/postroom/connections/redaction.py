@@ -1,4 +1,4 @@
-"""Redact row values from database errors.
+"""Redact row values from database errors, and the text of errors that may quote a secret.
 
 PostgreSQL errors keep row data separate from the message, and SQLAlchemy errors keep parameters
 separate from the statement, but `str(error)` includes all of it. MySQL quotes values in the
@@ -13,12 +13,40 @@ from postroom.connections import mssql_errors, mysql_errors
 from postroom.connections.sqlstates import django_cause, sqlstate
 
 _HIDDEN = "(not shown)"
+_HIDDEN_TEXT = "(not shown, because the message is sensitive)"
+_HAS_HIDDEN_TEXT = "__postroom_hidden__"
 _QUOTED = re.compile(r"'.*'(?= for (?:key|column|function) )|['\"].*", re.DOTALL)
 """From the first quote to the name that ends a MySQL message, or else to its end."""
 
 
+def hide_text(error: BaseException, *, keep: tuple[type[BaseException], ...] = ()) -> None:
+    """Make `error_text` and `redact_error` omit the text of this error and of those behind it.
+
+    The errors are only marked, so that retry rules still see their classes and codes. Those of
+    the classes in `keep` stay readable.
+    """
+    pending, seen = [error], set()
+    while pending:
+        current = pending.pop()
+        if id(current) in seen:
+            continue
+        seen.add(id(current))
+        if not isinstance(current, keep):
+            vars(current)[_HAS_HIDDEN_TEXT] = True  # not `setattr`: its class may be frozen
+        pending += [link for link in (current.__cause__, current.__context__) if link is not None]
+        if isinstance(current, BaseExceptionGroup):
+            pending += current.exceptions
+
+
+def has_hidden_text(error: BaseException) -> bool:
+    """Return whether `hide_text` has marked the error."""
+    return _HAS_HIDDEN_TEXT in vars(error)
+
+
 def error_text(error: BaseException) -> str:
     """Return the error's text without row values or parameters, even if `str(error)` raises."""
+    if has_hidden_text(error):
+        return _HIDDEN_TEXT
     original = getattr(error, "orig", None)
     statement = getattr(error, "statement", None)
     if isinstance(original, BaseException) and isinstance(statement, str):
@@ -76,20 +104,25 @@ def _values(error: BaseException) -> Iterator[str]:
 
 def _redacted(error: BaseException, seen: set[int]) -> BaseException:
     if id(error) in seen:  # a cycle, which Python also prints only once
+        # Or an error that is both cause and context, whose original must not be printed.
+        if has_hidden_text(error):
+            return _named_like(type(error))(_HIDDEN_TEXT).with_traceback(error.__traceback__)
         return error
     seen.add(id(error))
     before = error.__cause__, error.__context__
     cause, context = (None if one is None else _redacted(one, seen) for one in before)
+    is_hidden = has_hidden_text(error)
     copy: BaseException
     if isinstance(error, BaseExceptionGroup):
-        copy = error.derive([_redacted(one, seen) for one in error.exceptions])
-    elif (cause, context) == before and not _has_values(error):
+        members = [_redacted(member, seen) for member in error.exceptions]
+        copy = BaseExceptionGroup(_HIDDEN_TEXT, members) if is_hidden else error.derive(members)
+    elif (cause, context) == before and not (is_hidden or _has_values(error)):
         return error
     else:
         copy = _named_like(type(error))(error_text(error))
     copy.__cause__, copy.__context__ = cause, context
     copy.__suppress_context__ = error.__suppress_context__
-    for note in getattr(error, "__notes__", ()):
+    for note in () if is_hidden else getattr(error, "__notes__", ()):
         copy.add_note(note)
     return copy.with_traceback(error.__traceback__)
 

@@ -1,7 +1,7 @@
 """Decide what happens after a handler fails, without any I/O."""
 
 import traceback
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from types import TracebackType
@@ -13,10 +13,11 @@ from postroom._internal.redact import without_credentials
 from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import caused_by_setup
-from postroom.connections.redaction import error_text
+from postroom.connections.redaction import error_text, has_hidden_text, hide_text
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
     HandlerNeverEnded,
+    HandlerTimeout,
     NoTransaction,
     PostroomError,
     PutRefused,
@@ -27,7 +28,7 @@ from postroom.errors import (
     printable,
 )
 from postroom.events import DeadLettered, HandlerFailed, Stored, Warned
-from postroom.message import Message
+from postroom.message import Message, is_sensitive
 from postroom.outcome import Dead, Retry
 from postroom.retry import RetryAfter, RetryPolicy
 
@@ -187,9 +188,27 @@ def requested_retry(error: BaseException) -> RetryAfter | None:
     return max(filter(None, requests), key=lambda request: request.delay) if all(requests) else None
 
 
+_WITHOUT_PAYLOAD = (
+    EndedByHandler,
+    HandlerNeverEnded,
+    HandlerTimeout,
+    LeaseLostError,
+    NoTransaction,
+    UnknownType,
+    VersionGapError,
+)
+"""Postroom's own errors whose texts never quote a sensitive payload."""
+
+
+def hide_if_sensitive(error: BaseException, messages: Iterable[Message]) -> None:
+    """Keep the error's text out of reasons, logs and spans if it may quote a sensitive payload."""
+    if any(map(is_sensitive, messages)):
+        hide_text(error, keep=_WITHOUT_PAYLOAD)
+
+
 def reason_of(error: BaseException) -> str:
     """Return printable text for any error, without row values and credentials."""
-    if isinstance(error, PostroomError):
+    if isinstance(error, PostroomError) and not has_hidden_text(error):
         return without_credentials(error.reason)
     return printable(f"{type(error).__name__}: {without_credentials(error_text(error))}")
 

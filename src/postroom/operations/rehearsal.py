@@ -8,7 +8,7 @@ from typing import Literal
 
 from postroom.broker import Keeper
 from postroom.consumer import Consumer
-from postroom.consumer.failures import reason_of
+from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.errors import UnknownType
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
@@ -165,7 +165,7 @@ class Rehearser:
         try:
             consumer.handlers.of(message, limits.max_payload_bytes)
         except Exception as error:  # noqa: BLE001 - a validator or an upcast may raise anything
-            return "no_handler" if isinstance(error, UnknownType) else "undecodable", reason_of(
-                error
-            )
+            hide_if_sensitive(error, [message])
+            is_unknown = isinstance(error, UnknownType)
+            return "no_handler" if is_unknown else "undecodable", reason_of(error)
         return "ok", None

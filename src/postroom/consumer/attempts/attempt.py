@@ -30,6 +30,7 @@ from postroom.consumer.failures import (
     AmbiguousError,
     OutageClassifier,
     from_handler,
+    hide_if_sensitive,
     reason_of,
     reason_without_sql,
     requested_retry,
@@ -254,6 +255,8 @@ class AttemptRunner:
     async def _failed(self, attempt: Attempt, error: BaseException) -> AttemptOutcome:
         if isinstance(error, NotAdmittedError):
             return NOT_ADMITTED
+        if not isinstance(error, NotBegunError):
+            hide_if_sensitive(error, [attempt.message])
         if isinstance(error, CallFailedError):
             raised = error.__cause__ or error
             raised.__traceback__ = from_handler(raised)
@@ -321,6 +324,7 @@ class AttemptRunner:
             reason = "one message is a duplicate, or must wait for a stored message of its key"
             index = len(calls) // 2
         except BatchFailedError as failure:
+            hide_if_sensitive(failure, messages)
             error = failure.__cause__ or failure
             span.fail(error)
             if is_cancelled() or isinstance(error, KeyboardInterrupt | LockTimeoutError):

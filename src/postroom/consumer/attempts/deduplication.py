@@ -27,7 +27,7 @@ from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.attempts.admission import Admission, Claim
 from postroom.consumer.attempts.invocations import Call, Invocation, invocations
 from postroom.consumer.attempts.request import Attempt
-from postroom.consumer.failures import LeaseLostError, reason_of, warning
+from postroom.consumer.failures import LeaseLostError, hide_if_sensitive, reason_of, warning
 from postroom.consumer.handlers import Handler
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
@@ -40,6 +40,7 @@ from postroom.errors import HandlerTimeout, NoTransaction, StoreUnavailable
 from postroom.events import Handled, Handling, RolledBack
 from postroom.inbox import SeenBefore
 from postroom.message import Message
+from postroom.outbox import PreparedPut
 from postroom.statement import Statement
 from postroom.store import driver_of
 from postroom.tracing import NO_SPAN, ProcessSpan
@@ -186,7 +187,7 @@ class Deduplicator:
             progress.fail(error)
 
     async def record_call(
-        self, attempt: Attempt, puts: Sequence[Sequence[Message]] | None
+        self, attempt: Attempt, puts: Sequence[PreparedPut] | None
     ) -> Result:
         """Like `apply`, with the puts of a handler that has run without a transaction.
 
@@ -215,8 +216,8 @@ class Deduplicator:
                 raise LeaseLostError
             await self._versions.wake_successor(joined, message)
             progress.marked = bool(puts)
-            for messages in puts:
-                await transaction.put(messages)
+            for prepared in puts:
+                await transaction.put(prepared)
             progress.handled = True
             return Result.DONE
 
@@ -418,6 +419,7 @@ class Deduplicator:
         except BaseException as error:
             exposed: list[Message] = []
             is_interrupted = isinstance(error, HandlerTimeout | asyncio.CancelledError)
+            hide_if_sensitive(error, (each for _, started in progress.started for each in started))
             for guard, messages in progress.started:
                 if guard is not None and guard.exposed:
                     rows = _Exposed(guard.mark, messages, reason_of(error))

@@ -19,6 +19,7 @@ from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import (
     AmbiguousError,
     dead_event,
+    hide_if_sensitive,
     reason_of,
     reason_without_sql,
     retry_event,
@@ -194,6 +195,7 @@ class DeliveryProcessor:
         except Exception as failure:
             reason = outage(failure)
             if reason is None:
+                hide_if_sensitive(failure, [delivery.message])
                 return await self._return_to_broker(delivery, failure, attempt)
             return await self._requeue(delivery, printable(reason))
         event = events.Stored if stored else events.Duplicate
@@ -245,6 +247,7 @@ class DeliveryProcessor:
         except Exception as failure:
             reason = outage(failure)
             if reason is None:
+                hide_if_sensitive(failure, [message])
                 note = f" (the inbox cannot store it: {reason_without_sql(failure)})"
                 return await self._return_to_broker(delivery, error, attempt, note)
             return await self._requeue(delivery, printable(reason))
@@ -373,6 +376,7 @@ class StoreFirstWriter:
         except Exception as error:
             if outage(error) is not None:
                 raise
+            hide_if_sensitive(error, (delivery.message for delivery in deliveries))
             if len(deliveries) > 1:
                 for delivery in deliveries:
                     await self._store([delivery])

@@ -6,11 +6,11 @@ from dataclasses import dataclass, field
 
 from starlette.responses import Response
 
-from postroom._internal.payloads import Payload
+from postroom._internal.payloads import HIDDEN, Payload
 from postroom.broker import Keeper
-from postroom.connections.redaction import redact_error
+from postroom.connections.redaction import hide_text, redact_error
 from postroom.errors import MessageNotFound
-from postroom.message import Entry, Message, State
+from postroom.message import Entry, Message, State, is_sensitive
 from postroom.operations import Search, Timeline
 from postroom.operations.passive import can_browse
 from postroom.web.access import User
@@ -90,11 +90,15 @@ async def _content(original: Message, user: User, redact: Redact | None) -> Cont
     try:
         shown = original if redact is None else await _redacted(original, user, redact)
     except Exception as error:  # noqa: BLE001 - the application's code
+        if is_sensitive(original):
+            hide_text(error)
         _log.error("redact failed for message %r", original.id, exc_info=redact_error(error))
         return Content(note="The content is hidden, because redact failed; see the server's log.")
+    if is_sensitive(original):
+        return Content(headers=(original if isinstance(shown, str) else shown).headers, note=HIDDEN)
     if isinstance(shown, str):
         return Content(payload=shown[:_MAX_SHOWN], headers=original.headers)
-    payload = Payload(shown.payload, shown.content_type)
+    payload = Payload.of(shown)
     text, notes = payload.readable(), []
     if payload.is_binary:
         notes.append("The payload is not UTF-8, and is shown in Base64.")

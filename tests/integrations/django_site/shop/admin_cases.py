@@ -23,6 +23,7 @@ from postroom.integrations.django import put
 from postroom.integrations.django.conf import settings_of
 from postroom.integrations.django.store_url import IN_MEMORY, store_url
 from postroom.integrations.django.tables import outbox_entries
+from postroom.message import SENSITIVE
 from shop.failing import errors
 from shop.models import Invoice
 
@@ -347,6 +348,18 @@ class FurtherTests(AdminCase):
             assert "ValueError: (redacted)" in text(page)
             assert "swordfish" not in text(page)
         assert "swordfish" in text(self.client.get(LIST))
+
+    def test_a_sensitive_message_is_hidden(self):
+        dead = message("7", payload=b'"swordfish"', headers={SENSITIVE: "true"})
+        fail(dead, error=ValueError("swordfish is refused"))
+
+        listed = self.client.get(LIST)
+        detail = text(self.client.get(link(listed, dead.id)))
+
+        assert "The payload is hidden" in detail
+        assert "ValueError" in detail
+        assert "swordfish" not in text(listed) + detail + text(self.preview("replay"))
+        assert keys(self.client.get(LIST, {"q": "swordfish"})) == []
 
     def test_bad_input_gets_a_page(self):
         fail(message("7"))

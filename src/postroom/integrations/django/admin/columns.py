@@ -94,8 +94,7 @@ class Columns:
     @display(description="payload")
     def payload(self, letter: DeadLetter) -> str:
         """Return indented JSON, the text, or base64."""
-        message = letter.dead.message
-        payload = Payload(message.payload, message.content_type)
+        payload = Payload.of(letter.dead.message)
         label = "Base64:\n" if payload.is_binary else ""
         return _preformatted(label + payload.readable())
 

@@ -33,7 +33,7 @@ from postroom.integrations.django.admin.queries import Action, Filters
 from postroom.integrations.django.admin.references import Reference, instance_of
 from postroom.integrations.django.admin.text import explanation, place_of
 from postroom.integrations.django.models import DeadLetter
-from postroom.message import Message
+from postroom.message import SENSITIVE, Message, is_sensitive
 from postroom.operations import Operations
 from postroom.operations.changes.model import MAX_PREVIEWED, Applied, Preview
 from postroom.operations.notices import counted, has_outage
@@ -167,7 +167,10 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
         dead = outbox.run(lambda postroom: queries.read_one(postroom, reference))
         letter = instance_of(outbox.name, dead)
         error = self.redact_error(request, redacted(dead.error or ""))
-        letter.dead = replace(dead, message=self.redact(request, dead.message), error=error)
+        shown = self.redact(request, dead.message)
+        if is_sensitive(dead.message):  # `redact` may have dropped the header
+            shown = shown.with_headers({**shown.headers, SENSITIVE: "true"})
+        letter.dead = replace(dead, message=shown, error=error)
         return letter
 
     # Actions
