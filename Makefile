@@ -74,7 +74,7 @@ lint: $(DEV) ## Check style and format
 mypy: $(DEV)
 	$(BIN)/mypy
 
-types: mypy ## Check types: mypy on the source, pyright on the public API
+types: mypy ## Check types: mypy on the source, and mypy and pyright on the public API
 	$(BIN)/pyright
 
 imports: $(DEV) ## Check who imports whom

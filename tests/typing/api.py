@@ -5,6 +5,7 @@ import sqlite3
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any, TypedDict, assert_type
 from uuid import UUID
 
@@ -74,6 +75,7 @@ from postroom.drivers import open_broker, open_store
 from postroom.events import Dead, Event
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.operations import ChangeResult, DeadMessage, Operations, Selection
+from postroom.outboxes import TenantConsumer
 from postroom.store import Store
 from postroom.stores.memory import MemoryStore, MemoryTransaction
 from postroom.stores.sqlite import SqliteStore
@@ -341,6 +343,75 @@ def handlers(store: Store) -> None:
     async def write(order: OrderPlaced, context: AsyncContext[AsyncSession]) -> None:
         await context.connection.flush()
         assert_type(await context.put(order), tuple[Message, ...])
+
+
+def matching_handlers(consumer: Consumer, tenants: TenantConsumer, order: OrderPlaced) -> None:
+    """A handler may take more than its events, and keeps its signature."""
+
+    @consumer.on(OrderPlaced, OrderPaid, transaction=False)
+    def either(event: OrderPlaced | OrderPaid) -> int:
+        return id(event)
+
+    @consumer.on(OrderPlaced)
+    @tenants.on(OrderPaid, topic="payments")
+    @consumer.on("shop.raw", "shop.other")
+    async def stacked(event: OrderPlaced | OrderPaid | Message, context: object = None) -> str:
+        return repr((event, context))
+
+    @consumer.on(OrderPlaced, OrderPaid, OrderPacked)
+    def anything(_event: object, _context: Context[Session]) -> None: ...
+
+    @consumer.on(OrderPaid)
+    def base(_event: BaseModel, /) -> None: ...
+
+    @consumer.on("shop.shipped", into=Shipped)
+    @consumer.on(OrderPlaced, into=Shipped)
+    def decoded(_event: Shipped) -> None: ...
+
+    @consumer.on(OrderPlaced, "shop.raw")
+    def mixed(_event: OrderPlaced | Message) -> None: ...
+
+    assert_type(either(event=order), int)
+    stacked(order, context=None).close()
+
+    class Projection:
+        def __call__(self, _event: OrderPlaced) -> None: ...
+        def apply(self, _event: OrderPlaced, _context: Context[Session]) -> None: ...
+
+    seen: list[OrderPlaced] = []
+    consumer.on(OrderPlaced)(seen.append)
+    consumer.on(OrderPlaced)(Projection())
+    consumer.on(OrderPlaced)(Projection().apply)
+    consumer.on(OrderPlaced)(partial(stacked, context=1))
+    consumer.on(OrderPlaced)(lambda *_: None)  # pyright: ignore[reportUnknownArgumentType, reportUnknownLambdaType]
+    consumer.on(OrderPlaced, OrderPaid, OrderPacked, Shipped)(anything)
+    classes = (OrderPlaced, OrderPaid)
+    consumer.on(*classes)(either)
+    consumer.on(*[OrderPlaced, OrderPaid])(either)
+    kinds: list[type] = [OrderPlaced, OrderPaid]
+    for kind in kinds:
+        consumer.on(kind)(either)
+
+
+def matching_batch_handlers(consumer: Consumer, tenants: TenantConsumer) -> None:
+    """A batch is a list."""
+
+    @consumer.on_batch(OrderPlaced, OrderPaid)
+    def either(_events: list[OrderPlaced | OrderPaid], _context: BatchContext[Session]) -> None: ...
+
+    @tenants.on_batch(OrderPaid)
+    @consumer.on_batch("shop.paid", into=OrderPaid)
+    async def base(events: Sequence[BaseModel]) -> int:
+        return len(events)
+
+    @consumer.on_batch("shop.raw")
+    def raw(_events: list[Message]) -> None: ...
+
+    @consumer.on_batch(OrderPlaced)
+    @consumer.on_batch(OrderPaid)
+    def stacked(_events: Sequence[OrderPlaced | OrderPaid]) -> None: ...
+
+    base(events=[]).close()
 
 
 async def run(consumer: Consumer, broker: EmbeddedBroker, store: Store) -> None:

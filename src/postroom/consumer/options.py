@@ -4,13 +4,19 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Literal, Self, TypedDict, TypeVar
+from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import DerivedIds
 from postroom._internal.durations import Duration, convert_durations
+from postroom.consumer.decorators import (
+    BatchDecorator,
+    BatchOptions,
+    HandlerDecorator,
+    HandlerOptions,
+)
 from postroom.consumer.failures import BEGIN_HINT, Action, FailurePolicy
 from postroom.consumer.handlers import (
     SHORTEST_TIMEOUT,
@@ -30,6 +36,9 @@ from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import HandlerChecks, TokenBuckets, Writer
 
+A = TypeVar("A")
+B = TypeVar("B")
+C = TypeVar("C")
 H = TypeVar("H", bound=Callable[[Any, Any], Any] | Callable[[Any], Any])
 M = TypeVar("M", bound=Middleware)
 Mode = Literal["direct", "store-first", "broker"]
@@ -334,6 +343,49 @@ class ConsumerOptions:
         """Its failure handling policy."""
         return FailurePolicy(retry=self.retry, errors=self.errors, on_dead=self.on_dead)
 
+    @overload
+    def on(
+        self, *types: type | str, into: type[A], **options: Unpack[HandlerOptions]
+    ) -> HandlerDecorator[A]: ...
+
+    @overload
+    def on(
+        self, name: str, /, *names: str, into: None = None, **options: Unpack[HandlerOptions]
+    ) -> HandlerDecorator[Message]: ...
+
+    @overload
+    def on(
+        self, first: type[A], /, *, into: None = None, **options: Unpack[HandlerOptions]
+    ) -> HandlerDecorator[A]: ...
+
+    @overload
+    def on(
+        self,
+        first: type[A],
+        second: type[B],
+        /,
+        *,
+        into: None = None,
+        **options: Unpack[HandlerOptions],
+    ) -> HandlerDecorator[A | B]: ...
+
+    @overload
+    def on(
+        self,
+        first: type[A],
+        second: type[B],
+        third: type[C],
+        /,
+        *,
+        into: None = None,
+        **options: Unpack[HandlerOptions],
+    ) -> HandlerDecorator[A | B | C]: ...
+
+    @overload
+    def on(
+        self, *types: type | str, into: type | None = None, **options: Unpack[HandlerOptions]
+    ) -> HandlerDecorator[Any]: ...
+
     def on(
         self,
         *types: type | str,
@@ -342,7 +394,7 @@ class ConsumerOptions:
         timeout: Duration | None = None,
         transaction: bool = True,
         inbox: bool = True,
-    ) -> Callable[[H], H]:
+    ) -> Callable[..., Any]:
         """Register a handler for `@message` classes or for type names.
 
         The handler takes the event and, optionally, a `Context` (an `AsyncContext` if it is a
@@ -353,6 +405,9 @@ class ConsumerOptions:
         With `transaction=False` it holds no connection, takes a `CallContext` or an
         `AsyncCallContext`, and is called at least once. With `inbox=False` no inbox row is written,
         so it also runs for duplicates.
+
+        Type checkers compare the handler's event with `into`, with `Message` for names, or with up
+        to three classes; stack the decorator to check more.
         """
         require_types(types)
 
@@ -372,6 +427,49 @@ class ConsumerOptions:
 
         return register
 
+    @overload
+    def on_batch(
+        self, *types: type | str, into: type[A], **options: Unpack[BatchOptions]
+    ) -> BatchDecorator[A]: ...
+
+    @overload
+    def on_batch(
+        self, name: str, /, *names: str, into: None = None, **options: Unpack[BatchOptions]
+    ) -> BatchDecorator[Message]: ...
+
+    @overload
+    def on_batch(
+        self, first: type[A], /, *, into: None = None, **options: Unpack[BatchOptions]
+    ) -> BatchDecorator[A]: ...
+
+    @overload
+    def on_batch(
+        self,
+        first: type[A],
+        second: type[B],
+        /,
+        *,
+        into: None = None,
+        **options: Unpack[BatchOptions],
+    ) -> BatchDecorator[A | B]: ...
+
+    @overload
+    def on_batch(
+        self,
+        first: type[A],
+        second: type[B],
+        third: type[C],
+        /,
+        *,
+        into: None = None,
+        **options: Unpack[BatchOptions],
+    ) -> BatchDecorator[A | B | C]: ...
+
+    @overload
+    def on_batch(
+        self, *types: type | str, into: type | None = None, **options: Unpack[BatchOptions]
+    ) -> BatchDecorator[Any]: ...
+
     def on_batch(
         self,
         *types: type | str,
@@ -379,12 +477,13 @@ class ConsumerOptions:
         topic: str | None = None,
         timeout: Duration | None = None,
         inbox: bool = True,
-    ) -> Callable[[H], H]:
+    ) -> Callable[..., Any]:
         """Register a handler that takes a batch of events, those of each key in arrival order.
 
         The handler takes a list of events and a `BatchContext` (an `AsyncBatchContext` if it is a
         coroutine function). The size of a batch depends on `batch` and on how many messages have
-        arrived. A message that was attempted before is passed alone.
+        arrived. A message that was attempted before is passed alone. Annotate events of a base
+        class as `Sequence[Base]`, because pyright refuses `list[Base]`.
         """
         register_one = self.on(*types, into=into, topic=topic, timeout=timeout, inbox=inbox)
 
