@@ -7,11 +7,11 @@ from pathlib import Path
 project = tomllib.loads(Path("pyproject.toml").read_text())["project"]
 ranges = chain(project["dependencies"], *project["optional-dependencies"].values())
 for requirement in sorted(set(ranges)):
-    # The binary build of psycopg2 needs no compiler.
-    print(requirement.replace(">=", "==").replace("psycopg2", "psycopg2-binary"))
+    print(requirement.replace(">=", "=="))
     if requirement.startswith("opentelemetry-api"):
         # The tests' SDK and instrumentation work only with the API of their own release.
         print(requirement.replace("api>=", "sdk=="))
         print("opentelemetry-instrumentation-dbapi\nopentelemetry-instrumentation-sqlite3")
     if requirement.startswith("starlette"):
         print("fastapi==0.115.12")  # the tests' FastAPI needs a newer Starlette
+print("psycopg2-binary==2.9.9")  # its extra installs nothing

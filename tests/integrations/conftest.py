@@ -57,7 +57,7 @@ class Order(Model):
     version: Mapped[int]
 
     def __init__(self, name: str) -> None:
-        super().__init__(id=name, state="placed", version=0)
+        self.id, self.state, self.version = name, "placed", 0
         self.events: list[object] = [OrderPlaced(name)]
 
     @reconstructor

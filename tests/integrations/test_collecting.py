@@ -56,14 +56,14 @@ def told(place: Place) -> list[tuple[str, str]]:
 def test_in_order_and_once(place: Place, sessions: sessionmaker[Session]) -> None:
     stored(sessions, "a")
     with sessions.begin() as session:
-        session.get_one(Order, "a").change()
+        session.get(Order, "a").change()
         session.add(placed := Order("b"))
         placed.change()
         session.flush()
-        session.get_one(Order, "a").change()
+        session.get(Order, "a").change()
         placed.change()
     with sessions.begin() as session:
-        session.get_one(Order, "b")
+        session.get(Order, "b")
 
     payloads = [row[0] for row in place.rows("payload")]
     assert told(place) == [
@@ -82,7 +82,7 @@ def test_a_savepoint_takes_along_what_was_recorded_in_it(
     """What was recorded before stays, flushed or not; what it released stays too."""
     stored(sessions, "a", "b")
     with sessions.begin() as session:
-        first, second = session.get_one(Order, "a"), session.get_one(Order, "b")
+        first, second = session.get(Order, "a"), session.get(Order, "b")
         first.change()
         with suppress(Changed), session.begin_nested():
             first.change()
@@ -103,7 +103,7 @@ def test_a_savepoint_takes_along_what_was_recorded_in_it(
 def test_a_savepoint_ended_by_a_failed_flush(place: Place, sessions: sessionmaker[Session]) -> None:
     stored(sessions, "a", "b")
     with sessions.begin() as session:
-        first = session.get_one(Order, "a")
+        first = session.get(Order, "a")
         with suppress(IntegrityError), session.begin_nested():
             first.change()
             session.add(Order("b"))
@@ -118,7 +118,7 @@ def test_a_rollback_forgets_and_the_session_serves_again(
 ) -> None:
     stored(sessions, "a")
     with sessions() as session:
-        order = session.get_one(Order, "a")
+        order = session.get(Order, "a")
         order.change()
         session.flush()
         order.change()
@@ -187,7 +187,7 @@ def test_objects_that_nobody_holds(simple: Place, simple_sessions: sessionmaker[
     stored(simple_sessions, "a")
 
     def change(session: Session) -> None:
-        session.get_one(Order, "a").change()
+        session.get(Order, "a").change()
 
     with simple_sessions.begin() as session:
         change(session)
@@ -203,7 +203,7 @@ def test_objects_that_are_expunged_or_deleted(
     """What is not written is not told; a deletion is written."""
     stored(simple_sessions, "a", "b")
     with simple_sessions.begin() as session:
-        expunged, deleted = session.get_one(Order, "a"), session.get_one(Order, "b")
+        expunged, deleted = session.get(Order, "a"), session.get(Order, "b")
         expunged.change()
         session.expunge(expunged)
         deleted.change()
@@ -218,7 +218,7 @@ def test_a_detached_object_that_comes_back(
 ) -> None:
     stored(simple_sessions, "a")
     with simple_sessions(expire_on_commit=False) as session:
-        order = session.get_one(Order, "a")
+        order = session.get(Order, "a")
         session.commit()
     order.change()
     with simple_sessions.begin() as session:
@@ -289,7 +289,7 @@ async def test_async_sessions(place: Place) -> None:
         async with session.begin_nested():
             order.change()
     async with sessions() as session:
-        loaded: Any = await session.get_one(Order, "a")
+        loaded: Any = await session.get(Order, "a")
         loaded.change()
         await session.rollback()
         await session.refresh(loaded)

@@ -54,7 +54,7 @@ def work(sessions: sessionmaker[Session], put: Put, seed: int) -> dict[str, int]
         key = f"k{chance.randint(1, KEYS)}"
         told = Message(type="shop.order-changed", key=key, payload=b"{}")
         with suppress(Changed), sessions.begin() as session:
-            order = session.get_one(Order, key)
+            order = session.get(Order, key)
             put(session, told)
             session.execute(sa.select(sa.func.pg_sleep(chance.random() / 500)))
             order.version = Order.version + 1
@@ -107,7 +107,7 @@ async def _work(sessions: async_sessionmaker[AsyncSession], put: Put, seed: int)
         key = f"k{chance.randint(1, KEYS)}"
         told = Message(type="shop.order-changed", key=key, payload=b"{}")
         async with sessions.begin() as session:
-            order = await session.get_one(Order, key)
+            order = await session.get(Order, key)
             put(session, told)
             await session.execute(sa.select(sa.func.pg_sleep(chance.random() / 500)))
             order.version = Order.version + 1

@@ -202,8 +202,9 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
             "postgresql://user@/shop?host=db1:5432&host=db2:5432"
         ) from None
     except ModuleNotFoundError as error:
+        package = "psycopg2-binary or psycopg2" if error.name == "psycopg2" else "it"
         raise SettingsError(
-            f"from_url() needs the client library {error.name}: install it"
+            f"from_url() needs the client library {error.name}: install {package}"
         ) from error
     sync_engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
     adapt_to_poolers(sync_engine)
