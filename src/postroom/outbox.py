@@ -1,36 +1,43 @@
 """The outbox: write messages as rows in the caller's transaction."""
 
 import logging
+import secrets
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
-from typing import NamedTuple, Protocol, Self, Unpack
+from typing import Any, NamedTuple, Protocol, Self, Unpack
+from weakref import WeakKeyDictionary
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.derived_ids import RowCheck, current_ids, is_derived, warn_if_random
 from postroom._internal.external import Replicating, check_message, unsupported
 from postroom.chain import chained
 from postroom.codecs import PutOptions, check, check_moment, encode_to
+from postroom.codecs.encoding import UNIQUE_NEEDS_PUT
+from postroom.codecs.unique import Unique, pop_unique
 from postroom.connections import (
     AsyncConnection,
     SyncConnection,
+    claims,
     require_transaction,
     require_transaction_async,
     run,
     run_async,
 )
+from postroom.connections.at_once import at_once
 from postroom.connections.await_check import must_await
 from postroom.connections.clients import async_client, sync_client
 from postroom.connections.detect import unwrapped
 from postroom.connections.tenants import tenant_check
+from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsError
 from postroom.message import Limits, Message
 from postroom.route import Routes
 from postroom.statement import Statement
-from postroom.store import Addressed, DueCheck, Local, Writer, driver_of
+from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, driver_of
 from postroom.tracing import tracer
 
 _log = logging.getLogger(__name__)
@@ -60,6 +67,29 @@ class Capture(Protocol):
 
 captures: dict[int, Capture] = {}
 """By the `id` of the store, to reach outboxes that were created on it outside the application."""
+_salts: WeakKeyDictionary[Capture, bytes] = WeakKeyDictionary()
+"""Keep the claims of a test apart from all others in its database."""
+
+
+class PreparedPut(NamedTuple):
+    """A checked put that is written later."""
+
+    messages: tuple[Message, ...]
+    unique: Unique | None
+
+
+class QueuedMessages(tuple[Message, ...]):
+    """The result of a put into a session; awaiting it is optional.
+
+    For a unique put into an async session, `await` takes the claim and gives `()` for a duplicate.
+    """
+
+    __slots__ = ()
+
+    def __await__(self) -> Generator[Any, None, tuple[Message, ...]]:
+        """Return the messages; a TypeError would come after they were queued."""
+        yield from ()
+        return self
 
 
 def put_count(outbox: str | None) -> int:
@@ -117,19 +147,26 @@ class SyncOutbox:
         Raises `NoTransaction`, `InvalidMessage` or `MessageTooLarge`, all subclasses of
         `PutRefused`, before anything is written. A SQLAlchemy session with `autoflush` is flushed
         first, as before a query.
+
+        With `unique`, it writes nothing and returns `()` if the event is a duplicate. It raises
+        `SchemaMismatch` if the table of claims is missing. The transaction stays usable.
         """
         if not events:
             # Reject an event that was passed in place of the connection.
             sync_client(type(unwrapped(connection)))
             return ()
         self._check(connection)
+        unique = pop_unique(options, len(events)) if options else None
         messages, spans = self._encoder.messages(events, options)
         with spans:
             rows = self._encoder.rows(messages)
             for row, exists in self._encoder.repeat_checks(rows):
                 if run(connection, exists):
                     _skip_repeat(rows, row)
-            if rows:
+            if rows and unique is not None:
+                if not at_once(_insert_unique(join(connection), self._encoder, rows, unique)):
+                    return ()
+            elif rows:
                 run(connection, self._encoder.insert(rows))
         if (here := self._encoder.database_check()) is not None:
             self._encoder.warn_if_elsewhere(run(connection, here))
@@ -169,7 +206,10 @@ class SyncOutbox:
         """Return the events as messages, checked as `put` would, without writing them.
 
         Pass the messages to `put` to write them later; they keep the trace context of this call.
+        Only that `put` takes `unique`; here it raises InvalidMessage.
         """
+        if options and pop_unique(options, len(events)) is not None:
+            raise InvalidMessage(UNIQUE_NEEDS_PUT)
         messages, spans = self._encoder.messages(events, options)
         with spans:
             self._encoder.require_routes(messages)
@@ -214,13 +254,17 @@ class Outbox:
             async_client(type(unwrapped(connection)))
             return ()
         await self._check(connection)
+        unique = pop_unique(options, len(events)) if options else None
         messages, spans = self._encoder.messages(events, options)
         with spans:
             rows = self._encoder.rows(messages)
             for row, exists in self._encoder.repeat_checks(rows):
                 if await run_async(connection, exists):
                     _skip_repeat(rows, row)
-            if rows:
+            if rows and unique is not None:
+                if not await _insert_unique(join_async(connection), self._encoder, rows, unique):
+                    return ()
+            elif rows:
                 await run_async(connection, self._encoder.insert(rows))
         if (here := self._encoder.database_check()) is not None:
             self._encoder.warn_if_elsewhere(await run_async(connection, here))
@@ -274,6 +318,42 @@ class Outbox:
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
         return require_transaction_async(connection, self._encoder.driver)
+
+
+def prepare_put(outbox: SyncOutbox, events: Sequence[object], options: PutOptions) -> PreparedPut:
+    """Like `SyncOutbox.prepare`, for a caller that will honor `unique`; it changes `options`."""
+    unique = pop_unique(options, len(events)) if options else None
+    if unique is not None:
+        outbox._encoder.require_claims()  # noqa: SLF001
+    return PreparedPut(outbox.prepare(*events, **options), unique)
+
+
+def claim_for(
+    outbox: SyncOutbox, connection: SyncConnection, message: Message, unique: Unique
+) -> bool:
+    """Take a prepared message's claim; the caller must then write the message, or not commit."""
+    encoder = outbox._encoder  # noqa: SLF001
+    require_transaction(connection, encoder.driver)
+    if not encoder.rows((message,)):  # a harness outside a test
+        return True
+    statement = encoder.require_claims().claim(encoder.digest(message, unique), unique.window)
+    return at_once(claims.claim(join(connection), statement, encoder.driver))
+
+
+async def _insert_unique(
+    joined: JoinedTransaction, encoder: "_Encoder", rows: list[Addressed], unique: Unique
+) -> bool:
+    """Write a message's claim and rows, both or neither; return False for a duplicate."""
+    store, digest = encoder.require_claims(), encoder.digest(rows[0].message, unique)
+    insert = encoder.insert(rows)
+    if not await claims.claim(joined, store.claim(digest, unique.window), encoder.driver):
+        return False
+    try:
+        await joined.run(insert)
+    except Exception as error:
+        await claims.unclaim(joined, store.unclaim(digest), error)
+        raise
+    return True
 
 
 class _Binding:
@@ -385,6 +465,7 @@ class _Encoder:
         )
         self._local = store if isinstance(store, Local) else None
         self._row_check = store if isinstance(store, RowCheck) else None
+        self._claims = store if isinstance(store, UniqueClaims) else None
         self._external = frozenset(route.name for route in routes.external)
         self._unsupported = {name: unsupported(store, name) for name in self._external}
         self._replicating = store if self._external and isinstance(store, Replicating) else None
@@ -446,6 +527,21 @@ class _Encoder:
         if captures and (capture := captures.get(id(self.store))):
             capture.encoded(events, messages)
         return tracing.put(messages, self._limits.max_headers_bytes)
+
+    def require_claims(self) -> UniqueClaims:
+        """Return the store; raises PutRefused if it does not support unique puts."""
+        if self._claims is None:
+            raise PutRefused(
+                f"{type(self.store).__name__} does not support unique puts; leave out `unique`, or "
+                "implement postroom.store.UniqueClaims"
+            )
+        return self._claims
+
+    def digest(self, message: Message, unique: Unique) -> bytes:
+        """Return the key of the message's claim."""
+        if (capture := captures.get(id(self.store))) is None:
+            return unique.digest(message.type)
+        return unique.digest(message.type, _salts.setdefault(capture, secrets.token_bytes(16)))
 
     def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
         """Return the distinct ids, grouped into the statements that cancel or move them.

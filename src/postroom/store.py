@@ -571,6 +571,23 @@ class DueCheck(Protocol):
 
 
 @runtime_checkable
+class UniqueClaims(Protocol):
+    """A store that supports unique puts. Its `prune` also deletes the expired claims."""
+
+    def claim(self, digest: bytes, window: timedelta) -> Statement:
+        """Return the statement that claims 32 bytes until `window` from now; it counts 1.
+
+        It counts 0 and changes nothing if an unexpired claim has them. It first waits for a
+        transaction with an uncommitted claim of them, and succeeds if that rolls back.
+        """
+        ...
+
+    def unclaim(self, digest: bytes) -> Statement:
+        """Return the statement that ends a claim which this transaction has taken."""
+        ...
+
+
+@runtime_checkable
 class Local(Protocol):
     """A store that can identify its database without querying it."""
 

@@ -456,7 +456,8 @@ async def application(
 
     bill(event)
     assert_type(app.put(session, event), tuple[Message, ...])
-    assert_type(app.put(async_session, event), tuple[Message, ...])
+    assert_type(app.put(async_session, event)[0], Message)
+    assert_type(await app.put(async_session, event, unique=7, unique_for="1h"), tuple[Message, ...])
     assert_type(app.put(plain, event), tuple[Message, ...])
     assert_type(await app.put(awaited, event), tuple[Message, ...])
     assert_type(await app.cancel(async_session, event.id), int)

@@ -19,7 +19,12 @@ from postroom.broker import Broker, Introduced
 from postroom.checks.broker import implicit_broker
 from postroom.checks.finding import Finding
 from postroom.codecs import PutOptions
-from postroom.connections import AwaitedConnection, SqlalchemySession, SyncConnection
+from postroom.connections import (
+    AsyncSqlalchemySession,
+    AwaitedConnection,
+    SqlalchemySession,
+    SyncConnection,
+)
 from postroom.connections.call_scope import CallSessions, no_call_sessions, scope_of
 from postroom.connections.clients import is_awaited
 from postroom.connections.detect import unwrapped
@@ -33,7 +38,7 @@ from postroom.events import ConsumerPaused, Event, Observer, Stopping, Subscribe
 from postroom.message import Message
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
-from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox import Outbox, QueuedMessages, SyncOutbox
 from postroom.relay import Relay
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, SettingsArguments, require_broker, url_text, with_arguments
@@ -234,6 +239,11 @@ class Postroom(DeclaresTasks):
 
     @overload
     def put(
+        self, connection: AsyncSqlalchemySession, *events: object, **options: Unpack[PutOptions]
+    ) -> QueuedMessages: ...
+
+    @overload
+    def put(
         self,
         connection: SqlalchemySession | SyncConnection,
         *events: object,
@@ -249,7 +259,8 @@ class Postroom(DeclaresTasks):
         """Put the events into the caller's transaction; see `SyncOutbox.put` for the options.
 
         A SQLAlchemy session, sync or async, writes them at its commit, after the business data. A
-        connection writes them now, so await the call if that is async.
+        connection writes them now, so await the call if that is async. With an async session, await
+        a unique put to learn whether it is a duplicate.
         """
         if hasattr(connection, "expunge_all"):  # a SqlalchemySession
             return self._resources.session_outbox.put(unwrapped(connection), *events, **options)

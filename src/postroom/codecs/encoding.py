@@ -8,6 +8,7 @@ from types import MappingProxyType
 from typing import Any, TypedDict, Unpack, cast
 from uuid import UUID
 
+from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
@@ -17,7 +18,7 @@ from postroom.message import NO_HEADERS, SENSITIVE, Message, MessageType, messag
 
 
 class PutOptions(TypedDict, total=False):
-    """The options for putting an event; a prebuilt `Message` has these as fields."""
+    """The options for putting an event; a prebuilt `Message` takes only the last two."""
 
     type: "type | str | None"
     """The `@message` class or type name, for an event that has none (a TypedDict or dict)."""
@@ -33,6 +34,15 @@ class PutOptions(TypedDict, total=False):
     """The message is not sent before this time."""
     expires_at: datetime | None
     """The message becomes a dead letter if it is not sent by this time."""
+    unique: str | UUID | int | None
+    """Nothing is written, and `()` returned, if the type was put with this value in the window."""
+    unique_for: Duration | None
+    """The window that this put opens for its `unique` value; 24 hours by default."""
+
+
+_UNIQUE_OPTIONS = frozenset({"unique", "unique_for"})
+_MESSAGE_OPTIONS = frozenset(PutOptions.__annotations__) - _UNIQUE_OPTIONS
+UNIQUE_NEEDS_PUT = "a Message cannot carry `unique` or `unique_for`; pass them to put() with it"
 
 
 def encode(event: object, **options: Unpack[PutOptions]) -> Message:
@@ -46,7 +56,9 @@ def encode(event: object, **options: Unpack[PutOptions]) -> Message:
 
 def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]) -> Message:
     """Return the event as a message; `topic_of` maps its type name to the default topic."""
-    if options and (unknown := options.keys() - PutOptions.__annotations__.keys()):
+    if options and (unknown := options.keys() - _MESSAGE_OPTIONS):
+        if unknown <= _UNIQUE_OPTIONS:
+            raise InvalidMessage(UNIQUE_NEEDS_PUT)
         raise TypeError(f"put() has no option {', '.join(sorted(unknown))}")
     named = options.get("type")
     cls: Any = type(event)

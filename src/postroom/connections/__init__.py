@@ -75,6 +75,14 @@ class SqlalchemySession(Protocol):
         ...
 
 
+class AsyncSqlalchemySession(SqlalchemySession, Protocol):
+    """A SQLAlchemy `AsyncSession` or `async_scoped_session`."""
+
+    def commit(self) -> Awaitable[None]:
+        """Commit. The return type distinguishes this protocol from a sync session."""
+        ...
+
+
 SyncConnection = (
     SqliteConnection
     | PsycopgConnection

@@ -9,7 +9,7 @@ _POOLER_ERROR = "08P01"
 _WRONG_PASSWORD = "28P01"  # noqa: S105 - an error code
 _FULL = "53100"
 _SERIALIZATION = "40001"
-_UNIQUE_VIOLATION = "23505"
+UNIQUE_VIOLATION = "23505"
 _CONFLICTS = {
     _SERIALIZATION: "serialization failure: the transaction was rolled back",
     "40P01": "deadlock: the transaction was rolled back",
@@ -57,7 +57,7 @@ def sqlstate(error: BaseException) -> str | None:
                 return _WRONG_PASSWORD
             # Concurrent `CREATE TABLE IF NOT EXISTS` can cause a unique violation in the catalog.
             # Treat it as a conflict, because a retry succeeds.
-            return _SERIALIZATION if code == _UNIQUE_VIOLATION and _of_the_catalog(error) else code
+            return _SERIALIZATION if code == UNIQUE_VIOLATION and _of_the_catalog(error) else code
     return None
 
 

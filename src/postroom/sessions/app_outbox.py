@@ -2,9 +2,9 @@
 
 import logging
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Self, Unpack
+from typing import Any, Unpack
 from weakref import ref
 
 from sqlalchemy import Connection, event
@@ -14,7 +14,7 @@ from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
 from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection, queued_writes
 from postroom.errors import PutRefused
-from postroom.message import Message
+from postroom.outbox import QueuedMessages, prepare_put
 from postroom.sessions.outbox import TRANSACTION_LISTENERS, SessionOutbox
 from postroom.sessions.pending import PendingMessages
 from postroom.sessions.targets import AnySession, sync_session
@@ -29,19 +29,19 @@ class AppSessionOutbox(SessionOutbox):
 
     def put(
         self, session: AnySession, *events: object, **options: Unpack[PutOptions]
-    ) -> tuple[Message, ...]:
+    ) -> QueuedMessages:
         """Queue the events for the session's commit; see `SessionOutbox.put`."""
         inner = sync_session(session)
-        messages = _Queued(self._outbox.prepare(*events, **options))
-        if not messages:
-            return messages
+        prepared = prepare_put(self._outbox, events, options)
+        if not prepared.messages:
+            return QueuedMessages()
         if inner.autobegin and not inner.in_transaction():
             inner.begin()
         if (root := inner.get_transaction()) is not None and self not in inner.info.get(_USED, ()):
             self._follow(inner, root)
         writer = self._writer(inner)
         pending, owner = writer._open(inner)
-        pending.add(messages, owner, outbox=self._outbox)
+        messages = writer._queue(session, pending, owner, prepared, self._outbox)
         if pending.writing or joins_connection(inner):
             if (inner.autoflush or pending.writing) and not inner._flushing:
                 inner.flush()
@@ -76,16 +76,6 @@ class AppSessionOutbox(SessionOutbox):
         if transaction.parent is None and sys.exception() is None:
             _warn_if_unwritten(self._pending(session))
         super()._ended(session, transaction)
-
-
-class _Queued(tuple[Message, ...]):
-    """Tolerates an `await`, whose TypeError would come after the messages were queued."""
-
-    __slots__ = ()
-
-    def __await__(self) -> Generator[None, None, Self]:
-        yield from ()
-        return self
 
 
 class _ExpectingCommit(PendingMessages):

@@ -1,8 +1,9 @@
 """An outbox for SQLAlchemy sessions that defers writing messages until the commit."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from itertools import groupby
-from typing import Any, TypeVar, Unpack, overload
+from typing import Any, TypeVar, Unpack, cast, overload
 
 from sqlalchemy import Connection, event
 from sqlalchemy.exc import UnboundExecutionError
@@ -11,12 +12,22 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from postroom._internal.derived_ids import require_single_cause
 from postroom.codecs import PutOptions
+from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
+from postroom.connections.sqlalchemy import autoflush
 from postroom.connections.sqlalchemy_sessions import UNBOUND, check_outer_commit, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
 from postroom.message import Limits, Message
-from postroom.outbox import OutboxPort, SyncOutbox, SyncOutboxPort
+from postroom.outbox import (
+    OutboxPort,
+    PreparedPut,
+    QueuedMessages,
+    SyncOutbox,
+    SyncOutboxPort,
+    claim_for,
+    prepare_put,
+)
 from postroom.route import Routes
 from postroom.sessions.pending import (
     PendingMessage,
@@ -109,20 +120,34 @@ class SessionOutbox:
         """
         self._collectors.append((of, pull))
 
+    @overload
+    def put(
+        self,
+        session: AsyncSession | async_scoped_session[Any],
+        *events: object,
+        **options: Unpack[PutOptions],
+    ) -> QueuedMessages: ...
+
+    @overload
+    def put(
+        self, session: AnySession, *events: object, **options: Unpack[PutOptions]
+    ) -> tuple[Message, ...]: ...
+
     def put(
         self, session: AnySession, *events: object, **options: Unpack[PutOptions]
     ) -> tuple[Message, ...]:
         """Queue the events for the session's commit, in this order; return them as messages.
 
-        Do not await it, even with an async session. The checks and options are those of
-        `SyncOutbox.put`. A rollback drops the messages put in that transaction or savepoint.
+        The checks and options are those of `SyncOutbox.put`. A rollback drops the messages put in
+        that transaction or savepoint. With an async session, only a unique put needs an `await`,
+        and only to learn whether it is a duplicate.
         """
         inner = sync_session(session)
         if not events:
-            return ()
+            return QueuedMessages()
         pending, owner = self._open(inner)
-        messages = self._outbox.prepare(*events, **options)
-        pending.add(messages, owner)
+        prepared = prepare_put(self._outbox, events, options)
+        messages = self._queue(session, pending, owner, prepared, self._outbox)
         if pending.writing:
             self._write(inner, pending)
         return messages
@@ -164,6 +189,55 @@ class SessionOutbox:
         if pending.refusal is not None:
             raise type(pending.refusal)(*pending.refusal.args)
         return pending, owner
+
+    def _queue(
+        self,
+        session: AnySession,
+        pending: PendingMessages,
+        owner: SessionTransaction,
+        prepared: PreparedPut,
+        outbox: SyncOutbox,
+    ) -> QueuedMessages:
+        """Queue the messages; a unique one is claimed now if the session is synchronous."""
+        messages, unique = prepared
+        if unique is None:
+            pending.add(messages, owner, outbox=outbox)
+            return QueuedMessages(messages)
+        item = PendingMessage(messages[0], owner, None, outbox, unique=unique)
+        if isinstance(session, AsyncSession | async_scoped_session):
+            pending.append(item)
+            unclaimed = _Unclaimed(messages)
+            awaited = session if isinstance(session, AsyncSession) else session()
+            unclaimed.claim = partial(awaited.run_sync, self._claim_queued, pending, item, unique)
+            return unclaimed
+        self._claim(sync_session(session), item, unique)
+        if item.is_duplicate:
+            return QueuedMessages()
+        pending.append(item)
+        return QueuedMessages(messages)
+
+    def _claim(self, session: Session, item: PendingMessage, unique: Unique) -> None:
+        outbox = item.outbox or self._outbox
+        # A put on a connection follows the flush too, so both take their locks in the same order.
+        autoflush(session)
+        item.is_duplicate = not claim_for(outbox, self._connection(session), item.message, unique)
+        if item.is_duplicate:
+            item.written_in = current(session)
+        else:
+            item.written_in, item.claimed_in = None, current(session)
+
+    def _claim_queued(
+        self, session: Session, pending: PendingMessages, item: PendingMessage, unique: Unique
+    ) -> bool:
+        """Take the claim, unless the message has one or has ended; return False for a duplicate."""
+        if item in pending and item.written_in is None and item.claimed_in is None:
+            item.written_in = current(session)  # a listener of the flush must not write it
+            try:
+                self._claim(session, item, unique)
+            except BaseException:
+                pending.remove(item)  # a put that raises has put nothing
+                raise
+        return not item.is_duplicate
 
     # Session events
 
@@ -302,8 +376,11 @@ class SessionOutbox:
             while unwritten := pending.unwritten():
                 for outbox, items in groupby(unwritten, lambda item: item.outbox or self._outbox):
                     for part in _chunks(list(items), self._limits):
-                        outbox.put(connection, *(item.message for item in part))
+                        messages = [item.message for item in part]
+                        options = options_of(_unclaimed(part[0]))
+                        written = outbox.put(connection, *messages, **options)
                         for item in part:
+                            item.is_duplicate = not written
                             item.written_in = current(session)
         finally:
             pending.inserting = False
@@ -328,6 +405,16 @@ class SessionOutbox:
         return (collector for collector in self._collectors if isinstance(instance, collector[0]))
 
 
+class _Unclaimed(QueuedMessages):
+    """A unique put into an async session; without an `await`, the commit takes its claim."""
+
+    claim: Callable[[], Awaitable[bool]]
+
+    def __await__(self) -> Generator[Any, None, tuple[Message, ...]]:
+        is_new = yield from self.claim().__await__()
+        return tuple(self) if is_new else ()
+
+
 class _Port:
     def __init__(self, outbox: SessionOutbox, session: AnySession) -> None:
         self._outbox = outbox
@@ -342,16 +429,25 @@ class _SyncPort(_Port):
 class _AsyncPort(_Port):
     @must_await
     async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
-        return self._outbox.put(self._connection, *events, **options)
+        session = cast("AsyncSession", self._connection)
+        return await self._outbox.put(session, *events, **options)
+
+
+def _unclaimed(item: PendingMessage) -> Unique | None:
+    return item.unique if item.claimed_in is None else None
 
 
 def _chunks(item: Sequence[PendingMessage], limits: Limits) -> Iterator[list[PendingMessage]]:
-    """Split a transaction's messages into calls that stay within the limits."""
+    """Split a transaction's messages into calls that stay within the limits.
+
+    A message that still needs its claim has a call of its own.
+    """
     part: list[PendingMessage] = []
     size = 0
     for one in item:
         size += len(one.message.payload)
-        if part and (size > limits.max_batch_bytes or len(part) == limits.max_batch):
+        is_full = size > limits.max_batch_bytes or len(part) == limits.max_batch
+        if part and (is_full or _unclaimed(one) or _unclaimed(part[0])):
             yield part
             part, size = [], len(one.message.payload)
         part.append(one)

@@ -7,6 +7,7 @@ from typing import Any
 from sqlalchemy import inspect
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 
+from postroom.codecs.unique import Unique
 from postroom.errors import PutRefused
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
@@ -24,7 +25,11 @@ class PendingMessage:
     outbox: SyncOutbox | None = None
     """The outbox with its routes, unless it is that of the session."""
     written_in: SessionTransaction | None = None
-    """The transaction or savepoint that has its row."""
+    """The transaction or savepoint that has its row, or in which it was a duplicate."""
+    unique: Unique | None = None
+    claimed_in: SessionTransaction | None = None
+    """The transaction or savepoint that has its claim; if None, writing it takes the claim."""
+    is_duplicate: bool = False
 
 
 class PendingMessages:
@@ -61,6 +66,18 @@ class PendingMessages:
         """Queue messages for the commit, after the earlier ones."""
         self._items.extend(PendingMessage(message, owner, source, outbox) for message in messages)
 
+    def append(self, item: PendingMessage) -> None:
+        """Queue one message for the commit, after the earlier ones."""
+        self._items.append(item)
+
+    def remove(self, item: PendingMessage) -> None:
+        """Drop one message."""
+        self._items = [queued for queued in self._items if queued is not item]
+
+    def __contains__(self, item: PendingMessage) -> bool:
+        """Return whether neither a rollback nor the commit has ended the message's wait."""
+        return any(queued is item for queued in reversed(self._items))
+
     def unwritten(self) -> list[PendingMessage]:
         """Return the unwritten messages, in order."""
         return [item for item in self._items if item.written_in is None]
@@ -83,6 +100,8 @@ class PendingMessages:
         for item in self._items:
             if item.written_in is source:
                 item.written_in = target
+            if item.claimed_in is source:
+                item.claimed_in = target
 
     def resolve(self) -> None:
         """Drop the withdrawn messages, once the session's objects are restored.

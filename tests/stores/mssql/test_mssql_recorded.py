@@ -88,6 +88,7 @@ def _check_statements(checker, monkeypatch):
     for (owner, name), translate in _METHODS.items():
         monkeypatch.setattr(owner, name, recorded(getattr(owner, name), translate))
     monkeypatch.setattr(_MysqlCaller, "rows_per_insert", 1)
+    monkeypatch.setattr(_MysqlCaller, "claim", Caller.claim)
     shared = {name: sql for name, sql in MYSQL.items() if name not in _OPTIONAL}
     monkeypatch.setattr("postroom.stores.mysql.store.load_queries", lambda *_, **__: shared)
     yield

@@ -39,7 +39,7 @@ VALUES = {
         ),
         HOSTILE,
     ),
-    **dict.fromkeys(("payload", "message_key", "key_hash"), b"ascii"),
+    **dict.fromkeys(("payload", "message_key", "key_hash", "digest"), b"ascii"),
     "ids": [HOSTILE],
     "keys": [bytes(32)],
     **dict.fromkeys(("seqs", "numbers"), [1, 2]),  # noqa: RUF024

@@ -39,7 +39,7 @@ from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.consumer.transactions.threads import ThreadPool, Timeout
 from postroom.errors import StoreError, StoreUnavailable, printable
 from postroom.message import Message
-from postroom.outbox import SyncOutbox
+from postroom.outbox import PreparedPut, SyncOutbox
 from postroom.store import InboxLookup
 from postroom.tracing import ProcessSpan
 
@@ -47,7 +47,7 @@ _LEASE_CHECK = 1.0
 """The longest time in seconds between two looks at the lease."""
 _THREAD_FIX = "give its client a timeout, or call context.raise_if_cancelled() between its steps"
 CallTask = asyncio.Task[BaseException | None]
-Puts = Sequence[Sequence[Message]]
+Puts = Sequence[PreparedPut]
 
 
 class CallFailedError(Exception):

@@ -7,7 +7,7 @@ runs in a task. With sync handlers, `at_once` runs it in one thread, from `begin
 import asyncio
 import time
 import types
-from collections.abc import Awaitable, Callable, Coroutine, Generator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -21,6 +21,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
 from postroom._internal.derived_ids import without_cause
+from postroom.codecs.unique import options_of
 from postroom.connections.asyncpg import PooledTransaction, release_unused
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
@@ -53,7 +54,7 @@ from postroom.consumer.scope import (
 from postroom.consumer.transactions.threads import ThreadBlock, ThreadJob, ThreadPool, Timeout
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
-from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox import Outbox, PreparedPut, SyncOutbox
 from postroom.statement import Statement
 from postroom.store import driver_of
 from postroom.tracing import NO_SPAN, ProcessSpan
@@ -92,7 +93,7 @@ class HandlerTransaction(Protocol):
     """Runs Postroom's own statements."""
     scope: ContextScope
 
-    async def put(self, messages: Sequence[Message]) -> None:
+    async def put(self, prepared: PreparedPut) -> None:
         """Write prepared messages to the outbox."""
         ...
 
@@ -384,8 +385,8 @@ class _TaskTransaction:
         self._task = cast("asyncio.Task[Any]", scope.runner)
         self.scope = scope
 
-    async def put(self, messages: Sequence[Message]) -> None:
-        await self._outbox.put(self._connection, *messages)
+    async def put(self, prepared: PreparedPut) -> None:
+        await self._outbox.put(self._connection, *prepared.messages, **options_of(prepared.unique))
 
     async def finish_puts(self) -> None:
         while self.scope.puts:  # noqa: ASYNC110 - rare, and an event would slow every put
@@ -552,8 +553,8 @@ class _ThreadTransaction:
         self._job = job
         self.scope = scope
 
-    async def put(self, messages: Sequence[Message]) -> None:
-        self._outbox.put(self._connection, *messages)
+    async def put(self, prepared: PreparedPut) -> None:
+        self._outbox.put(self._connection, *prepared.messages, **options_of(prepared.unique))
 
     async def finish_puts(self) -> None:
         while self.scope.puts:

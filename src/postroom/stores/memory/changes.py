@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, from_micros, to_micros
 from postroom._internal.reserved_rows import retention_key
@@ -26,6 +26,7 @@ class Changes:
     marks: dict[Mark, datetime] = field(default_factory=dict)
     starts: dict[Mark, Starts] = field(default_factory=dict)
     versions: dict[Mark, Version] = field(default_factory=dict)
+    claims: dict[bytes, datetime] = field(default_factory=dict)
 
     def copy(self) -> "Changes":
         """Return a copy, for a savepoint."""
@@ -36,6 +37,7 @@ class Changes:
             marks=dict(self.marks),
             starts=dict(self.starts),
             versions=dict(self.versions),
+            claims=dict(self.claims),
         )
 
     def commit(self) -> None:
@@ -52,6 +54,8 @@ class Changes:
         self.tables.inbox.update(self.marks)
         self.tables.starts.update(self.starts)
         self.tables.versions.update(self.versions)
+        if self.claims:
+            self.tables.claims.update(self.claims)
 
     def insert(self, messages: Sequence[Addressed]) -> int:
         """Add outbox rows, all or none."""
@@ -86,6 +90,18 @@ class Changes:
         self._change((row, row) for row in rows)  # locks them
         now = self.clock.now()
         return sum(row.route in routes and (row.due_at or now) <= now for row in rows)
+
+    def claim(self, digest: bytes, window: timedelta) -> int:
+        """Claim a unique value, unless an unexpired claim has it."""
+        now = self.clock.now()
+        if (self.claims.get(digest) or self.tables.claims.get(digest, now)) > now:
+            return 0
+        self.claims[digest] = now + window
+        return 1
+
+    def unclaim(self, digest: bytes) -> int:
+        """Drop a claim of this transaction."""
+        return int(self.claims.pop(digest, None) is not None)
 
     def mark(self, consumer: str, message_id: str, key: str | None) -> int:
         """Mark a new message in the inbox, unless a stored message of its key must go first."""

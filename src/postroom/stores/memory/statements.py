@@ -38,6 +38,14 @@ class MemoryWriter:
         """Return the statement that counts a message's scheduled rows whose time has come."""
         return _statement("overdue", lambda changes: changes.overdue(message_id, routes))
 
+    def claim(self, digest: bytes, window: timedelta) -> Statement:
+        """Return the statement that claims a unique value; 0 rows if an unexpired claim has it."""
+        return _statement("claim", lambda changes: changes.claim(digest, window))
+
+    def unclaim(self, digest: bytes) -> Statement:
+        """Return the statement that ends a claim which this transaction has taken."""
+        return _statement("unclaim", lambda changes: changes.unclaim(digest))
+
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
         """Return the statement that marks a message in the inbox; 1 row if new, else 0."""
         return _statement("mark", lambda changes: changes.mark(consumer, message_id, key))

@@ -123,7 +123,7 @@ set xact_abort off;
 
 -- name: renew-claim
 update held set expires_at = {now} + :length
-from postroom_unique as held with (forceseek, index(postroom_unique_pk), readcommittedlock, rowlock)
+from postroom_unique as held with (forceseek, index(postroom_unique_pk), readcommittedlock)
 where digest = :digest and expires_at <= {now};
 
 -- name: claim
@@ -725,10 +725,17 @@ select iif(object_id(N'postroom_unique', N'U') is null, 0, 1)
     * has_perms_by_name(N'postroom_unique', N'OBJECT', N'SELECT')
     * has_perms_by_name(N'postroom_unique', N'OBJECT', N'DELETE');
 
--- name: prune-claims
+-- name: find-prune-claims
 -- Waiting for a claim that is being renewed could deadlock with its transaction.
-delete top (:limit) from postroom_unique with (updlock, readpast, rowlock)
-where expires_at <= {now};
+select top (:limit) digest from postroom_unique with (index(by_time), {skip-locked})
+where expires_at <= {now} order by expires_at;
+
+-- name: prune-claims
+-- The search has locked only the entries of its index.
+delete held from openjson(:found) with (digest varchar(64) '$[0]') as old
+join postroom_unique as held with (forceseek, index(postroom_unique_pk), {skip-locked})
+    on held.digest = convert(binary(32), old.digest, 2)
+where held.expires_at <= {now};
 
 -- name: may-prune-failures
 select 1;

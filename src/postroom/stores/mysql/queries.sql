@@ -95,7 +95,7 @@ where key_state in ('blocking', 'stored') and `key` = unhex(:key) and route = un
 
 -- name: latest-rows
 -- MariaDB would roll back a transaction that locks a row which is newer than its snapshot.
-/*M!110602 set statement innodb_snapshot_isolation = off for */;
+/*M!110402 set statement innodb_snapshot_isolation = off for */;
 
 -- name: claim-is-live
 select expires_at > {now} from postroom_unique where digest = unhex(:digest);

@@ -1,11 +1,12 @@
 """Implement the store contract on MySQL and MariaDB."""
 
 from collections.abc import AsyncIterator, Collection, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from typing import Any, cast
 
 from postroom._internal.clock import Clock
+from postroom.connections.outages import mysql_number
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
 from postroom.statement import Executor, Row, Scalar, Statement
@@ -21,6 +22,8 @@ from postroom.stores.sql.queries import load_migrations, load_queries
 from postroom.stores.sql.statements import Values
 
 _CREATE_DENIED = 1142
+_NO_NAMED_LOCKS = {1105, 1235}
+"""The errors with which Percona XtraDB Cluster and MariaDB's Galera refuse GET_LOCK."""
 _PACKAGE = "postroom.stores.mysql"
 _LONGEST_PREFIX = 48
 """Names have at most 64 characters, including the generated names of constraints."""
@@ -49,6 +52,43 @@ class _MysqlCaller(Caller):
         await self.executor.change("savepoint postroom_snapshot", {})
         yield
         await self.executor.change("rollback to savepoint postroom_snapshot", {})
+
+    async def claim(self, row: Values) -> int:
+        # Without a lock, so that a repeated put neither waits nor makes others wait.
+        async with self.without_snapshot():
+            visible = await self.rows(self.sql["claim-is-live"], row)
+        if visible and visible[0][0]:
+            return 0
+        async with self._turn(row):
+            if not visible:
+                if await self.insert(self.sql["claim"], row):
+                    return 1
+                ((is_live,),) = await self.rows(self.sql["locked-claim-is-live"], row)
+                if is_live:
+                    return 0
+            # An update alone would lock a gap if the claim has been pruned.
+            await self.change(self.sql["lock-claim"], row)
+        return await self.change(self.sql["renew-claim"], row)
+
+    @asynccontextmanager
+    async def _turn(self, row: Values) -> AsyncIterator[None]:
+        """Let one insert at a time wait for a claim: if that rolls back, two would deadlock.
+
+        Without the named lock, after its timeout or on Galera, the primary key still decides.
+        """
+        may_hold = True
+        try:
+            try:
+                await self.rows(self.sql["take-claim-turn"], row)
+            except Exception as error:
+                if mysql_number(error) not in _NO_NAMED_LOCKS:
+                    raise
+                may_hold = False
+            yield
+        finally:
+            if may_hold:
+                with suppress(Exception):  # a connection that has ended has released it
+                    await self.change(self.sql["end-claim-turn"], row)
 
     def bind(self, values: Values) -> Row:
         return _in_hex(values, self.now)

@@ -38,6 +38,12 @@ class Caller:
         """Return a block for a transaction's first queries, which leaves it without a snapshot."""
         return nullcontext()
 
+    async def claim(self, row: Values) -> int:
+        """Claim a unique value; return 0 if an unexpired claim has it."""
+        # In this order, a prune between the two cannot make an expired claim look like a live one.
+        renewed = await self.change(self.sql["renew-claim"], row)
+        return renewed or await self.insert(self.sql["claim"], row)
+
     async def change(self, sql: str, values: Values) -> int:
         """Run a statement; return how many rows it affected."""
         return await self.executor.change(sql, self.bind(values))
@@ -157,15 +163,17 @@ async def _count(query: str, caller: Caller, row: Values) -> int:
     return len(await caller.rows(caller.sql[query], row))
 
 
-async def _unmark(caller: Caller, row: Values) -> int:
-    return await caller.change(caller.sql["unmark"], row)
+async def _change(query: str, caller: Caller, row: Values) -> int:
+    return await caller.change(caller.sql[query], row)
 
 
 _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "cancel": partial(_reschedule, "cancel"),
     "move": partial(_reschedule, "move"),
     "mark": _mark,
-    "unmark": _unmark,
+    "unmark": partial(_change, "unmark"),
+    "claim": lambda caller, row: caller.claim(row),
+    "unclaim": partial(_change, "unclaim"),
     "keep": _keep,
     "start": partial(_update, "new-start", "start"),
     "advance": partial(_update, "new-version", "advance"),

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from postroom._internal.clock import nearest_moment
 from postroom._internal.reserved_rows import is_consumer, retention_key
+from postroom.connections.outages import caused_by_setup
 from postroom.stores.actions import Cutoffs
 from postroom.stores.rows import micros, seen_key
 from postroom.stores.sql.admin import record
@@ -123,7 +124,9 @@ async def step(
         await tx.change("record-more", number=progress.record, count=sent + inbox)
     progress.sent += sent
     progress.inbox += inbox
-    progress.done = max(sent + inbox, failures) < limit and not progress.deletions
+    # Last, because puts wait for these rows until the commit.
+    claims = await _delete_claims(tx, limit)
+    progress.done = max(sent + inbox, failures, claims) < limit and not progress.deletions
     return progress
 
 
@@ -132,6 +135,18 @@ async def delete_failures(tx: Transaction, before: datetime | None, limit: int) 
     if before is None or not await tx.value("may-prune-failures"):
         return 0
     return await tx.change("prune-failures", before=micros(before), limit=limit)
+
+
+async def _delete_claims(tx: Transaction, limit: int) -> int:
+    """Delete at most `limit` expired claims of unique puts; none without their table or grants."""
+    if not await tx.value("may-prune-claims"):
+        return 0
+    try:
+        return await tx.change("prune-claims", limit=limit)
+    except Exception as error:
+        if caused_by_setup(error):  # MySQL's catalog does not show a role's DELETE
+            return 0
+        raise
 
 
 async def _delete(

@@ -35,6 +35,14 @@ class SqlWriter:
         """Return the statement that counts a message's scheduled rows whose time has come."""
         return self._statement("overdue", [{"id": message_id, "route": route} for route in routes])
 
+    def claim(self, digest: bytes, window: timedelta) -> Statement:
+        """Return the statement that claims a unique value; 0 rows if an unexpired claim has it."""
+        return self._statement("claim", [{"digest": digest, "length": span_micros(window)}])
+
+    def unclaim(self, digest: bytes) -> Statement:
+        """Return the statement that ends a claim which this transaction has taken."""
+        return self._statement("unclaim", [{"digest": digest}])
+
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
         """Return the statement that marks a message in the inbox; 1 row if new, else 0."""
         row = message_mark(consumer, message_id)

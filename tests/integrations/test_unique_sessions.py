@@ -1,0 +1,221 @@
+"""Unique puts into SQLAlchemy sessions, and concurrent ones."""
+
+import random
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
+from sqlalchemy.orm import Session
+
+from postroom import Postroom, Route
+from postroom.connections.outages import code_of
+from postroom.errors import SchemaMismatch
+from postroom.integrations.sqlalchemy import SessionOutbox
+from postroom.testing.harness import Harness
+from tests.connections.mysql import on_servers
+from tests.integrations.conftest import SERVERS, Order, OrderPlaced
+
+on_sqlite = pytest.mark.parametrize("place", [None], indirect=True)
+on_each_database = pytest.mark.parametrize(
+    "place",
+    [
+        pytest.param(None, id="sqlite"),
+        *(
+            pytest.param((server.values[0], "psycopg", "asyncpg"), id=server.id, marks=server.marks)
+            for server in SERVERS
+        ),
+        *on_servers([("pymysql", "asyncmy")], ("pymysql",), lambda clients: clients[0]),
+    ],
+    indirect=True,
+)
+
+
+@pytest.fixture
+def engine(place):
+    engine = place.engine(pool_size=50)
+    yield engine
+    engine.dispose()
+
+
+@pytest.fixture
+async def async_engine(place):
+    engine = place.async_engine()
+    yield engine
+    await engine.dispose()
+
+
+@pytest.fixture
+def app(place, engine):
+    return Postroom.from_engine(engine, store=place.store, routes=[Route(name="orders")])
+
+
+@on_each_database
+@pytest.mark.parametrize(
+    "isolation", ["REPEATABLE READ", pytest.param("READ COMMITTED", marks=pytest.mark.soak)]
+)
+@pytest.mark.parametrize("claim", ["new", pytest.param("expired", marks=pytest.mark.soak)])
+def test_of_50_transactions_that_put_one_value_one_sends_it(app, engine, place, isolation, claim):
+    """The first 25 that get the claim roll back, so each rollback has others waiting behind it."""
+    has_one_writer = place.name == "sqlite"
+    if not has_one_writer:
+        engine = engine.execution_options(isolation_level=isolation)
+    if claim == "expired":
+        with Session(engine) as session, session.begin():
+            app.put(session, OrderPlaced("old"), unique="paid:7")
+        with engine.begin() as connection:
+            connection.execute(sa.text("delete from postroom_outbox"))
+            connection.execute(sa.text("update postroom_unique set expires_at = 1"))
+    together, rolled_back = threading.Barrier(50, timeout=120), []
+
+    def place_order(name):
+        with Session(engine) as session:
+            if not has_one_writer:
+                session.execute(sa.text("select count(*) from orders"))  # takes the snapshot
+            together.wait()
+            session.add(Order(name))
+            try:
+                is_first = app.put(session, OrderPlaced(name), unique="paid:7")
+            except sa.exc.OperationalError as error:
+                # The one documented conflict: PostgreSQL cannot reread a row that was renewed.
+                is_renewal = (claim, isolation) == ("expired", "REPEATABLE READ")
+                if is_renewal and code_of(error) == "40001":
+                    return None
+                raise
+            if is_first and len(rolled_back) < 25:
+                rolled_back.append(name)
+                session.rollback()
+                return None
+            session.commit()
+            return name, bool(is_first)
+
+    with ThreadPoolExecutor(50) as threads:
+        committed = dict(filter(None, threads.map(place_order, map(str, range(50)))))
+
+    assert len(rolled_back) == 25
+    assert len(committed) == 25 or (claim, place.name) == ("expired", "postgresql")
+    assert set(place.orders()) == committed.keys()
+    assert place.keys() == [name for name, is_first in committed.items() if is_first]
+    assert len(place.keys()) == 1
+
+
+def test_the_call_tells_a_duplicate_and_the_message_waits_for_the_commit(app, engine, place):
+    with Session(engine) as session:
+        (first,) = app.put(session, OrderPlaced("1"), unique="paid")
+        second = app.put(session, OrderPlaced("2"), unique="paid")
+        written = session.scalar(sa.text("select count(*) from postroom_outbox"))
+        session.commit()
+
+    assert (first.key, second, written, place.keys()) == ("1", (), 0, ["1"])
+
+
+async def test_an_async_session_tells_if_awaited_and_else_claims_at_commit(
+    app, async_engine, place
+):
+    async with AsyncSession(async_engine) as session:
+        (first,) = await app.put(session, OrderPlaced("1"), unique="a")
+        second = await app.put(session, OrderPlaced("2"), unique="a")
+        app.put(session, OrderPlaced("3"), unique="a")
+        app.put(session, OrderPlaced("4"))
+        app.put(session, OrderPlaced("5"), unique="b")
+        late = app.put(session, OrderPlaced("6"), unique="b")
+        app.put(session, OrderPlaced("7"))
+        await session.commit()
+
+        assert (first.key, second, await late) == ("1", (), ())
+        assert not session.in_transaction()
+    assert place.keys() == ["1", "4", "5", "7"]
+
+
+@on_sqlite
+async def test_the_port_of_an_async_session_tells_a_duplicate(async_engine, place):
+    outbox = SessionOutbox(place.store)
+
+    async with outbox.bind(async_sessionmaker(async_engine)).begin() as session:
+        port = outbox.for_session(session)
+        results = [await port.put(OrderPlaced(name), unique="a") for name in "12"]
+
+    assert [len(messages) for messages in results] == [1, 0]
+    assert place.keys() == ["1"]
+
+
+@on_sqlite
+async def test_an_awaited_put_that_raises_has_put_nothing(app, async_engine, place):
+    place.query("drop table postroom_unique")
+
+    async with AsyncSession(async_engine) as session:
+        with pytest.raises(SchemaMismatch, match="postroom init"):
+            await app.put(session, OrderPlaced("1"), unique="a")
+        app.put(session, OrderPlaced("2"))
+        await session.commit()
+
+    assert place.keys() == ["2"]
+
+
+@pytest.mark.soak_except("sqlite")
+async def test_each_value_that_is_put_outside_a_rollback_has_one_message(app, async_engine, place):
+    """Mix awaited, late-awaited, unawaited and direct puts with savepoints."""
+    choices, expected = random.Random(1), set()  # noqa: S311
+    async with AsyncSession(async_engine) as session:
+        for number in range(40):
+            blocks, values, unawaited = [await session.begin()], [set()], []
+            for action in choices.choices("aauulcnnrrs", k=10):
+                value = f"{number}-{choices.randrange(2)}"
+                if action == "n":
+                    blocks.append(await session.begin_nested())
+                    values.append(set())
+                elif action in "rs" and len(blocks) > 1:
+                    inner, savepoint = values.pop(), blocks.pop()
+                    await (savepoint.commit() if action == "s" else savepoint.rollback())
+                    values[-1] |= inner if action == "s" else set()
+                elif action == "l" and unawaited:
+                    await unawaited.pop(0)
+                elif action in "auc":
+                    target = await session.connection() if action == "c" else session
+                    result = app.put(target, OrderPlaced(value), unique=value)
+                    unawaited.append(result) if action == "u" else await result
+                    values[-1].add(value)
+            await session.commit()
+            expected.update(*values)
+
+    assert sorted(place.keys()) == sorted(expected)
+    assert place.query("select count(*) from postroom_unique") == [(len(expected),)]
+
+
+@on_sqlite
+def test_a_harness_does_not_see_the_claims_of_earlier_tests(app, engine):
+    for _ in range(2):
+        with Harness(app) as outbox:
+            for name in "12":
+                with Session(engine) as session, session.begin():
+                    app.put(session, OrderPlaced(name), unique="paid")
+
+            assert outbox.events == [OrderPlaced("1")]
+
+
+@on_each_database
+async def test_a_prune_deletes_expired_claims_and_skips_locked_ones(app, engine, place):
+    async def prune():
+        await store.prune(sent_before=None, inbox_before=None, limit=2, actor="", dry_run=False)
+        return place.query("select count(*) from postroom_unique")[0][0]
+
+    with engine.begin() as connection:
+        for name in "12345":
+            app.put(connection, OrderPlaced(name), unique=name)
+        connection.execute(sa.text("update postroom_unique set expires_at = 1"))
+    store = place.store
+    await store.open()
+    try:
+        with engine.begin() as connection:
+            assert app.put(connection, OrderPlaced("1"), unique="1")
+            assert place.name == "sqlite" or await prune() == 1
+        assert await prune() == 1
+
+        place.query("alter table postroom_unique rename to hidden_claims")
+        try:
+            await store.prune(sent_before=None, inbox_before=None, limit=2, actor="", dry_run=False)
+        finally:
+            place.query("alter table hidden_claims rename to postroom_unique")
+    finally:
+        await store.close()
