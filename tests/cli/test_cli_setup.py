@@ -29,6 +29,7 @@ MIGRATIONS = [
     "0003_sent_key_index",
     "0004_positions",
     "0005_servers",
+    "0006_unique_and_schedules",
 ]
 
 

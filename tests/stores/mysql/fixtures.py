@@ -30,6 +30,8 @@ _TABLES = (
     "failure",
     "position",
     "server",
+    "unique",
+    "schedule",
 )
 
 

@@ -87,7 +87,7 @@ async def test_several_instances_that_start_at_once_migrate_once(sandbox: StoreF
 
     applied = await asyncio.gather(*(store.migrate() for store in stores))
 
-    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 6]
+    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 7]
     assert len(await lease(stores[0])) == 64
 
 
@@ -109,6 +109,7 @@ async def test_tables_of_the_first_version_are_upgraded_with_their_messages(
         "0004_sent_key_index",
         "0005_positions",
         "0006_servers",
+        "0007_unique_and_schedules",
     ]
 
     lanes = await lease(new)

@@ -147,6 +147,8 @@ PLANS = {
     ],
     "failures": ["INDEX postroom_failure_message (message_key=?)"],
     "trim-failures": ["PRIMARY KEY (rowid=?)", "INDEX postroom_failure_message (message_key=?)"],
+    "unclaim": ["PRIMARY KEY (digest=?)"],
+    "prune-claims": ["PRIMARY KEY (digest=?)", "INDEX postroom_unique_expiry (expires_at<?)"],
     "prune-failures": ["PRIMARY KEY (rowid=?)", "INDEX postroom_failure_failed (failed_at<?)"],
 }
 AGES = {"due-since", "dead-since"}
@@ -229,6 +231,8 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("ordered-columns", "ordered-rows", "ordered-page", "unused-positions"),
         *("may-read-positions", "may-change-positions", "add-positions"),
         *("recorded-server", "add-server", "change-server", "server-records"),
+        *("claim", "may-prune-claims", "may-read-schedules"),
+        *("schedules", "has-schedule", "add-schedule", "change-schedule"),
         *("highest-outbox", "highest-failure", "highest-audit"),
         *("archived", "erase-detail", "erase-error", "erase-failure"),
         *("erase-inbox-id", "erase-start-id", "erase-version-key", "errors-like"),
