@@ -205,6 +205,23 @@ def test_the_owner_of_a_sessions_connection_may_commit(app, engine, place):
     assert place.keys() == place.orders() == ["1"]
 
 
+async def test_an_async_session_on_a_connection_must_commit_first(app, place):
+    engine = place.async_engine()
+
+    async def announce(name, ending):
+        async with engine.begin() as connection:
+            session = AsyncSession(connection)
+            app.put(session, OrderPlaced(name))
+            await getattr(session, ending)()
+
+    with pytest.raises(PutRefused, match=r"Call session\.commit"):
+        await announce("1", "close")
+    await announce("2", "commit")
+    await engine.dispose()
+
+    assert place.keys() == ["2"]
+
+
 @pytest.mark.parametrize("collected", [False, True])
 @pytest.mark.parametrize("ending", ["close", "flush"])
 def test_an_outer_commit_cannot_pass_a_bound_outbox(engine, place, collected, ending):

@@ -195,10 +195,21 @@ def check_outer_commit(
     """If a session has joined another's transaction, refuse its commit without the messages."""
     _, _, owns_transaction, _ = transaction._connections[connection]  # noqa: SLF001
     if not owns_transaction:
-        _outer_checks.setdefault(connection, []).append(has_unwritten)
-        if not event.contains(connection, "commit", _check_outer):
-            event.listen(connection, "commit", _check_outer)
-            event.listen(connection, "rollback", lambda ended: _outer_checks.pop(ended, None))
+        _add_outer_check(connection, has_unwritten)
+
+
+def check_bound_commits(session: Session, has_unwritten: Callable[[], bool]) -> None:
+    """The same for the connections that it is bound to, even if it has not used them yet."""
+    for bind in (session.bind, *_binds(session).values()):
+        if isinstance(bind, Connection) and bind.in_transaction():
+            _add_outer_check(bind, has_unwritten)
+
+
+def _add_outer_check(connection: Connection, has_unwritten: Callable[[], bool]) -> None:
+    _outer_checks.setdefault(connection, []).append(has_unwritten)
+    if not event.contains(connection, "commit", _check_outer):
+        event.listen(connection, "commit", _check_outer)
+        event.listen(connection, "rollback", lambda ended: _outer_checks.pop(ended, None))
 
 
 def _check_outer(connection: Connection) -> None:

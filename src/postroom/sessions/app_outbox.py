@@ -8,11 +8,17 @@ from typing import Any, Unpack
 from weakref import ref
 
 from sqlalchemy import Connection, event
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
-from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection, queued_writes
+from postroom.connections.sqlalchemy_sessions import (
+    check_bound_commits,
+    connections_of,
+    joins_connection,
+    queued_writes,
+)
 from postroom.errors import PutRefused
 from postroom.outbox import QueuedMessages, prepare_put
 from postroom.sessions.outbox import TRANSACTION_LISTENERS, SessionOutbox
@@ -42,7 +48,10 @@ class AppSessionOutbox(SessionOutbox):
         writer = self._writer(inner)
         pending, owner = writer._open(inner)
         messages = writer._queue(session, pending, owner, prepared, self._outbox)
-        if pending.writing or joins_connection(inner):
+        if not pending.writing and isinstance(session, AsyncSession | async_scoped_session):
+            # It cannot write without an `await`, so a connection's owner must not commit alone.
+            check_bound_commits(inner, partial(writer._has_unwritten, pending))
+        elif pending.writing or joins_connection(inner):
             if (inner.autoflush or pending.writing) and not inner._flushing:
                 inner.flush()
             writer._insert(inner, pending)
