@@ -7,10 +7,10 @@ sends them, and the other messages of a development database stay as they are.
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import fields, replace
 from datetime import UTC, datetime, timedelta
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 from unittest.mock import patch
 
 from postroom.app import Postroom
@@ -29,6 +29,9 @@ from postroom.store import Addressed, Query, Store, inbox_route
 from postroom.testing.assertions import PutAssertions, Record, snapshot
 from postroom.testing.delivering import ImmediateConsumer, deliver
 from postroom.testing.handler_check import Effects, HandlerCheck
+
+if TYPE_CHECKING:
+    from postroom.testing.joined import JoinedConnection
 
 T = TypeVar("T")
 
@@ -95,6 +98,7 @@ class Harness(PutAssertions):
         self._done: set[tuple[str, str | None]] = set()
         """Message ids, each with a consumer that has handled it, or None once it is published."""
         self._undo = ExitStack()
+        self._joined: JoinedConnection | None = None
 
     def __enter__(self) -> Self:
         """Isolate the application, and create Postroom's tables if they are missing."""
@@ -126,6 +130,19 @@ class Harness(PutAssertions):
         if resources.database is not None:
             undo.enter_context(resources.database.on_any_loop())
 
+    @contextmanager
+    def joined(self, connection: object) -> Iterator[Self]:
+        """Work in the transaction of this SQLAlchemy connection, which the test will roll back.
+
+        During the block, the assertions read on it, and each handler runs in a savepoint of it.
+        """
+        from postroom.testing.joined import JoinedConnection  # noqa: PLC0415 - needs SQLAlchemy
+
+        joined = JoinedConnection(self._app, connection, _ROUTE)
+        # The rollback deletes the block's messages; another connection would wait for its locks.
+        with joined.in_use(), patch.object(self, "_joined", joined), patch.dict(self._puts.routes):
+            yield self
+
     def clear(self) -> None:
         """Delete the messages so far, such as those of a test's setup."""
 
@@ -137,7 +154,7 @@ class Harness(PutAssertions):
                 sent_before=None, inbox_before=marks, limit=_PAGE, actor="test", dry_run=False
             )
 
-        if self._puts.routes:
+        if self._puts.routes and self._joined is None:
             self._blocking(self._with_store(discard))
         self._puts.routes.clear()
         self._done.clear()
@@ -150,7 +167,7 @@ class Harness(PutAssertions):
         are handled even if their `deliver_at` is in the future.
         """
         __tracebackhide__ = True
-        if self._is_on_app_loop():
+        if self._needs_await():
             raise SettingsError("drain() would block the application: await drain_async()")
         return _run_in_thread(self.drain_async(scheduled=scheduled))
 
@@ -172,7 +189,7 @@ class Harness(PutAssertions):
         The arguments are those of `postroom.testing.handler_check.check_handler`.
         """
         __tracebackhide__ = True
-        if self._is_on_app_loop():
+        if self._needs_await():
             raise SettingsError("this would block the application: await check_handler_async()")
         HandlerCheck(self._bound(consumer), event, effects, allow).run_blocking(self._on_app_loop)
 
@@ -192,15 +209,21 @@ class Harness(PutAssertions):
         """Return the application's copy of the consumer, which Flask or `engine` may have made."""
         for bound in self._app.consumers:
             if bound.name == getattr(consumer, "name", None):
-                return bound.within(self._app.routes, limits=self._app.settings.limits)
+                return self._configured(bound)
         raise SettingsError("pass a consumer of this application: check_handler(billing, event)")
+
+    def _configured(self, declared: Consumer) -> Consumer:
+        consumer = declared.within(self._app.routes, limits=self._app.settings.limits)
+        return consumer if self._joined is None else self._joined.adapt(consumer)
 
     async def _drain(self, *, scheduled: bool) -> int:
         __tracebackhide__ = True
         count = 0
         for _ in range(_MAX_ROUNDS):
             before, now = count, datetime.now(UTC)
-            entries = await self._with_store(self._entries)
+            entries = self._joined_entries()
+            if entries is None:
+                entries = await self._with_store(self._entries)
             for entry in sorted(entries, key=lambda entry: max(entry.due_at or now, now)):
                 # A handler of this round may cancel a scheduled message.
                 if (entry.due_at or now) <= now or (scheduled and count == before):
@@ -218,7 +241,7 @@ class Harness(PutAssertions):
             await self.broker.open()  # the end of a lifespan closes it
             await self.broker.publish([message], timeout=timedelta(seconds=1))
         for declared in app.consumers:
-            consumer = declared.within(app.routes, limits=app.settings.limits)
+            consumer = self._configured(declared)
             subscribes = consumer.broker in brokers and message.topic in consumer.topics
             receives = subscribes or inbox_route(consumer.name) in places
             if receives and (message.id, consumer.name) not in self._done:
@@ -230,16 +253,23 @@ class Harness(PutAssertions):
         return count
 
     def _read(self) -> Sequence[Record]:
-        entries = self._blocking(self._with_store(self._entries))
+        entries = self._joined_entries()
+        if entries is None:
+            entries = self._blocking(self._with_store(self._entries))
         return [Record(self._puts.events[entry.message.id], entry.message) for entry in entries]
 
     def _summary(self) -> str:
         missing = len(self._puts.routes) - len(self._read())
         hint = (
             f"\n{missing} more were cancelled, not committed, or put into another database; if the "
-            "test has its own engine, pass it as engine="
+            "test has its own engine, pass it as engine=, and if it rolls back, use joined()"
         )
         return super()._summary() + (hint if missing else "")
+
+    def _joined_entries(self) -> list[Entry] | None:
+        if self._joined is None:
+            return None
+        return [entry for entry in self._joined.entries() if entry.message.id in self._puts.routes]
 
     async def _entries(self, store: Store) -> list[Entry]:
         pages = [await store.find(query, limit=_PAGE) for query in self._puts.queries()]
@@ -263,6 +293,9 @@ class Harness(PutAssertions):
         if loop is None or not loop.is_running() or self._is_on_app_loop():
             return await work
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
+
+    def _needs_await(self) -> bool:
+        return self._is_on_app_loop() or (self._joined is not None and self._joined.is_async)
 
     def _is_on_app_loop(self) -> bool:
         try:

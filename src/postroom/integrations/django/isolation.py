@@ -45,14 +45,12 @@ def isolated(settings: Settings, aliases: Collection[str]) -> Settings:
     outboxes = {
         name: url
         for name, url in settings.outboxes.items()
-        if (_may_connect(name) if name in aliases else _chosen_by_test("outboxes", name))
+        if (may_connect(name) if name in aliases else _chosen_by_test("outboxes", name))
     }
     allowed = replace(settings, outboxes=outboxes)
     if settings.discovery.callback and not _chosen_by_test("discovery", "callback"):
         allowed = replace(allowed, discovery=Discovery())
-    if DEFAULT_DB_ALIAS in aliases and not (
-        _set_by_test("STORE") or _may_connect(DEFAULT_DB_ALIAS)
-    ):
+    if DEFAULT_DB_ALIAS in aliases and not (_set_by_test("STORE") or may_connect(DEFAULT_DB_ALIAS)):
         allowed = replace(allowed, store=Settings().store)
     if allowed.has_many_outboxes:
         return allowed
@@ -69,7 +67,7 @@ def guard_opening(store: Store, alias: str) -> None:
 
     async def open_if_allowed() -> None:
         if in_test_run():
-            if not _may_connect(alias):
+            if not may_connect(alias):
                 raise _forbidden(alias)
             if database != connections[alias].settings_dict["NAME"]:
                 raise SettingsError(
@@ -88,7 +86,7 @@ def _forbidden(alias: str) -> SettingsError:
     )
 
 
-def _may_connect(alias: str) -> bool:
+def may_connect(alias: str) -> bool:
     """Try Django's connection, which test runners block if the test has not declared it."""
     connection = connections[alias]
     was_closed = connection.connection is None

@@ -101,6 +101,11 @@ def outbox_entries(alias: str) -> list[Entry]:
     return [entry_of([_cell(index, value) for index, value in enumerate(row)]) for row in rows]
 
 
+def delete_entry(alias: str, seq: int) -> None:
+    """Delete a row of the outbox in the current transaction."""
+    _run(alias, f"delete from {_names(alias).quoted('outbox')} where seq = {seq:d}")  # noqa: S608
+
+
 def _cell(index: int, value: Any) -> Any:
     if isinstance(value, memoryview):  # psycopg2's bytea
         return bytes(value)

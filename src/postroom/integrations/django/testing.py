@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import fields, replace
+from datetime import UTC, datetime
 from typing import Any, TypeVar
 
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -15,13 +16,18 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.errors import SettingsError
 from postroom.events import DeadLettered, Event, HandlerFailed
 from postroom.integrations.django.consumer import DjangoConsumer
+from postroom.integrations.django.declared_tasks import declared_consumers
+from postroom.integrations.django.isolation import may_connect
 from postroom.integrations.django.outbox import get_postroom
-from postroom.integrations.django.tables import outbox_entries
+from postroom.integrations.django.tables import delete_entry, outbox_entries
+from postroom.integrations.django.task_consumers import backend_consumers
 from postroom.message import Message, message_type
 from postroom.route import DEFAULT_BROKER, Routes
+from postroom.store import inbox_route
 from postroom.testing import delivering, handler_check
 
 T = TypeVar("T")
+_MAX_ROUNDS = 100
 
 
 def outbox_messages(*, using: str | None = None) -> list[Message]:
@@ -59,6 +65,40 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
             if errors:
                 raise errors[0]
     return results
+
+
+def drain(*consumers: DjangoConsumer, scheduled: bool = False) -> int:
+    """Run the tasks, and the messages stored for these consumers; return how many ran.
+
+    That includes those that they put. Each runs in the test's transaction and then leaves the
+    outbox; an exception is raised, and the next `drain` retries it. With `scheduled`, messages run
+    even if their time has not come.
+    """
+    __tracebackhide__ = True
+    if not all(isinstance(consumer, DjangoConsumer) for consumer in consumers):
+        raise SettingsError("drain() takes only DjangoConsumers: drain(billing)")
+    by_inbox = {
+        (consumer.using, inbox_route(consumer.name)): consumer
+        for consumer in (*backend_consumers(), *declared_consumers(), *consumers)
+        if isinstance(consumer, DjangoConsumer)
+    }
+    count = 0
+    for _ in range(_MAX_ROUNDS):
+        before = count
+        for alias in dict.fromkeys(alias for alias, _ in by_inbox):
+            now = datetime.now(UTC)
+            entries = outbox_entries(alias) if may_connect(alias) else []
+            for entry in sorted(entries, key=lambda entry: max(entry.due_at or now, now)):
+                consumer = by_inbox.get((alias, entry.route))
+                # A handler of this round may cancel a scheduled message.
+                is_due = (entry.due_at or now) <= now or (scheduled and count == before)
+                if consumer is not None and is_due:
+                    deliver(consumer, entry.message)
+                    delete_entry(alias, entry.seq)
+                    count += 1
+        if count == before:
+            return count
+    raise AssertionError(f"handlers still put messages after {_MAX_ROUNDS} rounds")
 
 
 def check_handler(
