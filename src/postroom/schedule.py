@@ -87,6 +87,7 @@ class Schedule:
             raise SettingsError(f"{expression!r} is not a schedule ({reason}): {_FORMS}") from None
         if not has_tick:
             raise SettingsError(f"{expression!r} matches no date: check its day and month")
+        _refuse_partial_shift(schedule)
         return schedule
 
     @property
@@ -136,6 +137,20 @@ def check_missed(missed: object) -> None:
     """Raise SettingsError unless it is a policy for missed ticks."""
     if missed not in get_args(Missed):
         raise SettingsError(f'missed must be "latest", "all" or "skip", not {missed!r}')
+
+
+def _refuse_partial_shift(schedule: Schedule) -> None:
+    """Refuse what loses a tick in cronsim: stepping by hours across a 30-minute change."""
+    minute, hour = schedule.expression.split()[-5:-3]
+    if hour == "*" or not (minute.startswith("*") or hour.startswith("*")):
+        return
+    today = datetime.now(schedule.zone)
+    january, july = (today.replace(month=month, day=1).astimezone(UTC) for month in (1, 7))
+    if january.minute != july.minute:
+        raise SettingsError(
+            f"{schedule.expression!r} would lose a tick when the clocks of {schedule.timezone} "
+            'change by half an hour: list its minutes and hours, as in "0,30 8-18 * * *"'
+        )
 
 
 def _zone(name: str) -> tzinfo:

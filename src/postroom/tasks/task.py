@@ -23,12 +23,18 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
 from postroom.abilities.tasks import RunsTasks
-from postroom.connections import AwaitedConnection, SqlalchemySession, SyncConnection
+from postroom.connections import (
+    AsyncSqlalchemySession,
+    AwaitedConnection,
+    SqlalchemySession,
+    SyncConnection,
+)
 from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Consumer, Context
 from postroom.consumer.handlers import UNEVALUATED, is_async
 from postroom.consumer.task_rules import ERROR, TICK, TaskRules
 from postroom.errors import SettingsError
 from postroom.message import Message
+from postroom.outbox import QueuedMessages
 from postroom.retry import RetryPolicy
 from postroom.route import local_type
 from postroom.schedule import Missed, Schedule
@@ -159,6 +165,12 @@ class BaseTask(Generic[P, R]):
         hook_type = f"{self._rules.message_type}:failed"
         self._register(hook_type, hook, lambda stored: (stored.headers.get(ERROR, ""),))
         self._rules.hook_type = hook_type
+        self.consumer.handlers.tasks[hook_type] = TaskRules(
+            name=f"{self.name}:failed",
+            message_type=hook_type,
+            sensitive=self._rules.sensitive,
+            retry=self._rules.retry,
+        )
         return hook
 
     def _defer(
@@ -265,6 +277,11 @@ class BaseTask(Generic[P, R]):
 
 class Task(BaseTask[P, R]):
     """A function that runs in a worker after the caller's transaction has committed."""
+
+    @overload
+    def defer(
+        self, connection: AsyncSqlalchemySession, /, *args: P.args, **kwargs: P.kwargs
+    ) -> QueuedMessages: ...
 
     @overload
     def defer(

@@ -171,6 +171,7 @@ _AWKWARD: dict[str, dict[str, Any]] = {
         "headers": {
             "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
             "postroom-revision": "2",
+            "postroom-sensitive": "true",
         }
     },
 }
