@@ -73,7 +73,7 @@ def send_bill(order: OrderPlaced, context: Context[Session]) -> None:
 @mail.on(BillSent)
 def write(sent: BillSent, context: Context[Session]) -> None:
     """Tell the customer."""
-    bill = context.connection.get_one(Bill, sent.order_id)
+    bill = context.connection.get(Bill, sent.order_id)
     cause = context.message.headers["causation-id"]
     print(
         f"mail about order {sent.order_id}: {bill.cents} cents; a message caused it: {bool(cause)}"

@@ -9,14 +9,15 @@ import pydantic
 import pytest
 from sqlalchemy import NullPool
 from sqlalchemy.orm import registry
-from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from postroom.codecs import decode
 from postroom.codecs.roundtrip import payload_of
 from postroom.errors import Undecodable
 from postroom.message import Message
 
-SQLMODEL = sys.modules["sqlmodel"]
+# It needs a newer SQLAlchemy than the lowest that Postroom allows.
+SQLMODEL = pytest.importorskip("sqlmodel", exc_type=ImportError)
+from sqlmodel import Field, Relationship, Session, SQLModel, create_engine  # noqa: E402
 
 
 @pytest.fixture(autouse=True)

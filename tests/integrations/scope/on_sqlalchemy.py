@@ -7,7 +7,7 @@ from uuid import uuid4
 from celery import Celery
 from flask import Flask, g
 from flask_sqlalchemy import SQLAlchemy
-from sqlalchemy import select
+from sqlalchemy import AsyncAdaptedQueuePool, select
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
@@ -56,7 +56,8 @@ class OnSqlalchemy:
     def __init__(self, place, kind):
         self.place = place
         self.is_async = kind.startswith("async")
-        self.engine, self.async_engine = place.engine(), place.async_engine()
+        self.engine = place.engine()
+        self.async_engine = place.async_engine(poolclass=AsyncAdaptedQueuePool)
         self.in_threads = sessionmaker(self.engine)
         self.plain = async_sessionmaker(self.async_engine) if self.is_async else self.in_threads
         self.sessions = self.plain
