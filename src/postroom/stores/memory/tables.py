@@ -75,6 +75,8 @@ class Tables:
         self.server_records: dict[str, ServerRecord] = {}
         self.schedules: dict[tuple[str, str], ScheduleRecord] = {}
         """By consumer and name."""
+        self.claims: dict[bytes, datetime] = {}
+        """When the claim of each unique put ends, by its digest."""
         self._last_seq = 0
 
     def append(self, entry: Entry) -> None:
