@@ -14,4 +14,3 @@ for requirement in sorted(set(ranges)):
         print("opentelemetry-instrumentation-dbapi\nopentelemetry-instrumentation-sqlite3")
     if requirement.startswith("starlette"):
         print("fastapi==0.115.12")  # the tests' FastAPI needs a newer Starlette
-print("psycopg2-binary==2.9.9")  # its extra installs nothing
