@@ -34,7 +34,8 @@ on_each_database = pytest.mark.parametrize(
 
 @pytest.fixture
 def engine(place):
-    engine = place.engine(pool_size=50)
+    patience = {"connect_args": {"timeout": 120}} if place.name == "sqlite" else {}
+    engine = place.engine(pool_size=50, **patience)
     yield engine
     engine.dispose()
 
@@ -51,6 +52,7 @@ def app(place, engine):
     return Postroom.from_engine(engine, store=place.store, routes=[Route(name="orders")])
 
 
+@pytest.mark.xdist_group("many-connections")
 @on_each_database
 @pytest.mark.parametrize(
     "isolation", ["REPEATABLE READ", pytest.param("READ COMMITTED", marks=pytest.mark.soak)]
@@ -181,6 +183,18 @@ async def test_each_value_that_is_put_outside_a_rollback_has_one_message(app, as
 
     assert sorted(place.keys()) == sorted(expected)
     assert place.query("select count(*) from postroom_unique") == [(len(expected),)]
+
+
+@on_sqlite
+def test_a_claim_rolls_back_on_an_engine_that_begins_at_the_first_write(app, engine, place):
+    plain = sa.create_engine(engine.url)
+    with Session(plain) as session:
+        for name, end in (("1", session.rollback), ("2", session.commit), ("3", session.commit)):
+            app.put(session, OrderPlaced(name), unique="paid")
+            end()
+    plain.dispose()
+
+    assert place.keys() == ["2"]
 
 
 @on_sqlite

@@ -141,6 +141,28 @@ async def test_the_documented_grants_suffice(server, empty_tables):
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("revoked", ["delete", "update, delete"])
+async def test_a_prune_skips_claims_that_the_account_may_not_delete(url, revoked):
+    async with stage_on(url) as stage:
+        await stage.store.migrate()
+    with account(url, "producer") as producer, account(url, "service") as service:
+        user = f"{urlsplit(service).username}@'127.0.0.1'"
+        script(url, f"revoke {revoked} on postroom_unique from {user}")
+        async with stage_on(service) as stage:
+            async with transaction(producer) as run:
+                assert await run(stage.store.claim(bytes(32), SECOND)) == 1
+            await stage.put(message("a"))
+            await stage.send_all(await stage.lease())
+            stage.clock.advance(SECOND)
+
+            counts = await stage.store.prune(
+                sent_before=stage.clock.now(), inbox_before=None, limit=9, actor="", dry_run=False
+            )
+
+    assert counts == (1, 0)
+
+
+@pytest.mark.soak
 async def test_an_older_account_starts_and_replays_without_the_table_of_positions(url, caplog):
     async with stage_on(url) as stage:
         await stage.store.migrate()

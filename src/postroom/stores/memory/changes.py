@@ -54,8 +54,7 @@ class Changes:
         self.tables.inbox.update(self.marks)
         self.tables.starts.update(self.starts)
         self.tables.versions.update(self.versions)
-        if self.claims:
-            self.tables.claims.update(self.claims)
+        self.tables.claims.update(self.claims)
 
     def insert(self, messages: Sequence[Addressed]) -> int:
         """Add outbox rows, all or none."""

@@ -490,6 +490,8 @@ class MemoryStore(MemoryWriter):
                     del self._tables.inbox[mark]
                 self._tables.forget_before(cutoffs.of_consumer)
                 self._tables.prune_failures(sent_before)
+                now, claims = self._clock.now(), self._tables.claims
+                self._tables.claims = {digest: end for digest, end in claims.items() if end > now}
                 if sent or marks or len(self._tables.versions) < versions:
                     self._audit("prune", actor, cutoffs.record.detail, len(sent) + len(marks))
         return len(sent), len(marks)

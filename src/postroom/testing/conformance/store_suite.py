@@ -7,6 +7,7 @@ Example:
 """
 
 from postroom.testing.conformance.store_admin import ChangingTests, FindingTests
+from postroom.testing.conformance.store_claims import ClaimingTests
 from postroom.testing.conformance.store_inbox import InboxTests
 from postroom.testing.conformance.store_leases import LeasingTests
 from postroom.testing.conformance.store_lifecycle import LifecycleTests, WaitingTests
@@ -23,6 +24,7 @@ from postroom.testing.conformance.store_writing import WritingTests
 
 class StoreSuite(
     WritingTests,
+    ClaimingTests,
     InboxTests,
     StoredMessageTests,
     ReadingTests,

@@ -62,6 +62,16 @@ class PutTests(TestCase):
 
         assert placed() == ["1", "4"]
 
+    def test_a_unique_put_is_written_once_after_a_rollback(self):
+        with transaction.atomic():
+            with suppress(ZeroDivisionError), transaction.atomic():
+                put(Placed("1"), unique="a")
+                raise ZeroDivisionError
+            results = [len(put(Placed(order), unique="a")) for order in "23"]
+            put(Placed("4"))
+
+        assert (results, placed()) == ([1, 0], ["2", "4"])
+
     def test_put_is_refused_in_a_broken_transaction(self):
         with transaction.atomic():
             Invoice.objects.create(order="1")
