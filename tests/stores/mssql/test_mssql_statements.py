@@ -35,7 +35,8 @@ VALUES = {
         re.split(
             r"\s+",
             """id route key type topic content_type headers error consumer message_id state name
-            routes owner actor action detail outcome database pattern old_error server previous""",
+            routes owner actor action detail outcome database pattern old_error server previous
+            expression timezone""",
         ),
         HOSTILE,
     ),
@@ -84,6 +85,8 @@ def checker():
 
 def values_of(name):
     given = {one: VALUES.get(one, 2**62) for one in parameters(SQL[name])}
+    if name == "change-schedule":
+        given["previous"] = 1  # a revision; elsewhere it is a server
     return {**given, "after": b""} if name == "blocked-keys" else given
 
 

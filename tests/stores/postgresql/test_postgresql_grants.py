@@ -13,6 +13,7 @@ import asyncpg
 import pytest
 
 from postroom.abilities.erasing import Subject
+from postroom.abilities.tasks import ScheduleRecord
 from postroom.desk import Desk
 from postroom.errors import StoreError
 from postroom.lane import Lane
@@ -34,6 +35,7 @@ from tests.stores.postgresql.fixtures import (
 from tests.stores.test_search import DOWNGRADE
 
 PAGE = Path(__file__).parents[3] / "docs/drivers/postgresql.md"
+EXPIRED_CLAIM = "insert into postroom_unique values ('', 0) on conflict do nothing"
 GRANT = re.compile(
     r"^grant ([a-z, ]+) on ((?:(?:schema|function) )?\S+) to shop_(\w+);(?: --.*)?$", re.MULTILINE
 )
@@ -111,6 +113,7 @@ async def write(staff: RestrictedRole) -> None:
     async with connected(staff.address()) as connection, connection.transaction():
         await put(connection, staff.sandbox.stores[0], message(uuid4().hex))
         await put(connection, staff.sandbox.stores[0], message(uuid4().hex), message(uuid4().hex))
+        assert await run(connection, staff.sandbox.stores[0].claim(uuid4().bytes, SECOND)) == 1
     await woken(staff)
 
 
@@ -151,6 +154,7 @@ async def consume(staff: RestrictedRole) -> None:
             store.passed("shipping", seen, 2),
             store.keep([Kept("shipping", message(seen + "2", seen), early)]),
             store.hurry("shipping", seen),
+            store.claim(uuid4().bytes, SECOND),
         ):
             assert await run(connection, statement) == 1, statement.name
         assert await run(connection, store.mark("shipping", seen)) == 0
@@ -203,6 +207,17 @@ async def relay(staff: RestrictedRole) -> None:
     server = await store.server(max_age=0)
     await store.record_server(name, server, previous=name, pause=False)
     assert await sandbox.sql("select from postroom_server where previous = $1", name)
+    now = sandbox.clock.now()
+    schedule = ScheduleRecord(
+        name=name,
+        consumer="tasks",
+        expression="* * * * *",
+        timezone="UTC",
+        created_at=now,
+        covered_until=now,
+    )
+    assert await store.advance_schedule(schedule, [], [])
+    assert await store.advance_schedule(replace(schedule, revision=2), [], [])
     await store.give(lanes[:1])
     await store.leave(name)
     await prune_automatically(sandbox, store)
@@ -212,12 +227,14 @@ async def prune_automatically(sandbox: StoreFixture, store: PostgresqlStore) -> 
     """Prune as a relay with `retention.automatic` does."""
     await sandbox.sql("update postroom_outbox set settled_at = 1 where state = 'sent'")
     await sandbox.sql("insert into postroom_position values (0, 0) on conflict do nothing")
+    await sandbox.sql(EXPIRED_CLAIM)
     async with sandbox.connected() as connection:
         for _ in range(150):
             await run(connection, store.mark("shipping", uuid4().hex))
             sandbox.clock.advance(1)
     assert all(await Desk(store, actor="relay").prune_old(sent=SECOND, inbox=SECOND, limit=9))
     assert not await sandbox.sql("select from postroom_position")
+    assert not await sandbox.sql("select from postroom_unique")
 
 
 async def attend(staff: RestrictedRole) -> None:
@@ -239,6 +256,8 @@ async def attend(staff: RestrictedRole) -> None:
     await desk.retention_of("shipping")
     await owner.record_server("shipping", await owner.server(max_age=0), previous=None, pause=False)
     assert await desk.server_records()
+    await desk.schedules()
+    await sandbox.sql(EXPIRED_CLAIM)
     assert await desk.replay(Query(ids=[entries[0].message.id]), limit=1, **ADA) == 1
     assert await desk.release(Query(ids=[entries[1].message.id]), limit=1, **ADA) == 1
     assert await desk.replay(Query(ids=[entries[2].message.id]), limit=1, **ADA) == 1
@@ -257,6 +276,7 @@ async def attend(staff: RestrictedRole) -> None:
     assert sent_rows
     assert inbox_rows
     assert not await desk.failures("m")
+    assert not await sandbox.sql("select from postroom_unique")
     await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
     assert await desk.redeliver("shipping", [message(uuid4().hex)], actor="ada") == 1
     await woken(staff)
