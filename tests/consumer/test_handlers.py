@@ -7,7 +7,7 @@ from functools import wraps
 import pytest
 
 from postroom import Consumer, Message, message
-from postroom.consumer.handlers import Handlers
+from postroom.consumer.handlers import Handlers, is_async
 from postroom.errors import PostroomError, SettingsError, Undecodable, UnknownType
 from postroom.stores.memory import MemoryStore
 
@@ -91,6 +91,16 @@ def test_a_registration_that_cannot_work_is_refused_at_once(registering: str) ->
         register(OrderPlaced)(_three)
 
     assert register(OrderPlaced)(_given_more) is _given_more
+
+
+def test_an_async_decorator_makes_a_sync_handler_async() -> None:
+    @wraps(_mail)
+    async def in_thread(*arguments: object) -> None:
+        await asyncio.to_thread(_mail, *arguments)
+
+    assert is_async(in_thread)
+    assert is_async(wraps(in_thread)(lambda *arguments: in_thread(*arguments)))  # noqa: PLW0108
+    assert not is_async(_given_more)
 
 
 async def test_a_consumer_that_has_begun_takes_no_more_handlers() -> None:

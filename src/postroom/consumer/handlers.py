@@ -466,7 +466,7 @@ def require_run(result: object) -> None:
 
 def is_async(handler: Handler) -> bool:
     """Return whether calling the handler returns an awaitable."""
-    call = inspect.unwrap(handler)
+    call = inspect.unwrap(handler, stop=inspect.iscoroutinefunction)
     return inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(
         getattr(call, "__call__", None)  # noqa: B004 - the method itself is inspected
     )
