@@ -14,6 +14,7 @@ from tests.integrations.scope.rule import OPTIONS, Scenario
 
 # ruff: noqa: PLC0415 - these imports need the settings
 BACKEND = "postroom.integrations.django.tasks.PostroomBackend"
+OPTIONAL_TABLES = ("postroom_schedule", "postroom_unique")
 opened = set()
 
 
@@ -35,7 +36,7 @@ def start(database):
 
 
 def check(path):
-    for table in ("effect", "postroom_outbox", "postroom_inbox"):
+    for table in ("effect", "postroom_outbox", "postroom_inbox", *OPTIONAL_TABLES):
         execute(f"delete from {table}")  # noqa: S608
     connection.close()
     opened.clear()
@@ -83,9 +84,11 @@ class OnDjango:
     is_async = False
 
     def __init__(self):
-        from postroom.integrations.django import DjangoPostroom
+        from postroom.integrations.django import DjangoPostroom, declared_tasks
 
         self.host = DjangoPostroom()
+        self.tasks = declared_tasks
+        declared_tasks._consumers.clear()  # those of the previous path
 
     def work(self, _connection):
         return Work()
@@ -97,6 +100,10 @@ class OnDjango:
         from postroom.integrations.django import put
 
         await asyncio.to_thread(then_close, transaction.atomic(lambda: put(*events, **options)))
+
+    async def defer(self, task, names):
+        defer_all = transaction.atomic(lambda: [task.defer(name) for name in names])
+        await asyncio.to_thread(then_close, defer_all)
 
     def declare_task(self, scenario):
         from tests.integrations.scope import django_jobs

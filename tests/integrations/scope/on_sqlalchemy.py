@@ -92,6 +92,16 @@ class OnSqlalchemy:
         with self.engine.begin() as connection:
             self.app.put(connection, *events, **options)
 
+    @property
+    def tasks(self):
+        """What has the decorators `task` and `periodic`."""
+        return self.host
+
+    async def defer(self, task, names):
+        with self.request_context(), self.engine.begin() as connection:
+            for name in names:
+                task.defer(connection, name)
+
     def declare_task(self, scenario):
         celery = Celery(broker="memory://", set_as_current=False)
         celery.conf.update(task_always_eager=True, task_eager_propagates=True)

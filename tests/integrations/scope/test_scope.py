@@ -10,7 +10,7 @@ from tests.connections.mysql import on_servers
 from tests.integrations.conftest import _places
 from tests.integrations.scope import on_django
 from tests.integrations.scope.on_sqlalchemy import OnFlask, OnSqlalchemy
-from tests.integrations.scope.rule import PATHS, Scenario
+from tests.integrations.scope.rule import FEATURE_PATHS, PATHS, Scenario
 from tests.integrations.test_django import SQLITE, on_mysql, on_server
 from tests.support import mysql, postgresql
 from tests.support.servers import needed, postgresql_servers
@@ -29,6 +29,20 @@ async def test_on_sqlalchemy(place, kind, path):
         await Scenario(integration, path).check()
     finally:
         await integration.close()
+
+
+@pytest.mark.soak_except(("flask", "deferred"), ("flask", "hook_call"), ("async", "tick"))
+@pytest.mark.parametrize("path", FEATURE_PATHS)
+@pytest.mark.parametrize("kind", ["scoped", "async", "flask"])
+async def test_features_on_sqlite(simple, kind, path):
+    await test_on_sqlalchemy(simple, kind, path)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("path", FEATURE_PATHS)
+@pytest.mark.parametrize("place", PLACES[1:], indirect=True)
+async def test_features_on_servers(place, path):
+    await test_on_sqlalchemy(place, "async_scoped", path)
 
 
 @pytest.mark.parametrize("kind", ["scoped", "flask"])
@@ -56,7 +70,7 @@ def test_on_django(server, tmp_path):
         spawn = multiprocessing.get_context("spawn")
         process = stack.enter_context(ProcessPoolExecutor(1, spawn, on_django.start, (database,)))
 
-        paths = (*PATHS, "atomic_task")
+        paths = (*PATHS, "atomic_task", *FEATURE_PATHS)
         errors = {path: process.submit(on_django.check, path).exception() for path in paths}
 
     assert {path: repr(error) for path, error in errors.items() if error} == {}
