@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from itertools import dropwhile, takewhile
+from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import Any
 
@@ -110,6 +110,11 @@ def test_tutorial(page: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
+def test_the_first_task_of_the_sqlalchemy_guide(tmp_path):
+    follow(list(blocks("docs/guides/sqlalchemy.md"))[:2], tmp_path)
+
+
+@pytest.mark.soak
 def test_domain_events_with_the_program_of_one_database(tmp_path):
     program, commands = blocks("docs/guides/one-database.md")
     (changed,) = blocks("docs/guides/domain-events.md")
@@ -146,9 +151,28 @@ def test_a_shop_on_servers(postgresql: str, rabbitmq: str, tmp_path: Path) -> No
     assert run(f"{command} run --until-empty", tmp_path) == "42\n"
 
 
+@pytest.mark.soak
+def test_readme_task(tmp_path):
+    _, task, *_ = blocks("README.md")
+    declaration, _, call = task.text.replace("...", "print(email)").rpartition("\n\n")
+    (tmp_path / "shop.py").write_text(
+        f"import sqlalchemy\nengine = sqlalchemy.create_engine('sqlite:///shop.db')\n{declaration}"
+    )
+    (tmp_path / "go.py").write_text(f"from shop import *\nwith app.begin() as session: {call}")
+
+    run("postroom --app shop:app init && python go.py", tmp_path)
+
+    assert run("postroom --app shop:app run --until-empty", tmp_path) == "ada@example.com\n"
+
+
+@pytest.mark.soak
+def test_the_first_program_of_the_tasks_guide(tmp_path):
+    follow(list(blocks("docs/guides/tasks.md"))[:2], tmp_path)
+
+
 def test_readme_example(tmp_path: Path) -> None:
     """The program of the README bills the order, and has about the promised size."""
-    _, program, commands = blocks("README.md")
+    *_, program, commands = blocks("README.md")
 
     assert len([line for line in program.text.splitlines() if line.strip()]) <= 15
     follow([program, commands], tmp_path)
@@ -174,7 +198,11 @@ def test_a_first_application_on_servers(name, postgresql, rabbitmq, tmp_path, mo
 )
 def test_program_and_its_output(page: str, tmp_path: Path) -> None:
     """The program of the page prints what the page says."""
-    program, shown, *_ = dropwhile(lambda block: block.language != "python", blocks(page))
+    program, shown = next(
+        (first, second)
+        for first, second in pairwise(blocks(page))
+        if (first.language, second.language) == ("python", "text")
+    )
     (tmp_path / "shop.py").write_text(program.text)
 
     run = subprocess.run(

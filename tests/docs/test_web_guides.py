@@ -19,7 +19,7 @@ import redis
 
 from postroom import Message, Postroom, Settings
 from postroom.stores.postgresql import PostgresqlStore
-from tests.docs.test_docs import blocks, environment, follow, matches, run
+from tests.docs.test_docs import blocks, environment, follow, matches, run, run_console
 from tests.support.nats import sandbox
 from tests.support.servers import nats_servers, needed, redis_servers
 from tests.support.waiting import until
@@ -84,7 +84,7 @@ def uvicorn(folder, app):
             folder,
             *("uvicorn", app, "--workers", "2", "--loop", "uvloop", "--fd", str(fd)),
             *("--timeout-worker-healthcheck", "60"),
-            variables={"PROMETHEUS_MULTIPROC_DIR": str(metrics)},
+            variables={"PROMETHEUS_MULTIPROC_DIR": str(metrics), "PYTHONUNBUFFERED": "1"},
             pass_fds=[fd],
         ):
             wait(lambda: (folder / "log").read_text().count("startup complete") == 2)
@@ -112,8 +112,17 @@ def query(folder, sql):
 
 
 @pytest.mark.soak
+def test_the_first_task_of_the_fastapi_guide(project):
+    console, _ = (one for one in blocks("docs/guides/fastapi.md") if "curl" in one.text)
+
+    with uvicorn(project, "signup:app") as url:
+        run_console(console.text.replace("http://127.0.0.1:8000", url), project)
+        wait(lambda: "welcome, ada@example.com" in (project / "log").read_text())
+
+
+@pytest.mark.soak
 def test_the_fastapi_guide_with_two_workers(project):
-    (console,) = (one for one in blocks("docs/guides/fastapi.md") if "curl" in one.text)
+    _, console = (one for one in blocks("docs/guides/fastapi.md") if "curl" in one.text)
     orders = range(100, 120)
 
     with uvicorn(project, "shop:app") as url, httpx.Client(base_url=url, timeout=60) as client:
