@@ -52,6 +52,9 @@ nav:
       - guides/run.md
       - guides/deploy.md
       - guides/monitoring.md
+  - Tasks:
+      - guides/tasks.md
+      - guides/periodic.md
   - Frameworks:
       - guides/fastapi.md
       - guides/flask.md
@@ -65,6 +68,8 @@ nav:
       - guides/use-cases.md
       - guides/one-database.md
       - guides/domain-events.md
+      - guides/unique.md
+      - guides/sensitive.md
       - guides/evolving-messages.md
       - guides/outboxes.md
       - guides/cloudevents.md
