@@ -1,8 +1,9 @@
 """The simulated user's code: routes, consumers and handlers, as a plan chooses them."""
 
 import asyncio
+import inspect
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from unittest.mock import patch
 
@@ -15,10 +16,11 @@ from postroom.message import message
 from postroom.relay import RelayOptions
 from postroom.retry import Backoff, RetryAfter, RetryPolicy
 from postroom.route import Route
-from tests.sweep.checker import LEASE
+from tests.sweep.checker import LEASE, NOTICE
 from tests.sweep.faults import process
-from tests.sweep.history import CONSUMER_OPTIONS
+from tests.sweep.history import CONSUMER_OPTIONS, TASKS
 from tests.sweep.journal import Run
+from tests.sweep.tasks import PERIODIC, hook_label, tick_label
 
 LEDGER = "ledger"
 """A consumer that never runs, so that its stored messages are the list of effects."""
@@ -30,6 +32,7 @@ _VERSIONS = {"ignore-stale": IgnoreStale(), "park-gaps": ParkGaps(patience=timed
 @dataclass
 class Order:
     label: str
+    secret: str = ""
 
 
 @message("effect")
@@ -68,9 +71,11 @@ def create_app(tenant, observers=()):
     store = tenant.database.store()
     app = Postroom(settings, store=store, broker=world.broker, observers=observers)
     app.health._elapsed = world.clock.elapsed
+    declare = partial(Consumer, begin=tenant.database.begin, store=store)
     for plan in world.plan.consumers:
-        if tenant.name is None:
-            declare = partial(Consumer, begin=tenant.database.begin, store=store)
+        if plan.name == TASKS:
+            app.tasks = _tasks(world, plan, app, _consumer(world, plan, app.routes, declare))
+        elif tenant.name is None:
             app.add_consumer(_consumer(world, plan, app.routes, declare))
         else:
             app.add_consumer(_tenant_consumer(world, plan, app.routes).for_outbox(app))
@@ -87,7 +92,8 @@ def _settings(plan, **settings):
         sweep=LEASE,
         **plan.relay,
     )
-    routes = (*(_route(plan, name) for name in plan.routes), Route(consumers=(LEDGER,)))
+    names = [name for name in plan.routes if name != TASKS]  # tasks need no route
+    routes = (*(_route(plan, name) for name in names), Route(consumers=(LEDGER,)))
     return Settings(routes=routes, relay=relay, **settings)
 
 
@@ -116,10 +122,8 @@ def _consumer(world, plan, routes, declare):
     for name in ("on_failover", "derive_ids"):  # the simulation also runs on older releases
         if options[name] == CONSUMER_OPTIONS[name][0]:
             del options[name]
-    handler_options = dict(plan.handler)
-    if plan.handler["transaction"] and not (world.plan.is_async and world.in_memory):
-        # Interrupting such a transaction needs a real thread, or closes the shared connection.
-        options["timeout"] = handler_options["timeout"] = None
+    if not _may_time_out(world, plan):
+        options["timeout"] = None
     consumer = declare(
         plan.name,
         broker=None if world.plan.routes[plan.route] == "local" else "default",
@@ -132,6 +136,9 @@ def _consumer(world, plan, routes, declare):
         clock=world.clock,
         **options,
     )
+    if plan.name == TASKS:
+        return consumer
+    handler_options = _handler_options(world, plan)
     handler = _Handler(world, plan)
     handle = handler.handle_batch if plan.takes_batches else handler.handle
     if plan.takes_batches:
@@ -143,8 +150,61 @@ def _consumer(world, plan, routes, declare):
     return consumer
 
 
-def _blocking(handle):
-    return lambda event, context: at_once(handle(event, context))
+def _may_time_out(world, plan):
+    """Interrupting other transactions needs a real thread, or closes the shared connection."""
+    return not plan.handler["transaction"] or (world.plan.is_async and world.in_memory)
+
+
+def _handler_options(world, plan):
+    return plan.handler | ({} if _may_time_out(world, plan) else {"timeout": None})
+
+
+def _tasks(world, plan, app, consumer):
+    """Declare the tasks; return those that are deferred, by whether they are sensitive."""
+    task_plan, handle = world.plan.tasks, _Handler(world, plan).handle
+    journal = world.tenants[None].journal
+    options = _handler_options(world, plan) | {"consumer": consumer}
+    if task_plan.max_attempts:
+        options["retry"] = RetryPolicy(max_attempts=task_plan.max_attempts, backoff=_BACKOFF)
+    # The simulated connections do not show whether they are awaited.
+    app.put = (app.outbox if world.plan.is_async else app.sync_outbox).put
+
+    async def work(context, label: str, secret: str = ""):
+        await handle(Order(label, secret), context)
+
+    async def work_failed(context, _error, label, secret):
+        await handle(Order(hook_label(journal, context.message.id, label), secret), context)
+
+    async def tick(context, at: datetime):
+        await handle(Order(tick_label(at)), context)
+
+    async def tick_failed(context, error, at):
+        await work_failed(context, error, tick_label(at), "")
+
+    def declare(decorator, function, hook):
+        if not world.plan.is_async:
+            function, hook = _blocking(function), _blocking(hook)
+        task = decorator(function)
+        if task_plan.hook_behaviour:
+            task.on_failure(hook)
+        return task
+
+    if ticks := task_plan.ticks:
+        cron = f"{','.join(map(str, ticks))} 0 * * * *"  # a history is shorter than an hour
+        periodic = app.periodic(cron, name=PERIODIC, missed=task_plan.missed, **options)
+        declare(periodic, tick, tick_failed)
+    return {
+        sensitive: declare(app.task(name=name, sensitive=sensitive, **options), work, work_failed)
+        for name, sensitive in (("work", False), ("sensitive-work", True))
+    }
+
+
+def _blocking(function):
+    def call(*args, **kwargs):
+        return at_once(function(*args, **kwargs))
+
+    call.__signature__ = inspect.signature(function)  # with `wraps`, it would count as async
+    return call
 
 
 class _Handler:
@@ -172,9 +232,9 @@ class _Handler:
                 await self._put_effect(context, run, len(tenant.journal.runs))
             put = tenant.journal.puts.get(context.message.id)
             if world.plan.is_async:
-                await self._behave(tenant, put)
+                await self._behave(tenant, put, order)
             else:
-                await_only(self._behave(tenant, put))
+                await_only(self._behave(tenant, put, order))
             if not self._plan.puts:
                 tenant.calls.setdefault((context.consumer, context.message.id), order.label)
         finally:
@@ -190,8 +250,11 @@ class _Handler:
         if self._plan.options["derive_ids"]:
             (follow_up,) = await put(Effect("next service", run.label))
             run.follow_up_id = follow_up.id
+        if self._world.plan.unique:
+            value = f"{run.consumer}/{context.message.key or run.label}"
+            await put(Effect(NOTICE, value), key=f"run-{number}", unique=value)
 
-    async def _behave(self, tenant, put):
+    async def _behave(self, tenant, put, order):
         world = self._world
         if put is None or put.consumer != self._plan.name:
             return
@@ -204,7 +267,7 @@ class _Handler:
         await asyncio.sleep(0.01 if must_be_short else seconds)
         match behaviour:
             case "fails" | "fails-once":
-                raise RuntimeError(f"{put.label} fails")
+                raise RuntimeError(f"{put.label} fails with {order.secret!r}")
             case "retry-after":
                 raise RetryAfter(4)
             case "ignored":

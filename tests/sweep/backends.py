@@ -36,6 +36,8 @@ _TABLES = (
     "failure",
     "position",
     "server",
+    "unique",
+    "schedule",
 )
 _EMPTY = [
     f"delete from postroom_{table}"  # noqa: S608

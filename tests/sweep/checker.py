@@ -8,6 +8,10 @@ _RECOVERY = 3 * LEASE
 """Seconds after a fault in which work may still be slow."""
 _STANDSTILL = 30
 _IDLE_SAMPLES = 5
+NOTICE = "notice"
+"""Stands for the consumer in the effect of a handler's unique put."""
+_CLAIM_TOLERANCE = 0.01
+"""Seconds around the end of a window in which either result of a unique put is right."""
 
 
 def problems_in(plan, journals):
@@ -25,12 +29,18 @@ def _problems_of_tenant(plan, journal, all_runs):
     yield from _health(journal)
     if any(not checked and not warned for checked, warned in journal.comparisons):
         yield "empty check: reconcile passed, and had checked nothing"
+    yield from (f"secret shown: in {place}" for place in sorted(journal.leaks))
+    yield from _unique_puts(journal)
+    if plan.tasks:
+        yield from _ticks(plan.tasks, journal)
     for consumer in plan.consumers:
         rules = _ConsumerRules(plan, consumer, journal, all_runs)
         yield from () if left else rules.losses()
         for rule in (rules.repeats, rules.order, rules.dead_letters, rules.starts, rules.pauses):
             yield from rule()
         yield from rules.follow_ups()
+        if plan.unique:
+            yield from rules.notices()
         if consumer.options["rate_limit"]:
             yield from rules.rate_limit()
 
@@ -44,6 +54,37 @@ def _health(journal):
         times = [sample.at for sample in group]
         if unfinished and is_healthy and times[-1] - times[0] > _STANDSTILL:
             yield f"healthy while work stood still: from {times[0]:.0f} s"
+
+
+def _unique_puts(journal):
+    """The rules of the consumers then show that only the written ones take effect."""
+    window_ends = {}
+    for put in journal.unique_puts:
+        remaining = window_ends.get(put.claim, -1) - put.at
+        if put.is_written and remaining > _CLAIM_TOLERANCE:
+            yield f"not unique: {put.label}"
+        if not put.is_written and remaining < -_CLAIM_TOLERANCE:
+            yield f"suppressed: {put.label}"
+        if put.is_written:
+            window_ends[put.claim] = put.at + put.window
+
+
+def _ticks(tasks, journal):
+    """The rules of the consumers then show that each stored tick takes effect once, in order."""
+    stored = journal.stored_ticks
+    if tasks.ticks and journal.schedule_began > 1 and not (journal.faults or journal.crashes):
+        yield f"late schedule: from {journal.schedule_began:.1f} s"
+    due = [tick for tick in tasks.ticks if tick > journal.schedule_began]
+    skipped = []
+    for first, last, count in journal.skips:
+        covered = [tick for tick in due if first <= tick <= last]
+        skipped += covered
+        if count != len(covered) or tasks.missed == "all":
+            yield f"wrong skip: {count} ticks from {first:.0f} s"
+    if skipped and not (journal.faults or journal.crashes):
+        yield f"wrong skip: {skipped} without a fault"
+    if sorted(stored + skipped) != due or stored != sorted(stored):
+        yield f"wrong ticks: {stored} stored and {skipped} skipped, of {due}"
 
 
 class _ConsumerRules:
@@ -71,6 +112,8 @@ class _ConsumerRules:
             return True
         if put.expires_at < journal.samples[-1].at and pair in {*journal.dead, *journal.purged}:
             return True
+        if put.is_sensitive and pair in journal.purged and self._plan.routes[put.route] != "local":
+            return True  # it has no sent row to repair it from
         may_be_stale = self._options["versions"] and self._later_of_key(put)
         return may_be_stale and self._may_be_late(put)
 
@@ -92,6 +135,15 @@ class _ConsumerRules:
         for run in self._runs:
             if run.follow_up_id and labels[run.follow_up_id] != run.label:
                 yield f"follow-up with another's id: {run.label} in {self._name}"
+
+    def notices(self):
+        """The handlers of a key put one unique value; failed attempts must not use it up."""
+        notices = Counter(value for name, value in self._journal.effects if name == NOTICE)
+        for put in filter(None, map(self._puts.get, self._effects)):
+            count = notices[f"{self._name}/{put.key or put.label}"]
+            if count != 1:
+                kind = "not unique" if count else "suppressed"
+                yield f"{kind}: the notice of {put.label} in {self._name}"
 
     def order(self):
         seen = set()
@@ -126,6 +178,9 @@ class _ConsumerRules:
             killers = {pair for pair, _ in journal.crashes}
             killed = any(kind in {"kill", "freeze"} for kind, _, _ in journal.faults)
             return (self._name, put.label) in killers or len(killers) > 1 or killed
+        if "table of claims" in reason or "SchemaMismatch" in reason:
+            # That table is optional, so a missing grant fails only the handlers that need it.
+            return any(kind == "claim refused" for kind, _, _ in journal.faults)
         return self._behaviour(put) == "fails"
 
     def _behaviour(self, put):
@@ -146,7 +201,8 @@ class _ConsumerRules:
                 yield f"over the concurrency: {self._name} at {run.began:.1f} s"
             for other in running:
                 lease_held = not _is_disturbed(self._journal, other.began - LEASE, run.began)
-                if put.key and self._puts[other.label].key == put.key and lease_held:
+                other_put = self._puts.get(other.label)
+                if put.key and other_put and other_put.key == put.key and lease_held:
                     yield f"overlap: {other.label} and {run.label} in {self._name}"
 
     def pauses(self):

@@ -82,7 +82,7 @@ class Operator:
             if not (ids := await self._tenant.dead_ids(consumer)):
                 return
             pairs = self._tenant.pairs(ids, consumer)
-            for put in map(self._journal.puts.get, ids):
+            for put in filter(None, map(self._journal.puts.get, ids)):
                 if put.consumer == consumer:
                     self._tenant.fixed.add(put.label)
             selection = Selection(consumer=consumer, ids=ids)

@@ -36,8 +36,9 @@ _READS = {
     "handled",
     "count_marked",
     "server",
+    "schedules",
 }
-_WAKING = {"replay", "give", "leave"}
+_WAKING = {"replay", "give", "leave", "advance_schedule"}
 
 
 def _identity(statement):
@@ -54,6 +55,8 @@ class FaultyDatabase:
         self.lock = ProcessLock()
         self.transactions = 0
         """How many have begun."""
+        self.after_call = {}
+        """By store method: gets its result and arguments, even if the reply is then lost."""
         self._open_blocks = {}
         """By process: the context manager of its open transaction."""
         self._connection = None
@@ -102,6 +105,8 @@ class FaultyDatabase:
             has_transaction = name == "redeliver" or not isinstance(self._backend, Memory)
             async with self.lock if has_transaction else nullcontext():
                 result = await self._backend.perform(getattr(store, name)(*args, **options))
+            if name in self.after_call:
+                self.after_call[name](result, *args)
             if name in _WAKING and result != 0:
                 self._wake()
             return result

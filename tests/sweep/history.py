@@ -4,7 +4,7 @@ Each seed enables only some actions and handler behaviours, so that rare combina
 """
 
 import random
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 CONSUMER_OPTIONS = {
@@ -49,6 +49,24 @@ _CALLS = (
     *("sql.on-server", "store.server", "store.record_server"),
     *("broker.publish", "broker.publish", "broker.receive", "broker.ack", "broker.reject"),
 )
+TASKS = "tasks"
+"""The name of the consumer that runs the tasks, and of its route in the plan."""
+_FEATURE_CALLS = {
+    "tasks": ("store.settle", "store.settle", "commit"),
+    "periodic": (
+        "store.schedules",
+        "store.now",
+        "store.advance_schedule",
+        "store.advance_schedule",
+    ),
+    "unique": ("sql.claim", "sql.insert", "commit"),
+    "sensitive": ("store.settle", "store.settle", "broker.publish"),
+}
+"""The optional features, each with the calls whose failure matters most to it."""
+_FEATURE_ACTIONS = (
+    *("fail", "fail", "fail", "fail", "kill", "freeze", "restart", "restore", "fail_over"),
+    *("replay_dead", "prune", "pause"),
+)
 
 
 @dataclass(frozen=True)
@@ -60,6 +78,19 @@ class ConsumerPlan:
     takes_batches: bool
     puts: bool = True
     """Without a put, the effect is a successful call whose inbox row was committed."""
+
+
+@dataclass(frozen=True)
+class TaskPlan:
+    max_attempts: int | None
+    """None leaves the retries to the consumer's policy."""
+    hook_behaviour: str | None
+    """None if the tasks have no hooks."""
+    ticks: range
+    """The seconds at which the periodic task is due; they end, so that a history can."""
+    missed: str
+    tick_behaviour: str
+    """That of the second tick."""
 
 
 @dataclass(frozen=True)
@@ -76,6 +107,10 @@ class Plan:
     relay: dict = field(default_factory=dict)
     lanes: int = 64
     """Applies to the memory store."""
+    tasks: TaskPlan | None = None
+    unique: bool = False
+    """Whether the producer and the handlers also make unique puts."""
+    sensitive: bool = False
 
 
 class Step(NamedTuple):
@@ -103,9 +138,79 @@ def generate(seed):
     for action in actions:
         anchor = rng.choice((steps[-1], rng.choice(steps)))
         steps.append(_step_near(anchor, rng, plan, action))
+    # A stream of its own, so that a change to the features leaves the other histories as they are.
+    # With the number 27, the seeds of the planted bugs that need no feature get none.
+    feature_rng = random.Random(f"features 27 {seed}")
+    if feature_rng.random() < 0.35:
+        plan, steps = _with_features(feature_rng, plan, steps, behaviours, length)
     steps.sort(key=lambda step: step.at)
     shift = max(-steps[0].at, 0)
     return plan, [step._replace(at=round(step.at + shift, 2)) for step in steps]
+
+
+def _with_features(rng, plan, steps, behaviours, length):
+    """Add tasks, a periodic task, unique puts or sensitive messages, and faults that meet them."""
+    # A `TenantConsumer` has no tasks.
+    possible = list(_FEATURE_CALLS) if None in plan.tenants else ["unique", "sensitive"]
+    features = [name for name in possible if rng.random() < 0.6] or [rng.choice(possible)]
+    plan = replace(plan, unique="unique" in features, sensitive="sensitive" in features)
+    if {"tasks", "periodic"} & {*features}:
+        plan = _with_tasks(rng, plan, behaviours, is_periodic="periodic" in features)
+
+    def put_near(at, consumers, behaviours):
+        arguments = _put(rng, replace(plan, consumers=consumers), behaviours)
+        return Step(at, "put", arguments, rng.choice(plan.tenants))
+
+    added = []
+    for _ in range(rng.randint(1, 3) if "tasks" in features else 0):
+        added.append(put_near(rng.uniform(0, length), plan.consumers[-1:], [*behaviours, "fails"]))
+        added.append(_step_near(added[-1], rng, plan, rng.choice(COMMANDS)))
+    if plan.unique:
+        first = put_near(rng.uniform(0, length), plan.consumers, behaviours)
+        for _ in range(rng.randint(2, 4)):
+            arguments = first.arguments | {
+                "count": min(first.arguments["count"], 3),
+                "unique": (rng.choice(("x", "x", "xy")), rng.choice((1, 4, 3600))),
+                "variant": rng.choice(("plain", "plain", "rollback")),
+            }
+            added.append(first._replace(at=first.at + rng.uniform(0, 5), arguments=arguments))
+    steps = [_marked(rng, step) if plan.sensitive else step for step in (*steps, *added)]
+    anchors = [step for step in steps if step.action == "put"]
+    if "periodic" in features:
+        anchors += [Step(at, "tick", {"consumer": TASKS}) for at in plan.tasks.ticks[:3]]
+    for action in rng.choices(_FEATURE_ACTIONS, k=rng.randint(1, 4)):
+        step = _step_near(rng.choice(anchors), rng, plan, action)
+        if action == "fail":
+            step.arguments["name"] = rng.choice(_FEATURE_CALLS[rng.choice(features)])
+        steps.append(step)
+    if plan.sensitive:  # its errors quote the secret
+        failing = put_near(rng.uniform(0, length), plan.consumers, ["fails-once", "fails"])
+        failing.arguments.update(count=1, behaviour=(0, failing.arguments["behaviour"][1]))
+        steps.append(failing._replace(arguments=failing.arguments | {"sensitive": (True,)}))
+    return plan, steps
+
+
+def _with_tasks(rng, plan, behaviours, *, is_periodic):
+    consumer = _consumer(rng, TASKS, TASKS, may_use_broker_mode=False)
+    consumer.options["versions"] = None
+    interval = rng.choice((1, 2, 3))
+    tasks = TaskPlan(
+        max_attempts=rng.choice((None, 3)),
+        hook_behaviour=rng.choice((None, "works", "works", "works", *behaviours)),
+        ticks=range(interval, rng.choice((7, 13)) if is_periodic else 0, interval),
+        missed=rng.choice(("latest", "all", "skip")),
+        tick_behaviour=rng.choice((*behaviours, "fails")),
+    )
+    consumers = [*plan.consumers, replace(consumer, takes_batches=False)]
+    return replace(plan, routes=plan.routes | {TASKS: "local"}, consumers=consumers, tasks=tasks)
+
+
+def _marked(rng, step):
+    """Make all, some or none of a step's messages sensitive."""
+    if step.action != "put":
+        return step
+    pattern = rng.choice(((True,), (True, False), (False, True, True), (False,)))
+    return step._replace(arguments=step.arguments | {"sensitive": pattern})
 
 
 def _step_near(anchor, rng, plan, action):

@@ -16,6 +16,18 @@ class Put(NamedTuple):
     seconds: float
     due_at: float = 0
     expires_at: float = math.inf
+    is_sensitive: bool = False
+
+
+class UniquePut(NamedTuple):
+    """One that the producer has committed, with or without a message."""
+
+    label: str
+    claim: tuple
+    """Identifies the message type and the value."""
+    at: float
+    window: float
+    is_written: bool
 
 
 @dataclass
@@ -53,7 +65,16 @@ class Journal:
     """Unless stated otherwise, a set holds pairs of a consumer and a message's label."""
 
     puts: dict = field(default_factory=dict)
-    """By message id, in commit order."""
+    """By message id, in commit order; also each tick, and the hook that each dead task is owed."""
+    unique_puts: list = field(default_factory=list)
+    schedule_began: float = math.inf
+    """When the periodic task's record was created."""
+    stored_ticks: list = field(default_factory=list)
+    """Their times, in commit order, without those that a restore or failover has undone."""
+    skips: list = field(default_factory=list)
+    """From the audit log: the first and the last skipped tick, and their number."""
+    leaks: set = field(default_factory=set)
+    """The places in which a secret was seen."""
     runs: list = field(default_factory=list)
     effects: list = field(default_factory=list)
     """Pairs in commit order, as the database has them at the end."""

@@ -30,6 +30,7 @@ _PATCHED = tuple(
         "operations",
         "outboxes",
         "relay",
+        "tasks",
     )
 )
 _TICK = 0.00001

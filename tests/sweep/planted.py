@@ -94,4 +94,31 @@ BUGS = {
         "reordered",
         seed=440,
     ),
+    "dead-task-has-no-hook": Bug(
+        "consumer/task_rules.py", "if self.hook_type is None:", "if True:", "lost", seed=9
+    ),
+    "skipped-ticks-are-not-audited": Bug(
+        "consumer/scheduler.py",
+        "advance_schedule(changed, ticks, due.skipped)",
+        "advance_schedule(changed, ticks, ())",
+        "wrong ticks",
+        seed=9,
+    ),
+    "claim-survives-a-rollback": Bug(
+        "stores/memory/changes.py",
+        "self.claims[digest] = now + window",
+        "self.tables.claims[digest] = now + window",
+        "suppressed",
+        seed=4,
+    ),
+    "sensitive-row-is-kept": Bug(
+        "relay/route_worker.py", "if keep and any(", "if False and any(", "secret shown", seed=3
+    ),
+    "error-quotes-a-secret": Bug(
+        "consumer/failures.py",
+        "if any(map(is_sensitive, messages)):",
+        "if False:",
+        "secret shown",
+        seed=3,
+    ),
 }

@@ -125,6 +125,8 @@ class Processes:
         world = self._world
         world.trace_event(event)
         tenant = world.tenants.get(event.outbox)
+        if world.plan.sensitive:
+            (tenant or next(iter(world.tenants.values()))).leaks.search_event(event)
         if isinstance(event, events.OutboxFailed):  # it is restarted within the process
             if not _REFUSAL.search(event.error):
                 world.errors.append(event.error)

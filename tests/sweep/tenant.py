@@ -6,6 +6,7 @@ import math
 from collections import Counter
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from itertools import cycle, islice
 
 from sqlalchemy.util import greenlet_spawn
@@ -15,8 +16,10 @@ from postroom.store import Query, consumer_of, inbox_route
 from tests.sweep.application import LEDGER, create_app
 from tests.sweep.commands import Operator, from_position
 from tests.sweep.database import FaultyDatabase
-from tests.sweep.history import COMMANDS
-from tests.sweep.journal import Journal, Put, Sample
+from tests.sweep.history import COMMANDS, TASKS
+from tests.sweep.journal import Journal, Put, Sample, UniquePut
+from tests.sweep.leaks import SECRET, LeakSearch
+from tests.sweep.tasks import TaskRecorder
 
 _ALL = 10_000
 _NO_PROGRESS = 150
@@ -24,11 +27,28 @@ _NO_PROGRESS = 150
 _PROMOTION = 0.11
 """Seconds in which no transaction runs; just above the time for which a connection is trusted."""
 _NOTICED_WITHIN = 20
+_DELAY = 5
+_TIMING = ("deliver_at", "expires_at")
 _UNSENT = Query(states=[state for state in State if state is not State.SENT])
 
 
 class _RollBack(Exception):
     pass
+
+
+def _fields(put):
+    return {"label": put.label} | ({"secret": SECRET} if put.is_sensitive else {})
+
+
+def _message(put, version, timing):
+    return Message(
+        type=put.route,
+        payload=json.dumps(_fields(put)).encode(),
+        key=put.key,
+        version=put.key and version,
+        headers={"postroom-sensitive": "true"} if put.is_sensitive else {},
+        **timing,
+    )
 
 
 class Tenant:
@@ -50,12 +70,15 @@ class Tenant:
         """By consumer and message id: the label of each successful call that put nothing."""
         self.fixed = set()
         """The labels of the messages whose handler works from now on."""
+        self.leaks = LeakSearch(self.journal, self.store)
+        self._tasks = TaskRecorder(self) if self.plan.tasks else None
         self._backend = backend
         self._versions = Counter()
         self._pruned_ids = set()
         self._resent_ids = set()
 
     def start(self, archive):
+        self._archive = archive
         self._producer = create_app(self)
         self._operator = Operator(self, self._producer, archive)
         self.world.start(self._watch())
@@ -67,6 +90,8 @@ class Tenant:
         """Do what the manual asks after an incident, until only expired messages are dead."""
         if any(kind == "failover" for kind, _, _ in self.journal.faults):
             await self._repair_in_pause()  # a process that was down may pause only now
+        if self._tasks:
+            await self._tasks.wait_for_last_tick()
         await self._operator.resume_all()
         if self.journal.purged and await self._drain():
             await self._operator.reconcile(is_drained=True)
@@ -87,50 +112,77 @@ class Tenant:
 
     # Steps
 
-    async def _put(self, *, consumer, count, interval, keys, behaviour, seconds, variant):
+    async def _put(self, *, consumer, count, interval, keys, behaviour, seconds, variant, **marks):
+        """`sensitive` has a flag for each message in turn; `unique` has values, and a window."""
+        flags = cycle(marks.get("sensitive", [False]))
+        values, window = marks.get("unique", ([None], None))
+        values = cycle(values)
         route = next(plan.route for plan in self.plan.consumers if plan.name == consumer)
         special, behaviour = behaviour
         puts = []
         for index, key in enumerate(islice(cycle(keys or [None]), count)):
             own = behaviour if index == special else "works"
-            puts.append(
-                Put(next(self.world.labels), route, key and f"key-{key}", consumer, own, seconds)
-            )
+            put = Put(next(self.world.labels), route, key and f"key-{key}", consumer, own, seconds)
+            puts.append((put._replace(is_sensitive=next(flags)), next(values)))
         for together in [[put] for put in puts] if interval else [puts]:
             with suppress(_RollBack):
-                await self._commit(together, variant)
+                await self._commit(together, variant, window)
             await asyncio.sleep(interval)
 
-    async def _commit(self, puts, variant):
+    async def _commit(self, pairs, variant, window):
+        """Put the messages in one transaction; each comes with its unique value, or None."""
+        is_task = pairs[0][0].route == TASKS
+        if is_task and variant == "expiring":
+            variant = "plain"  # tasks cannot expire
         async with self.database.transaction() as connection:
             versions = self._versions.copy()
-            times, options = self._timing(variant)
-            messages = []
-            for put in puts:
-                versions[put.route, put.key] += 1
-                version = put.key and versions[put.route, put.key]
-                payload = json.dumps({"label": put.label}).encode()
-                messages.append(
-                    Message(
-                        type=put.route, payload=payload, key=put.key, version=version, **options
-                    )
-                )
-            if self.plan.is_async:
-                await self._producer.outbox.put(connection, *messages)
-            else:
-                await greenlet_spawn(self._producer.sync_outbox.put, connection, *messages)
+            times, timing = self._timing(variant)
+            written, unique_puts = {}, []
+            for call in [[pair] for pair in pairs] if is_task or window else [pairs]:
+                puts, (value, *_) = zip(*call, strict=True)
+                unique = {"unique": value, "unique_for": window} if window else {}
+                messages = await self._write(connection, puts, versions, timing | unique)
+                written |= {message.id: put for message, put in zip(messages, puts, strict=False)}
+                if window:
+                    (put,) = puts
+                    # The sensitive task is another message type.
+                    claim = put.route, is_task and put.is_sensitive, value
+                    now = self.clock.elapsed()
+                    unique_puts.append(UniquePut(put.label, claim, now, window, bool(messages)))
             if variant == "rollback":
                 raise _RollBack
             self._versions = versions
-            for put, message in zip(puts, messages, strict=True):
-                self.journal.puts[message.id] = put._replace(**times)
+            self.journal.unique_puts += unique_puts
+            for message_id, put in written.items():
+                self.journal.puts[message_id] = put._replace(**times)
                 self.world.trace("PUT", put.label, put.key, put.behaviour)
+
+    async def _write(self, connection, puts, versions, options):
+        """Return the messages that were written, and count their versions."""
+        if puts[0].route == TASKS:
+            (put,) = puts
+            if options.pop("deliver_at", None):
+                options["delay"] = _DELAY
+            task = self._producer.tasks[put.is_sensitive].using(key=put.key, **options)
+            write = partial(task.defer, connection, **_fields(put))
+        else:
+            timing = {name: options.pop(name) for name in _TIMING if name in options}
+            upcoming = versions.copy()
+            messages = []
+            for put in puts:
+                upcoming[put.route, put.key] += 1
+                messages.append(_message(put, upcoming[put.route, put.key], timing))
+            outbox = self._producer.outbox if self.plan.is_async else self._producer.sync_outbox
+            write = partial(outbox.put, connection, *messages, **options)
+        written = await (write() if self.plan.is_async else greenlet_spawn(write))
+        versions.update((put.route, put.key) for put in puts[: len(written)])
+        return written
 
     def _timing(self, variant):
         """Return the times of a put, for the journal and for the message."""
         elapsed, now = self.clock.elapsed(), self.clock.now()
         if variant == "scheduled":
-            return {"due_at": elapsed + 5}, {"deliver_at": now + timedelta(seconds=5)}
+            return {"due_at": elapsed + _DELAY}, {"deliver_at": now + timedelta(seconds=_DELAY)}
         if variant == "expiring":
             return {"expires_at": elapsed + 1}, {"expires_at": now + timedelta(seconds=1)}
         return {}, {}
@@ -155,25 +207,34 @@ class Tenant:
             return
         journal = self.journal
         async with self._operator.lock:
-            restore = self._backend.back_up()
-            saved = set(journal.puts)
+            restore, saved = self._back_up()
             await asyncio.sleep(seconds)
             for number in range(self.plan.processes):
                 await self.world.processes.kill(number, 1)
             async with self.database.lock:
                 restore()
+        tasks = self.pairs(saved, TASKS)  # they never leave the database
         journal.given_up |= self.pairs(journal.puts.keys() - saved)
-        journal.purged |= self.pairs(saved)
-        journal.unordered |= self.pairs(journal.puts)  # the broker is ahead of the database
+        journal.purged |= self.pairs(saved) - tasks
+        journal.unordered |= self.pairs(journal.puts) - tasks  # the broker is ahead of the database
+
+    def _back_up(self):
+        """Return a function that restores the database, and the ids of the puts so far."""
+        journal, restore_tables = self.journal, self._backend.back_up()
+        lists = list(journal.unique_puts), list(journal.stored_ticks)  # they mirror the database
+
+        def restore():
+            restore_tables()
+            journal.unique_puts, journal.stored_ticks = lists
+
+        return restore, journal.puts.keys() - (self._tasks.undone_ticks() if self._tasks else ())
 
     async def _fail_over(self, seconds):
         """Promote a standby that lacks the last seconds; a proxy hides that from all processes."""
         if not self.world.in_memory:
             return
-        journal = self.journal
         async with self._operator.lock:
-            lose_tail = self._backend.back_up()
-            saved = set(journal.puts)
+            lose_tail, saved = self._back_up()
             has_server = self._backend.consumers_with_server()
             await asyncio.sleep(seconds)
             async with self.database.lock:
@@ -219,6 +280,8 @@ class Tenant:
 
     async def _sample(self):
         unfinished, has_ready_rows, parked = set(), set(), set()
+        if self.plan.sensitive:
+            await self.leaks.search_rows()
         rows = await self.store.find(_UNSENT, limit=_ALL)
         # A row that waits for a parked version may have arrived before it.
         for row in sorted(rows, key=lambda row: "waits for version" in (row.error or "")):
@@ -229,10 +292,12 @@ class Tenant:
                 if row.blocks and row.message.key:
                     parked.add(key)
             elif consumer != LEDGER and key not in parked:
-                unfinished.add(f"{self.journal.puts[row.message.id].label} in {row.route}")
+                put = self.journal.puts.get(row.message.id)
+                unfinished.add(f"{put.label if put else 'an unknown message'} in {row.route}")
                 if row.state is State.READY and not self._may_expire_in_gap(consumer, row.message):
                     has_ready_rows.add(consumer)
         for letter in await self.world.broker.dead_letters(limit=_ALL):
+            self.leaks.search("a dead letter's reason", letter.reason)
             if letter.group in self.groups.values():
                 self.note_dead(letter.group.partition("@")[0], letter.message, letter.reason)
         unfinished |= await self._unfinished_in_broker()
@@ -305,7 +370,7 @@ class Tenant:
         """Return the journal's names for these messages in one consumer, or in all of theirs."""
         return {
             (plan.name, put.label)
-            for put in map(self.journal.puts.get, ids)
+            for put in filter(None, map(self.journal.puts.get, ids))
             for plan in self.plan.consumers
             if plan.route == put.route and consumer in {None, plan.name}
         }
@@ -335,3 +400,7 @@ class Tenant:
         for (consumer, message_id), label in list(self.calls.items()):
             if consumer in await self.store.handled(message_id):
                 self.journal.effects.append((consumer, label))
+        if self._tasks:
+            await self._tasks.note_schedule()
+        if self.plan.sensitive:
+            await self.leaks.search_records(self._archive)

@@ -18,7 +18,7 @@ from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
 
-FIXED_SEEDS = range(1, 201, 50)
+FIXED_SEEDS = range(1, 161, 40)
 NOT_VARIED = {
     "begin": "is the database",
     "store": "is the database",
@@ -62,7 +62,7 @@ def test_regressions():
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("store", ["memory", *DATABASES])
 def test_fresh_seeds(store):
-    count = 100 if store == "memory" else 5
+    count = 70 if store == "memory" else 5
     seed = random.SystemRandom().randrange(10**9)
 
     output = run("simulate", f"--store={store}", f"--seed={seed}", f"--count={count}")
@@ -74,6 +74,15 @@ def test_fresh_seeds(store):
 @pytest.mark.timeout(900)
 def test_calls_that_share_a_commit():
     run("call_groups")
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(900)
+def test_each_tick_takes_effect_once_through_kills_and_daylight_saving():
+    ticks, kills = map(int, re.findall(r"\d+", run("daylight_saving")))
+
+    assert ticks >= 1000
+    assert kills >= 100
 
 
 @pytest.mark.soak
@@ -130,6 +139,15 @@ def test_the_generator_uses_every_action_and_value():
     assert {step.action for step in steps} == {"put", *history.FAULTS, *history.COMMANDS}
     for name, values in history.CONSUMER_OPTIONS.items():
         assert {consumer.options[name] for consumer in consumers} == set(values)
+
+
+def test_the_fixed_seeds_use_every_feature():
+    plans = [history.generate(seed)[0] for seed in range(1, FIXED_SEEDS.stop)]
+    tasks = [plan.tasks for plan in plans if plan.tasks]
+
+    assert any(plan.unique and plan.sensitive and plan.tasks for plan in plans)
+    assert any(plan.hook_behaviour for plan in tasks)
+    assert {plan.missed for plan in tasks if plan.ticks} == {"latest", "all", "skip"}
 
 
 @pytest.mark.parametrize("module", [checker, journal])

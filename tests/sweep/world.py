@@ -13,6 +13,7 @@ from tests.sweep.database import intercepting
 from tests.sweep.faults import PlannedInjector, process
 from tests.sweep.loop import LoopClock, virtual_time
 from tests.sweep.processes import Processes
+from tests.sweep.tasks import missing_ticks_early
 from tests.sweep.tenant import Tenant
 
 _DEADLINE = 2000
@@ -26,6 +27,7 @@ def play(backend, seed, plan, steps, *, verbose=False):
         with (
             TemporaryDirectory() as archives,
             backend.with_lanes(plan.lanes),
+            missing_ticks_early(plan),
             intercepting(*(tenant.database for tenant in world.tenants.values())),
             virtual_time(world.clock, seed) as runner,
         ):
@@ -110,6 +112,8 @@ class World:
 
     async def _on_fault(self, fault):
         self.note_fault(fault.kind, 1)
+        if (fault.call.name, fault.kind) == ("sql.claim", "refusal"):
+            self.note_fault("claim refused", 1)
         if fault.kind == "kill":
             await self.processes.kill_current()
 

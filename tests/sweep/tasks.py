@@ -1,0 +1,95 @@
+"""Enter ticks and failure hooks into the journal as puts, so that all rules apply to them."""
+
+import asyncio
+import re
+from contextlib import nullcontext
+from datetime import datetime, timedelta
+from unittest.mock import patch
+
+from postroom.outcome import Dead
+from tests.sweep.history import TASKS
+from tests.sweep.journal import Put
+from tests.sweep.loop import LoopClock
+
+PERIODIC = "tick"
+_START = LoopClock().now()
+_HOOK = "-hook-"
+_CATCH_UP = 90
+"""Seconds after which the checker reports the ticks that are still not put."""
+
+
+def missing_ticks_early(plan):
+    """Count a tick as missed after seconds, so that the faults of a history are long enough."""
+    if plan.tasks is None:
+        return nullcontext()
+    return patch("postroom.schedule.MISSED_AFTER", timedelta(seconds=2))
+
+
+def _seconds(moment):
+    return (moment - _START).total_seconds()
+
+
+def tick_label(moment):
+    return f"t{_seconds(moment):g}"
+
+
+def hook_label(journal, message_id, task_label):
+    """Return the label of a hook's message; an unknown one if no dead letter of the task has it."""
+    put = journal.puts.get(message_id)
+    is_owed = put is not None and put.label.startswith(task_label + _HOOK)
+    return put.label if is_owed else f"a hook of {task_label} without a dead letter"
+
+
+class TaskRecorder:
+    def __init__(self, tenant):
+        self._tenant = tenant
+        self._plan = tenant.plan.tasks
+        self._journal = tenant.journal
+        tenant.database.after_call["advance_schedule"] = self._note_ticks
+        if self._plan.hook_behaviour:
+            tenant.database.after_call["settle"] = self._note_hooks
+
+    def _note_ticks(self, is_written, _record, ticks, _skipped):
+        journal = self._journal
+        for tick in ticks if is_written else ():
+            moment = datetime.fromisoformat(tick.message.headers["task-tick"])
+            seconds, label = _seconds(moment), tick_label(moment)
+            behaviour = self._plan.tick_behaviour if seconds == self._plan.ticks[1] else "works"
+            journal.puts[tick.message.id] = Put(label, TASKS, PERIODIC, TASKS, behaviour, 0.01)
+            journal.stored_ticks.append(seconds)
+            # A tick that a restore or failover has lost is put again.
+            for excused in (journal.undone, journal.given_up, journal.unordered):
+                excused.discard((TASKS, label))
+
+    def _note_hooks(self, done, _lanes, settled):
+        puts = self._journal.puts
+        for row in settled:
+            task = puts.get(row.entry.message.id)
+            is_task = task is not None and task.route == TASKS and _HOOK not in task.label
+            if is_task and isinstance(row.outcome, Dead) and row.entry.seq in done:
+                label = f"{task.label}{_HOOK}{len(puts)}"
+                hook = getattr(row.outcome, "hook", None)
+                owed = Put(label, TASKS, None, TASKS, self._plan.hook_behaviour, 0.01)
+                puts[hook.message.id if hook else label] = owed
+
+    def undone_ticks(self):
+        """Return the ids of the ticks that a restore or failover has lost, and that may return."""
+        stored = {f"t{seconds:g}" for seconds in self._journal.stored_ticks}
+        puts = self._journal.puts.items()
+        return {id_ for id_, put in puts if put.key == PERIODIC and put.label not in stored}
+
+    async def wait_for_last_tick(self):
+        for _ in range(_CATCH_UP if self._plan.ticks else 0):
+            for record in await self._tenant.store.schedules():
+                if _seconds(record.covered_until) >= self._plan.ticks[-1]:
+                    return
+            await asyncio.sleep(1)
+
+    async def note_schedule(self):
+        store, journal = self._tenant.store, self._journal
+        for record in await store.schedules():
+            journal.schedule_began = _seconds(record.created_at)
+        for entry in await store.audit(limit=10_000):
+            if span := re.fullmatch(f"missed ticks of {PERIODIC}, (.+) to (.+)", entry.detail):
+                first, last = (_seconds(datetime.fromisoformat(text)) for text in span.groups())
+                journal.skips.append((first, last, entry.count))
