@@ -71,6 +71,11 @@ class Schedule:
                 f"the interval must be a whole number of seconds, from 1 s to {LONGEST.days} "
                 f"days, not {interval.total_seconds():g} s"
             )
+        if interval > timedelta(hours=1) and timezone != "UTC":
+            raise SettingsError(
+                f"an interval is counted in UTC, and would not follow the clocks of {timezone}: "
+                'write a cron expression such as "0 0 * * *", or leave out timezone'
+            )
         return cls(f"{_EVERY}{interval // _SECOND}s", timezone, interval)
 
     @classmethod

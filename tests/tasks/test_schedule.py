@@ -28,7 +28,7 @@ def utc(text):
         ("30 * * * *", "2030-10-27 00:00", ["10-27 00:30", "10-27 01:30", "10-27 02:30"]),
         ("@daily", "2030-01-01 00:00", ["01-01 23:00", "01-02 23:00"]),
         ("15m", "2030-01-01 00:15", ["01-01 00:30", "01-01 00:45"]),
-        (timedelta(days=1), "2030-03-30 12:00", ["03-31 00:00", "04-01 00:00"]),
+        (timedelta(hours=1), "2030-10-26 23:30", ["10-27 00:00", "10-27 01:00", "10-27 02:00"]),
     ],
 )
 def test_ticks(when, after, expected):
@@ -72,7 +72,7 @@ def test_missed_ticks(now, missed, skipped, put):
     assert [[tick.hour for tick in ticks] for ticks in due] == [skipped, put]
 
 
-@pytest.mark.parametrize("when", ["0  3 * * MON", "@weekly", "1 h 30 m", 90, "*/5 * * * * *"])
+@pytest.mark.parametrize("when", ["0  3 * * MON", "@weekly", "1 m 30 s", 90, "*/5 * * * * *"])
 def test_the_stored_expression_is_read_back(when):
     schedule = Schedule.parse(when, BERLIN)
 
@@ -89,6 +89,7 @@ def test_the_stored_expression_is_read_back(when):
         ("", "UTC", "not a schedule"),
         ("0 ³ * * *", "UTC", "ASCII"),
         ("10 */2 * * *", LORD_HOWE, "list its minutes and hours"),
+        ("1d", BERLIN, "counted in UTC"),
         ("500ms", "UTC", "whole number of seconds"),
         (0, "UTC", "from 1 s"),
         (float("nan"), "UTC", "not a usable number"),

@@ -11,6 +11,8 @@ from rich.console import Console as Terminal
 
 from postroom import Postroom, Query, Settings
 from postroom._internal.observers import Observers
+from postroom.cli.outbox_runs import consume_outbox
+from postroom.cli.run_until import RunUntil
 from postroom.cli.views.status import status_document, tables
 from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.task_rules import TICK
@@ -52,11 +54,7 @@ def process(store, when, **options):
 
 
 async def catch_up(*schedulers):
-    async def run(scheduler):
-        while await scheduler.step() < timedelta(milliseconds=100):
-            pass
-
-    await asyncio.gather(*map(run, schedulers))
+    await asyncio.gather(*map(Scheduler.catch_up, schedulers))
 
 
 async def ticks(store):
@@ -186,6 +184,25 @@ async def test_the_status_and_the_console_show_the_ticks_and_a_late_one(store, c
     assert "2030-01-01 13:00:00  late" in screen.get()
     assert ">late</span>" in page
     assert 'datetime="2030-01-01T13:00:00+00:00"' in page
+
+
+async def test_until_empty_runs_only_the_ticks_that_are_due_at_its_start(store, clock):
+    app = Postroom(Settings(broker="memory:"), store=store)
+    app.consumer("tasks", broker=None, begin=store.begin)
+    hours = []
+
+    @app.periodic("1h", missed="all")
+    def slow(at: datetime):
+        hours.append(at.hour)
+        clock.advance(timedelta(hours=2))
+
+    async with app:
+        for _ in range(2):
+            until_empty = RunUntil("1m", until_empty=True)
+            await consume_outbox(app, app.consumers, until_empty, until_empty=True)
+            clock.advance(timedelta(hours=2))
+
+    assert hours == [13, 14]
 
 
 async def test_without_its_table_it_names_init_and_other_tasks_run(tmp_path, monkeypatch):

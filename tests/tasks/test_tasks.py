@@ -14,8 +14,9 @@ from flask import Flask, current_app
 from flask_sqlalchemy import SQLAlchemy
 from pydantic import BaseModel
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
 
-from postroom import Backoff, Postroom, Query, RetryPolicy, State
+from postroom import Backoff, Context, Postroom, Query, RetryPolicy, State
 from postroom.errors import InvalidMessage, SettingsError
 from postroom.integrations.flask import FlaskPostroom
 from postroom.message import SENSITIVE
@@ -285,6 +286,8 @@ def plain(user: int): ...
 def variadic(*users: int): ...
 def late_context(user: int, context): ...
 def two_lists(users: list[int] | set[int]): ...
+def misnamed(ctx: Context, user: int): ...
+def with_session(session: Session): ...
 def undefined(user: "Missing"): ...  # noqa: F821
 async def coroutine(): ...
 def generator():
@@ -297,6 +300,9 @@ def generator():
         (lambda app: app.task(variadic), "stored by name"),
         (lambda app: app.task(late_context), "must be its first parameter"),
         (lambda app: app.task(two_lists), "JSON cannot represent"),
+        (lambda app: app.task(misnamed), "name the first parameter `context`"),
+        (lambda app: app.task(with_session), "context.connection"),
+        (lambda app: app.task(plain).defer(object(), 1, delay=5), r"plain.using\(delay="),
         (lambda app: app.task(generator), "generator"),
         (lambda app: app.task(undefined).defer(object(), 1), "'Missing' is not defined.*import"),
         (lambda app: app.task("name"), "name="),

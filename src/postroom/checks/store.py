@@ -23,6 +23,15 @@ _MAX_LAG_BYTES = 2**30
 """The size of unconfirmed write-ahead log from which a replication slot is reported."""
 _MAX_SKEW = timedelta(seconds=5)
 
+_WITHOUT = {
+    "failures": "failed attempts are not recorded",
+    "sent_key_index": "a search by key may read all sent rows",
+    "positions": "the order of replays is not recorded",
+    "servers": "failovers are not recorded",
+    "unique_and_schedules": "unique puts fail and periodic tasks do not run",
+}
+"""The effect of each missing optional migration, by its name without the number."""
+
 
 def duplicate_risk(
     created_at: datetime, now: datetime, retention: Retention, pruned_before: datetime | None
@@ -103,11 +112,14 @@ async def unmigrated(about: str, store: Store) -> Finding | None:
     """Report optional migrations that were not applied."""
     if not isinstance(store, Upgradable) or not (pending := await store.pending_migrations()):
         return None
+    effects = ", and ".join(
+        filter(None, (_WITHOUT.get(name.partition("_")[2]) for name in pending))
+    )
     revision = f"add an Alembic revision that calls upgrade_tables(version={LATEST})"
     return Finding(
         about=about,
-        problem=f"it lacks migrations ({', '.join(pending)}), so failed attempts, failovers or "
-        "the order of replays may not be recorded, and a search by key may read all sent rows",
+        problem=f"it lacks migrations ({', '.join(pending)})"
+        + (f", so {effects}" if effects else ""),
         fix=revision if await _uses_alembic(store) else "run `postroom init` on it",
         severity="warning",
     )

@@ -2,9 +2,11 @@
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 from postroom import events
+from postroom._internal.observers import Observers
 from postroom.app import Postroom
 from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit
@@ -18,6 +20,8 @@ from postroom.cli.run_summary import (
 )
 from postroom.cli.run_until import RunUntil
 from postroom.cli.serving import AllSubscribed, run_consumers, run_together
+from postroom.consumer import Consumer
+from postroom.consumer.scheduler import Scheduler
 from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.status.draining import (
     Empty,
@@ -58,7 +62,7 @@ async def consume_outbox(
     counter = EventCounter()
     prepared = for_outbox(postroom, consumers)
     if until_empty:  # otherwise `run_consumer` does it, where a stop ends the wait for a database
-        prepared = [await postroom.prepare(consumer) for consumer in prepared]
+        prepared = [await _prepare_to_empty(postroom, consumer) for consumer in prepared]
     subscribed = AllSubscribed(postroom, prepared)
     empty = (
         _after_subscribing(subscribed, queues_empty(postroom, prepared)) if until_empty else None
@@ -70,6 +74,15 @@ async def consume_outbox(
         done["stored"] = await count_stored(prepared)
         done |= left_paused(await paused_consumers(postroom, prepared))
     return done
+
+
+async def _prepare_to_empty(postroom: Postroom, consumer: Consumer) -> Consumer:
+    """Put the ticks that are due now, and no later ones, which could keep it busy for ever."""
+    prepared = await postroom.prepare(consumer)
+    if not prepared.handlers.tasks:
+        return prepared
+    await Scheduler(prepared, Observers(prepared.observers)).catch_up()
+    return replace(prepared, handlers=prepared.handlers.without_ticks())
 
 
 def _after_subscribing(subscribed: asyncio.Event, empty: Empty) -> Empty:
@@ -114,7 +127,8 @@ async def empty_outbox(
     postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, counter: EventCounter
 ) -> Summary:
     """Run until the outbox and the queues are empty at the same time; return what is left."""
-    prepared = [await postroom.prepare(consumer) for consumer in for_outbox(postroom, consumers)]
+    own = for_outbox(postroom, consumers)
+    prepared = [await _prepare_to_empty(postroom, consumer) for consumer in own]
     all_sent, all_handled = outbox_empty(postroom), queues_empty(postroom, prepared)
 
     async def empty() -> bool:

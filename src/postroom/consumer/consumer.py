@@ -166,7 +166,7 @@ class _Runtime:
         await self._database.locks.watch()
 
     async def _run_scheduler(self) -> None:
-        if self._options.handlers.tasks:
+        if self._options.handlers.tasks and self._options.handlers.puts_ticks:
             await Scheduler(self._options, self._parts.observers).run(self._stop)
 
     async def _run_stored_messages(self) -> None:

@@ -240,6 +240,8 @@ class Handlers:
         """Whether a consumer has started; it reads topics and handler kinds only once."""
         self.tasks: dict[str, TaskRules] = {}
         """By message type, for the handlers that are tasks."""
+        self.puts_ticks = True
+        """Whether the running consumer puts the ticks of its periodic tasks."""
         self.middleware: list[Middleware] = []
         self.app_middleware: Sequence[Middleware] = ()
         """The list of the consumer's application, which runs outside its own."""
@@ -276,6 +278,19 @@ class Handlers:
         table = {name: replace(entry, inbox=False) for name, entry in self._table.items()}
         handlers._table, handlers.skips_inbox = table, True  # noqa: SLF001 - a copy of this object
         return handlers
+
+    def without_ticks(self) -> "Handlers":
+        """Return the same handlers, for a consumer that puts no further ticks."""
+        handlers = copy.copy(self)
+        handlers.puts_ticks = False
+        return handlers
+
+    def sensitive_types(self) -> list[str]:
+        """Return the names of the handled types and tasks that are declared as sensitive."""
+        classes = (entry.into for entry in self._table.values() if entry.into is not None)
+        declared = filter(None, map(message_type, classes))
+        names = [kind.name for kind in declared if kind.sensitive]
+        return names + [name for name, task in self.tasks.items() if task.sensitive]
 
     def of_tenant(self, tenant: str) -> "Handlers":
         """Return the same handlers, for the topics of this tenant."""
@@ -375,7 +390,8 @@ class Handlers:
         registration = self._find(message)
         if registration is None:
             kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
-            raise UnknownType(f"no handler takes {kind}")
+            fix = "; import its module where the worker's application is" if self.tasks else ""
+            raise UnknownType(f"no handler takes {kind}{fix}")
         if registration.into is None:
             return registration.handler, private_copy(message)
         return registration.handler, decode(message, registration.into, max_bytes=max_bytes)

@@ -44,7 +44,7 @@ class Scheduler:
         """Put ticks until `stop` is set; survives every error of the store."""
         while not stop.is_set():
             try:
-                wait = await self.step()
+                wait = max(await self.step(), _SHORTEST_WAIT)
                 self._problem = None
             except StoreUnavailable:
                 wait = self._options.poll  # the consumer reports the outage
@@ -55,8 +55,22 @@ class Scheduler:
                 async with asyncio.timeout(wait.total_seconds()):
                     await stop.wait()
 
-    async def step(self) -> timedelta:
-        """Put the ticks that are due; return the time until the next step."""
+    async def catch_up(self) -> None:
+        """Put all ticks that are due now; raises StoreUnavailable."""
+        store = self._options.store
+        if not isinstance(store, Store):
+            return
+        try:
+            now = await store.now()
+            while not await self.step(now):
+                pass
+        except StoreUnavailable:
+            raise
+        except StoreError as error:
+            self._warn(error)
+
+    async def step(self, now: datetime | None = None) -> timedelta:
+        """Put ticks that are due; return the time until the next step, zero after a change."""
         store = self._options.store
         if not (isinstance(store, RunsTasks) and isinstance(store, Store)):
             return _LONGEST_WAIT
@@ -65,7 +79,7 @@ class Scheduler:
             for record in await store.schedules()
             if record.consumer == self._options.name
         }
-        now = await store.now()
+        now = now or await store.now()
         wait = _LONGEST_WAIT
         for name, (rules, schedule) in self._periodic.items():
             wait = min(wait, await self._advance(store, rules, schedule, records.get(name), now))
@@ -83,7 +97,7 @@ class Scheduler:
         record: ScheduleRecord | None,
         now: datetime,
     ) -> timedelta:
-        """Make at most one change; return the time until the next one."""
+        """Make at most one change; return zero after it, or else the time until the next tick."""
         if record is None:
             record = ScheduleRecord(
                 name=rules.name,
@@ -97,14 +111,14 @@ class Scheduler:
         is_same = (record.expression, record.timezone) == (schedule.expression, schedule.timezone)
         if not is_same and rules.name not in self._started:
             await self._replace_schedule(store, rules, schedule, record, now)
-            return _SHORTEST_WAIT
+            return timedelta(0)
         self._started.add(rules.name)
         due = schedule.due(record.covered_until, now, rules.missed)
         next_tick = schedule.next_after(record.covered_until)
         is_unserved = record.next_tick is None or _is_abandoned(record, now)
         if any(due) or (is_unserved and record.next_tick != next_tick):
             await self._write(store, rules, schedule, record, due)
-            return _SHORTEST_WAIT
+            return timedelta(0)
         return _LONGEST_WAIT if next_tick is None else next_tick - now
 
     async def _replace_schedule(

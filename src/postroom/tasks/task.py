@@ -38,13 +38,12 @@ from postroom.outbox import QueuedMessages
 from postroom.retry import RetryPolicy
 from postroom.route import local_type
 from postroom.schedule import Missed, Schedule
-from postroom.tasks.arguments import Arguments, takes_context
+from postroom.tasks.arguments import CONTEXTS, Arguments, takes_context
 
 P = ParamSpec("P")
 R = TypeVar("R")
 Put = Callable[..., Any]
 """Takes a connection, an event and the options of a put."""
-CONTEXTS = (Context, CallContext, AsyncContext, AsyncCallContext)
 _MAX_NAME_BYTES = 100
 
 
