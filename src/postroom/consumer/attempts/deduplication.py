@@ -186,9 +186,7 @@ class Deduplicator:
         except Exception as error:
             progress.fail(error)
 
-    async def record_call(
-        self, attempt: Attempt, puts: Sequence[PreparedPut] | None
-    ) -> Result:
+    async def record_call(self, attempt: Attempt, puts: Sequence[PreparedPut] | None) -> Result:
         """Like `apply`, with the puts of a handler that has run without a transaction.
 
         Before the handler, `puts` is None: DONE is then rolled back, and means that it may run.
