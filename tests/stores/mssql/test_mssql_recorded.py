@@ -37,7 +37,7 @@ def checker():
 
 
 def _named(name, values, rows):
-    if name in {"without-transactions", "cluster-settings"}:  # only MySQL checks these
+    if name in {"without-transactions", "cluster-settings", "poll-committed"}:  # only on MySQL
         return
     yield SQL[name], values, rows if type(rows) is not int else ()
 
