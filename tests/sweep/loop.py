@@ -201,6 +201,9 @@ def virtual_time(clock, seed):
         enter(patch("postroom.consumer.attempts.active.Job.__hash__", lambda job: hash(job.task)))
         if turns := sys.modules.get("postroom.consumer.attempts.turns"):  # 0.3.0 has no such module
             enter(patch.multiple(turns, _process=process.get, _by_process={}))
+        if fence := sys.modules.get("postroom.consumer.transactions.server_fence"):
+            # Each transaction has a new connection, whose address may or may not be a reused one.
+            enter(patch.object(fence, "connection_ids", lambda _joined: object()))
         seeded_os = SimpleNamespace(urandom=random.randbytes)
         enter(patch.object(sys.modules["postroom.message"], "os", seeded_os))
         for name, module in list(sys.modules.items()):
