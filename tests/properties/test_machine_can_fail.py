@@ -81,7 +81,7 @@ def mark_first(patch: pytest.MonkeyPatch) -> None:
 
     async def marking(self: Dispatcher, batch: Batch, done: Step) -> Any:
         going = [Settled(entry, Sent()) for entry in batch.entries if not entry.behind]
-        await self._store.settle(tuple(batch.lanes.values()), going, keep=True)
+        await self.store.settle(tuple(batch.lanes.values()), going, keep=True)
         return await planned(self, batch, done)
 
     patch.setattr(Dispatcher, "_plan_round", marking)
@@ -137,13 +137,13 @@ def rows_in_flight_read_again(patch: pytest.MonkeyPatch) -> None:
 
 
 def batch_let_go_before_it_is_settled(patch: pytest.MonkeyPatch) -> None:
-    settle = Dispatcher._settle
+    settle = Dispatcher._settle_batch
 
     async def letting_go(self: Dispatcher, batch: Batch, settled: Sequence[Settled]) -> None:
         self._release(batch)
         await settle(self, batch, settled)
 
-    patch.setattr(Dispatcher, "_settle", letting_go)
+    patch.setattr(Dispatcher, "_settle_batch", letting_go)
 
 
 ON_MEMORY: list[Plant] = [

@@ -10,7 +10,7 @@ from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.errors import BrokerUnavailable
 
 WITHOUT_UNIX = """
-import asyncio, ctypes, datetime, os, select, ssl, sys, time, uuid
+import asyncio, ctypes, datetime, os, select, ssl, sys, time, uuid, zoneinfo
 import confluent_kafka, nats, redis.asyncio
 
 loop = asyncio.new_event_loop()
