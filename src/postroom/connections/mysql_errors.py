@@ -9,6 +9,9 @@ NO_SAVEPOINT = 1305
 _PACKAGES = {"pymysql", "MySQLdb", "asyncmy"}
 """aiomysql raises the errors of PyMySQL."""
 _GONE = 2006
+_INTERRUPTED = 1317
+_KILLED_UPDATE = (1105, "An error occurred in multi-table update")
+"""The reply if a kill or a shutdown ends a joined UPDATE; the number alone means "unknown"."""
 _CONFLICTS = {
     1020: "serialization failure: the transaction was rolled back",  # MariaDB's snapshot isolation
     1180: "the cluster refused the commit: the transaction was rolled back",
@@ -68,6 +71,8 @@ def number(error: BaseException) -> int | None:
     """Return the number of a MySQL client's own error, or None; wrappers are not unwrapped."""
     if not is_mysql(error):
         return None
+    if error.args[:2] == _KILLED_UPDATE:
+        return _INTERRUPTED
     first = error.args[0] if error.args else None
     if isinstance(first, int) and first > 0:
         return first
@@ -115,7 +120,7 @@ def missing(number: int | None) -> bool:
 
 def interrupted(number: int | None) -> bool:
     """Return whether the server ended the statement: a timeout, KILL QUERY or a shutdown."""
-    return number in {1317, 1969, 3024}
+    return number in {_INTERRUPTED, 1969, 3024}
 
 
 def bad_data(number: int | None) -> bool:

@@ -384,3 +384,21 @@ async def test_every_kind_of_read_only_host_is_skipped(flavour):
             reader.settings = {**settings, name: value}
             reader.start()
             await check()
+
+
+@pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.parametrize(
+    ("text", "is_outage"), [("An error occurred in multi-table update", True), ("other", False)]
+)
+async def test_a_joined_update_that_a_kill_ends_is_an_outage(server, text, is_outage):
+    signal = f"signal sqlstate 'HY000' set mysql_errno = 1105, message_text = '{text}'"
+    with database(server.url) as url:
+        store = MysqlStore(url)
+        await store.open()
+        await store.migrate()
+
+        with pytest.raises(StoreError, match=text) as raised:
+            await store._dialect.write(lambda tx: tx.script(signal))
+        await store.close()
+
+    assert isinstance(raised.value, StoreUnavailable) is is_outage
