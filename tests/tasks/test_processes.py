@@ -55,6 +55,7 @@ async def test_each_tick_takes_effect_once_while_three_workers_are_killed(store_
     try:
         for _ in range(8):
             await wait_for_tick()
+            # Kill at any point of the next tick.
             await asyncio.sleep(random.random())  # noqa: S311
             victim = workers.pop(0)
             victim.kill()

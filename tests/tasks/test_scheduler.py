@@ -181,7 +181,7 @@ async def test_the_status_and_the_console_show_the_ticks_and_a_late_one(store, c
     with terminal.capture() as screen:
         terminal.print(*tables(status))
     assert "0 * * * * (Europe/Berlin)  none yet" in screen.get()
-    assert "2030-01-01 13:00:00  late" in screen.get()
+    assert "2030-01-01 13:00:00Z  late" in screen.get()
     assert ">late</span>" in page
     assert 'datetime="2030-01-01T13:00:00+00:00"' in page
 

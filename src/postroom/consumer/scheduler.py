@@ -37,7 +37,7 @@ class Scheduler:
             if rules.schedule is not None
         }
         self._started: set[str] = set()
-        """The tasks whose record has had this process's declaration."""
+        """The tasks whose schedule this process has recorded; a peer may replace it later."""
         self._problem: str | None = None
 
     async def run(self, stop: asyncio.Event) -> None:

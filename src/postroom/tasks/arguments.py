@@ -5,8 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from types import SimpleNamespace
-from typing import Any, NotRequired, cast, get_origin, get_type_hints
-from typing import TypedDict as _TypedDict
+from typing import Any, NotRequired, TypedDict, cast, get_origin, get_type_hints
 
 from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
@@ -17,7 +16,6 @@ from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message
 
 _BY_NAME = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
-_DEFER_OPTIONS = {"key", "delay", "deliver_at", "unique", "unique_for", "headers"}
 CONTEXTS = (Context, CallContext, AsyncContext, AsyncCallContext)
 
 
@@ -26,7 +24,7 @@ def takes_context(function: Callable[..., Any]) -> bool:
     return next(iter(inspect.signature(function, **UNEVALUATED).parameters), None) == "context"
 
 
-def _is_context(annotation: object) -> bool:
+def _is_context_or_session(annotation: object) -> bool:
     """Return whether it is the class of a handler's context, or of a SQLAlchemy session."""
     cls = get_origin(annotation) or annotation
     return cls in CONTEXTS or hasattr(cls, "expunge_all")
@@ -82,14 +80,14 @@ class Arguments:
             include_extras=True,
         )
         for parameter in parameters:
-            if _is_context(fields[parameter.name]):
+            if _is_context_or_session(fields[parameter.name]):
                 raise SettingsError(
                     f"task {self._name}: {parameter.name} cannot be an argument; name the first "
                     "parameter `context`, and use context.connection as the session"
                 )
             if parameter.default is not parameter.empty:
                 fields[parameter.name] = NotRequired[fields[parameter.name]]
-        payload_class: type = cast("Any", _TypedDict)(self._name, fields)
+        payload_class: type = cast("Any", TypedDict)(self._name, fields)
         try:
             reader(payload_class)
         except JSON_ERRORS as error:
@@ -100,12 +98,7 @@ class Arguments:
 
     def bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:
         """Return the arguments by name; raises TypeError as a call of the function would."""
-        try:
-            bound = self.signature.bind(*args, **kwargs)
-        except TypeError as error:
-            options = sorted(kwargs.keys() & _DEFER_OPTIONS - self.signature.parameters.keys())
-            fix = f"; write {self._name}.using({options[0]}=...).defer(...)" if options else ""
-            raise TypeError(f"{self._name}.defer(): {error}{fix}") from None
+        bound = self.signature.bind(*args, **kwargs)
         values: dict[str, Any] = self._named_dict(bound.arguments)
         return values
 

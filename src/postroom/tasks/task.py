@@ -175,7 +175,7 @@ class BaseTask(Generic[P, R]):
     def _defer(
         self, connection: object, args: Sequence[object], kwargs: Mapping[str, object]
     ) -> Any:
-        values = self._arguments.bind(args, kwargs)
+        values = self._bind(args, kwargs)
         options: dict[str, Any] = {"type": self._arguments.payload_class, **self._put_options}
         if self._key is not None:
             options.setdefault("key", self._arguments.value_of(self._key, values))
@@ -188,6 +188,15 @@ class BaseTask(Generic[P, R]):
         if isinstance(connection, CONTEXTS):
             return connection.put(values, **options)
         return self._put(connection, values, **options)
+
+    def _bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:
+        try:
+            return self._arguments.bind(args, kwargs)
+        except TypeError as error:
+            unknown = kwargs.keys() - self._arguments.signature.parameters.keys()
+            misplaced = sorted(unknown & DeferOptions.__annotations__.keys())
+            fix = f"; write {self.name}.using({misplaced[0]}=...).defer(...)" if misplaced else ""
+            raise TypeError(f"{self.name}.defer(): {error}{fix}") from None
 
     def _check(self) -> None:
         parameters = self._arguments.signature.parameters
@@ -315,21 +324,8 @@ class Task(BaseTask[P, R]):
 def check_task_options(options: TaskOptions, key: str | None) -> None:
     """Raise for an unknown option, or one of the wrong type."""
     _refuse_unknown("a task", options, TaskOptions)
-    check_arguments(_option_types, SettingsError, key=key, **options)
-
-
-def _option_types(
-    *,
-    name: str,
-    key: str | None,
-    consumer: Consumer,
-    transaction: bool,
-    timeout: Duration | None,
-    inbox: bool,
-    retry: RetryPolicy,
-    sensitive: bool,
-) -> None:
-    """Give `check_arguments` the types of the options."""
+    check_arguments(TaskOptions, SettingsError, **options)
+    check_arguments(check_task_options, SettingsError, key=key)
 
 
 def _refuse_unknown(what: str, options: Mapping[str, object], known: type) -> None:

@@ -9,7 +9,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from postroom.checks.finding import Program
-from postroom.cli.output import age, build_table, printable, reworded
+from postroom.cli.output import age, build_table, format_time, printable, reworded
 from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, Status
@@ -202,19 +202,13 @@ def _schedule_table(status: Status) -> RenderableType:
         (
             schedule.name,
             f"{schedule.expression} ({schedule.timezone})",
-            _tick(schedule.last_tick, "none yet"),
-            _tick(schedule.next_tick, "no longer declared"),
+            format_time(schedule.last_tick) or "none yet",
+            format_time(schedule.next_tick) or "no longer declared",
             "late" if status.is_late(schedule) else "",
         )
         for schedule in status.schedules
     ]
-    return build_table(
-        ("periodic task", "schedule", "last tick (UTC)", "next tick (UTC)", ""), rows
-    )
-
-
-def _tick(tick: datetime | None, otherwise: str) -> str:
-    return otherwise if tick is None else f"{tick:%Y-%m-%d %H:%M:%S}"
+    return build_table(("periodic task", "schedule", "last tick", "next tick", ""), rows)
 
 
 def _queue_table(brokers: Sequence[BrokerStatus], now: datetime) -> RenderableType:
