@@ -37,8 +37,8 @@ def do(url: str, *commands: Iterable[str | bytes | int]) -> list[Any]:
     with socket.create_connection((parts.hostname or "", parts.port or 0), timeout=20) as wire:
         chosen = ("SELECT", parts.path[1:] or "0")
         wire.sendall(b"".join(command(*each) for each in (chosen, *commands)))
-        reader = wire.makefile("rb")
-        return [_reply(reader) for _ in (chosen, *commands)][1:]
+        with wire.makefile("rb") as reader:
+            return [_reply(reader) for _ in (chosen, *commands)][1:]
 
 
 class Refused(Exception):

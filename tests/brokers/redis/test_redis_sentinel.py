@@ -93,7 +93,8 @@ async def test_a_switchover_loses_nothing_that_the_replica_confirmed(
 
     async def writes_to_new():
         await publish()
-        return b"postroom-publisher" in await ask(new.url, "CLIENT", "LIST")
+        with suppress(ConnectionError, EOFError):  # the promotion disconnects every client
+            return b"postroom-publisher" in await ask(new.url, "CLIENT", "LIST")
 
     await until(publish)
     # Sentinel can then neither demote the old primary nor disconnect its clients.
