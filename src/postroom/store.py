@@ -579,6 +579,8 @@ class UniqueClaims(Protocol):
 
         It counts 0 and changes nothing if an unexpired claim has them. It first waits for a
         transaction with an uncommitted claim of them, and succeeds if that rolls back.
+        On PostgreSQL, a concurrent claim that commits may cause a unique violation instead of the
+        0, so callers run the statement in a savepoint.
         """
         ...
 
