@@ -1,5 +1,6 @@
 """Mount a small file system in memory, which a scenario can fill."""
 
+import errno
 import shutil
 import subprocess
 from pathlib import Path
@@ -23,7 +24,11 @@ class SmallDisk:
 
     def fill(self) -> None:
         """Use up all free space."""
-        self._filler.write_bytes(bytes(shutil.disk_usage(self.home).free))
+        try:
+            self._filler.write_bytes(bytes(shutil.disk_usage(self.home).free))
+        except OSError as error:
+            if error.errno != errno.ENOSPC:  # a server may have taken some of the space meanwhile
+                raise
 
     def free(self) -> None:
         """Release the space that `fill` took."""
