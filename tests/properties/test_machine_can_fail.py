@@ -4,13 +4,20 @@ Each is planted into the real code, and the machine runs as it does in `test_mac
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
 
-from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    OutcomeUnknown,
+    RefusedForNow,
+    SchemaMismatch,
+)
 from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Sent, Settled
@@ -208,7 +215,9 @@ def test_what_is_planted_on_postgresql_is_found(
 
 def _search(machine: type[OutboxMachine]) -> None:
     for number in range(SEEDS):
-        _run(seed(number)(machine), 20, derandomize=False)
+        # The store itself can notice a row below its mark. Search on until a rule notices one.
+        with suppress(SchemaMismatch):
+            _run(seed(number)(machine), 20, derandomize=False)
 
 
 def _run(machine: type[OutboxMachine], examples: int, *, derandomize: bool = True) -> None:
