@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import time
 
 import pytest
 
@@ -93,6 +94,26 @@ async def test_brief_faults_do_not_end_a_subscription(sqs):
     async with subscribe(broker) as deliveries:
         assert await drain(deliveries, 2) == ["a", "b"]
     assert sqs.take_all() == []
+
+
+@pytest.mark.parametrize("fault", [cut, error("InternalError", 502)], ids=["cut", "gateway"])
+async def test_a_failed_long_poll_is_repeated_only_after_it_has_ended(sqs, fault):
+    broker = await sqs.broker("billing", wait_time=SECOND)
+    await publish(broker, message("a"))
+    sent_at = []
+
+    def fail_first(parameters):
+        sent_at.append(time.monotonic())
+        return fault(parameters) if len(sent_at) == 1 else None
+
+    sqs.before["ReceiveMessage"] = fail_first
+
+    async with subscribe(broker, prefetch=1) as deliveries:
+        assert (await receive(deliveries)).message.id == "a"
+
+    failed, repeated, *_ = sqs.requests["ReceiveMessage"]
+    assert repeated["ReceiveRequestAttemptId"] == failed["ReceiveRequestAttemptId"]
+    assert sent_at[1] - sent_at[0] >= failed["WaitTimeSeconds"] == 1
 
 
 async def test_acknowledgements_share_requests(sqs):

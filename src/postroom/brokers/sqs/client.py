@@ -70,8 +70,12 @@ class Client:
         for delay in _retry_delays():
             try:
                 return await self._request(action, parameters)
-            except retry:
-                await asyncio.sleep(delay)
+            except retry as error:
+                # A long poll may still be running on the server, and take messages. ElasticMQ can
+                # even delete all of a queue's messages if two polls with one attempt id overlap.
+                may_be_running = not isinstance(error, errors.Throttled)
+                poll_seconds = parameters.get("WaitTimeSeconds", 0) if may_be_running else 0
+                await asyncio.sleep(poll_seconds + delay)
         return await self._request(action, parameters)
 
     async def call_batch(
