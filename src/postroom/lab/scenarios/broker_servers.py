@@ -11,6 +11,7 @@ from postroom.lab.brokers.base import (
     ROUTING,
     SIZE_LIMIT,
     TOPOLOGY,
+    StandIn,
 )
 from postroom.lab.faults import broker_outages
 from postroom.lab.faults.planted_bugs import NO_CONFIRM
@@ -162,15 +163,22 @@ async def broker_blocked(harness: Harness) -> None:
     """The broker blocks publishes for a while, but keeps delivering."""
     services = await open_shop(harness)
     relays, consumers = harness.with_role("relay"), harness.with_role("consumer")
+    # Service Bus and SNS block one topic, whose messages wait while the route goes on.
+    pauses_route = not isinstance(harness.env.broker, StandIn)
     async with broker_outages.blocked(harness):
-        await OutageReports(harness, BROKER_OUTAGE, "relay").wait_for_all()
+        if pauses_route:
+            await OutageReports(harness, BROKER_OUTAGE, "relay").wait_for_all()
+        else:
+            await harness.wait_until(
+                "a message is postponed", lambda: any(relay.logged("Retried") for relay in relays)
+            )
         await harness.wait_for_orders()
         disturbed = [process.name for process in consumers if process.logged("ConsumerPaused")]
         harness.check(f"consumers kept running (paused: {disturbed})", not disturbed)
     harness.start_recovery()
     deadline = time.monotonic() + RECOVERY_TIMEOUT
     await harness.check_recovery("publishes were unblocked", RECOVERY_TIMEOUT)
-    for relay in relays:
+    for relay in relays if pauses_route else ():
         # Each relay resumes after its own probe, and the order may have gone through the other.
         await wait_for_event(harness, relay, "Resumed", 0, deadline - time.monotonic())
     await harness.stop(*services)
