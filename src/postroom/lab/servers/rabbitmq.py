@@ -21,6 +21,8 @@ from postroom.lab.servers.process import ServerProcess
 PID_FILES = ("pid", "mapper.pid")
 """The PID files of the server and its port mapper, relative to the server's folder."""
 _TIMEOUT = 90.0
+_START_TIMEOUT = 240.0
+"""A killed node that recovers many quorum queues can need minutes on a busy machine."""
 _SETTINGS: Mapping[str, str] = {
     "loopback_users": "none",
     "log.console": "false",
@@ -106,7 +108,7 @@ class RabbitmqServer(ServerProcess):
 
         Raises RuntimeError with the server's log on failure.
         """
-        deadline = time.monotonic() + _TIMEOUT
+        deadline = time.monotonic() + _START_TIMEOUT
         while time.monotonic() < deadline:
             if self._process is None or self._process.poll() is not None:
                 break
