@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from postroom import events
-from postroom.errors import BrokerError
+from postroom.errors import BrokerError, StoreUnavailable
 from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.relay import Relay, RelayOptions
@@ -101,6 +101,31 @@ async def test_what_is_read_during_a_renewal_is_not_sent_by_two(
 
     assert sorted(stage.arrived()) == sorted(f"m{number}" for number in range(100))
     assert not stage.seen(events.SettleRefused)
+
+
+async def test_lanes_that_a_failed_renewal_handed_over_are_not_used(clock, monkeypatch):
+    store = MemoryStore(clock=clock)
+    stage = Stage(store, clock, store.begin)
+    owner, peer = stage.relay("owner"), stage.relay("peer")
+    await owner.step()
+    await peer.step()
+    lanes, lease = owner._leases.lanes("default"), store.lease
+    busy = await owner._leases.occupy(lanes[:1])
+
+    async def lose_reply(*arguments, **options):
+        await lease(*arguments, **options)
+        raise StoreUnavailable("the reply was lost")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(store, "lease", lose_reply)
+        with pytest.raises(StoreUnavailable):
+            await owner._leases.renew()
+    await peer._leases.renew()
+
+    assert len(peer._leases.lanes("default")) == 32
+    assert set(owner._leases.lanes("default")) == await owner._leases.occupy(lanes) == busy
+    assert await owner._leases.renew()
+    assert len(owner._leases.lanes("default")) == 32
 
 
 async def test_ten_relays_share_all_lanes(stage: Stage) -> None:

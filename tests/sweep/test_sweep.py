@@ -31,6 +31,16 @@ def test_a_sample_of_every_setup():
     assert sweep("--sample=1") == f"{2 * len(SETUPS)} runs, 0 failed\n"
 
 
+@pytest.mark.soak
+def test_no_call_starts_in_a_lane_that_a_failed_renewal_handed_over():
+    setup = "--setup=store-first,batch,park-gaps,continue,async,2,queue,call"
+
+    output = sweep(setup, "--fault=consumer0/store.lease//2/timeout/after")
+
+    assert "consumer0 store.lease  FAILS" in output
+    assert "lost its lease" not in output
+
+
 # tests/consumer/test_own_statements.py fails the same statement.
 @pytest.mark.soak
 @pytest.mark.slow

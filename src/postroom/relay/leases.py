@@ -50,6 +50,8 @@ class LaneLeases:
         self._closing = False
         self._busy: Counter[Lane] = Counter()
         """The number of rounds in flight per lane; such lanes are not handed over."""
+        self._unconfirmed: set[Lane] = set()
+        """The lanes that a failed renewal may have handed over; unused until one succeeds."""
         self.continuous = False
         """Whether lanes stay occupied throughout a backlog, unless `surplus` asks for them."""
         self._report: LeasedLanes | None = None
@@ -85,7 +87,10 @@ class LaneLeases:
         """Return a route's lanes to work on; none without a lease, at shutdown or in a pause."""
         if self.remaining <= 0 or self._closing or self.is_paused(route):
             return ()
-        return [lane for lane in self._lanes.values() if lane.route == route]
+        lanes = [lane for lane in self._lanes.values() if lane.route == route]
+        if self._unconfirmed:
+            return [lane for lane in lanes if lane not in self._unconfirmed]
+        return lanes
 
     def is_paused(self, route: str) -> bool:
         """Return whether an operator has paused the route; its lanes stay owned."""
@@ -93,6 +98,8 @@ class LaneLeases:
 
     def owns(self, lane: Lane) -> bool:
         """Return whether the lane is still owned with the same epoch and a valid lease."""
+        if self._unconfirmed and lane in self._unconfirmed:
+            return False
         return self.remaining > 0 and self.is_current(lane)
 
     def granted_for(self, lane: Lane) -> float:
@@ -125,14 +132,9 @@ class LaneLeases:
             sent_at = self._clock.elapsed()
             lapsed = self._valid_until <= sent_at
             pauses_before = {route: state.current for route, state in self.pauses.items()}
-            lanes = await self._store.lease(
-                self._relay,
-                routes=reachable,
-                lease=self._options.lease,
-                renewal=self._options.renewal,
-                # With a store that reports no surplus, such lanes would never move.
-                busy=() if self.continuous and self._report is None else tuple(self._busy),
-            )
+            lanes = await self._request(reachable)
+            had_unconfirmed = bool(self._unconfirmed)
+            self._unconfirmed.clear()
             had_surplus = self.surplus
             self._report = lanes if isinstance(lanes, LeasedLanes) else None
             self._valid_until = sent_at + self._options.lease.total_seconds()
@@ -143,7 +145,8 @@ class LaneLeases:
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
             acquired = self._replace(lanes, lapsed=lapsed)
             toggled = self._update_pauses(reachable, pauses_before)
-            return acquired or toggled or lapsed or self.surplus != had_surplus
+            usable_again = lapsed or had_unconfirmed
+            return acquired or toggled or usable_again or self.surplus != had_surplus
 
     def rename(self, relay: str) -> None:
         """Continue as a new relay, which owns no lanes."""
@@ -183,6 +186,22 @@ class LaneLeases:
         """Treat the lease as expired until the next renewal confirms which lanes are owned."""
         self._valid_until = 0.0
         self._renew_at = None
+
+    async def _request(self, reachable: Mapping[str, bool]) -> Sequence[Lane]:
+        # With a store that reports no surplus, such lanes would never move.
+        busy = () if self.continuous and self._report is None else tuple(self._busy)
+        try:
+            return await self._store.lease(
+                self._relay,
+                routes=reachable,
+                lease=self._options.lease,
+                renewal=self._options.renewal,
+                busy=busy,
+            )
+        except BaseException:
+            # It may have committed, and a peer takes a handed-over lane without waiting.
+            self._unconfirmed |= set(self._lanes.values()).difference(busy)
+            raise
 
     def _update_pauses(self, routes: Iterable[str], before: Mapping[str, Pause | None]) -> bool:
         changed = False
