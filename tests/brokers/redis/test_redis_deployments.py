@@ -52,6 +52,17 @@ async def test_both_sides_follow_a_failover_behind_one_endpoint(client, serve):
             assert await drain(box, 2) == ["a", "b"]
 
 
+async def test_an_outdated_lag_is_no_backlog(client, redis_url, prefix):
+    """Redis 7.0 does not replicate `entries-read`, so it is too low after a promotion."""
+    broker, stream = await prepared(client, redis_url), f"{prefix}:{TOPIC}"
+    await outcome(broker, message("a"), message("b"), message("c"))
+    assert [queue.ready for queue in await broker.queues() if queue.topic == TOPIC] == [3]
+
+    await ask(redis_url, "XGROUP", "SETID", stream, "billing", "$", "ENTRIESREAD", 1)
+
+    assert [queue.ready for queue in await broker.queues() if queue.topic == TOPIC] == [0]
+
+
 async def test_a_missing_topic_is_reported_and_repaired(client, redis_url):
     broker = await prepared(client, redis_url)
     await broker.apply_topology({"audit": [NEW]})

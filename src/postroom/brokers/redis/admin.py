@@ -181,9 +181,10 @@ class Admin:
         idle = {row[b"name"]: int(row[b"idle"]) / 1000 for row in map(mapping.named, consumers)}
         alive = {name for name in holders if idle[name] < self._lease}
         alive |= {active} if isinstance(active, bytes) else set()
-        unread_count = one.get(b"lag")
+        # A promoted replica of Redis 7.0 reports a lag for entries that the old primary delivered.
+        unread_count = one.get(b"lag") if unread else 0
         if unread_count is None:  # Redis cannot report the lag after entries were deleted
-            unread_count = length if unread else 0
+            unread_count = length
         firsts = [entry[0] for entry in unread[:1]] + ([pending[1]] if pending[0] else [])
         return QueueStatus(
             group=group,

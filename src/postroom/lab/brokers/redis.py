@@ -91,8 +91,15 @@ class RedisShop(Proxyable):
 
     def left(self) -> tuple[int, str]:
         """Count each group's unread and pending entries."""
-        states = [self._state(group, stream) for group in self._groups for stream in self._streams]
-        left = sum(int(one["lag"] or 0) + int(one["pending"]) for one in states)
+        left, states = 0, []
+        for group, stream in product(self._groups, self._streams):
+            state = self._state(group, stream)
+            states.append(state)
+            left += int(state["pending"])
+            # After a promotion, Redis 7.0 reports a lag although every entry was read.
+            with self._requesting() as redis:
+                if redis.xrange(stream, b"(" + state["last-delivered-id"], "+", count=1):
+                    left += int(state["lag"] or 1)
         return left, repr(states)
 
     def waiting(self) -> Mapping[str, Collection[str]]:
