@@ -9,7 +9,7 @@ from postroom.lab.servers.small_disk import SmallDisk, unavailable
 
 def test_the_disk_fills_although_a_server_writes_meanwhile(tmp_path, monkeypatch, request):
     if reason := unavailable():
-        pytest.skip(reason)
+        pytest.skip(reason)  # mounting needs root on Linux; the scenario is skipped too
     disk, disk_usage = SmallDisk(tmp_path), shutil.disk_usage
     request.addfinalizer(disk.remove)
     disk.start()

@@ -215,7 +215,7 @@ def test_what_is_planted_on_postgresql_is_found(
 
 def _search(machine: type[OutboxMachine]) -> None:
     for number in range(SEEDS):
-        # The store itself can notice a row below its mark. Search on until a rule notices one.
+        # The store may detect the planted bug first. Try the next seed: a rule must detect it.
         with suppress(SchemaMismatch):
             _run(seed(number)(machine), 20, derandomize=False)
 
