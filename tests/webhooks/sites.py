@@ -86,10 +86,13 @@ async def starlette_site(visit):
 
     from sqlalchemy import text
     from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, create_async_engine
+    from sqlalchemy.pool import AsyncAdaptedQueuePool
     from starlette.applications import Starlette
     from starlette.middleware.base import BaseHTTPMiddleware
 
-    engine = create_async_engine(f"sqlite+aiosqlite:///{visit.database}")
+    # Older SQLAlchemy gives aiosqlite no pool by default, and the test counts its connections.
+    url = f"sqlite+aiosqlite:///{visit.database}"
+    engine = create_async_engine(url, poolclass=AsyncAdaptedQueuePool)
     session = async_scoped_session(async_sessionmaker(engine), lambda: "one request")
     app = Postroom.from_engine(session, broker="memory:")
 
