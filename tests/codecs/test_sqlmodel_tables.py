@@ -7,22 +7,20 @@ from decimal import Decimal
 
 import pydantic
 import pytest
+import sqlmodel
 from sqlalchemy import NullPool
 from sqlalchemy.orm import registry
+from sqlmodel import Field, Relationship, Session, SQLModel, create_engine
 
 from postroom.codecs import decode
 from postroom.codecs.roundtrip import payload_of
 from postroom.errors import Undecodable
 from postroom.message import Message
 
-# It needs a newer SQLAlchemy than the lowest that Postroom allows.
-SQLMODEL = pytest.importorskip("sqlmodel", exc_type=ImportError)
-from sqlmodel import Field, Relationship, Session, SQLModel, create_engine  # noqa: E402
-
 
 @pytest.fixture(autouse=True)
 def _imported(monkeypatch):
-    monkeypatch.setitem(sys.modules, "sqlmodel", SQLMODEL)
+    monkeypatch.setitem(sys.modules, "sqlmodel", sqlmodel)
 
 
 class Base(SQLModel, registry=registry()):

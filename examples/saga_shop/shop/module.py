@@ -9,6 +9,7 @@ from sqlalchemy.ext.asyncio import (
     async_sessionmaker,
     create_async_engine,
 )
+from sqlalchemy.pool import AsyncAdaptedQueuePool
 from sqlalchemy.schema import CreateSchema
 
 from postroom import AsyncContext, Outboxes, Settings
@@ -45,7 +46,9 @@ def _engine(name: str) -> AsyncEngine:
     if not DATABASE:
         # SQLite has one writer. Waiting for the pool is fair, unlike waiting for the file lock.
         url = f"sqlite+aiosqlite:///{name}.db"
-        return begin_immediately(create_async_engine(url, pool_size=1, max_overflow=0))
+        pool = AsyncAdaptedQueuePool  # not the default in older SQLAlchemy
+        engine = create_async_engine(url, poolclass=pool, pool_size=1, max_overflow=0)
+        return begin_immediately(engine)
     return create_async_engine(
         "postgresql+asyncpg://",
         connect_args={"dsn": DATABASE},  # asyncpg reads options such as sslmode only from here
