@@ -6,6 +6,7 @@ Every interval is an hour, so a message is sent only if the watcher reports it.
 import asyncio
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
 import psycopg
 import pytest
@@ -103,7 +104,7 @@ async def test_many_schemas_share_few_connections_and_close_them(server):
     await until(lambda: server.connections() == 0)
 
 
-async def test_a_late_commit_is_sent_although_a_later_put_committed_first(server):
+async def test_a_late_commit_is_sent_although_a_later_put_committed_first(server, monkeypatch):
     async with server.relaying("acme"):
         with server.connect() as late:
             server.put("acme", late)
@@ -111,9 +112,10 @@ async def test_a_late_commit_is_sent_although_a_later_put_committed_first(server
             await server.sent("acme")
             watch = server.outboxes["acme"].store._watch
             await until(lambda: watch.position == 2 and len(watch.writers) == 1)
-            signals = watch._changes
+            signal = Mock(wraps=watch.signal)
+            monkeypatch.setattr(watch, "signal", signal)
         # The sequence does not move again, so only the end of the writer can cause this.
-        await until(lambda: watch._changes > signals)
+        await until(lambda: signal.called)
         await server.sent("acme", "acme")
 
     assert server.seen(events.Sent) == ["acme", "acme"]

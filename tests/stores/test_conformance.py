@@ -16,10 +16,16 @@ from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.listing import ListTests
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
+from tests.stores.several_waiters import SeveralWaiterTests
 
 
 class TestSqliteStore(
-    BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
+    BacklogAgeTests,
+    ListTests,
+    ReplayMarkTests,
+    ResolvedDeadRowTests,
+    SeveralWaiterTests,
+    StoreSuite,
 ):
     """On a file of its own for every test."""
 
@@ -43,7 +49,12 @@ class TestSqliteStore(
 
 
 class TestMemoryStore(
-    BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
+    BacklogAgeTests,
+    ListTests,
+    ReplayMarkTests,
+    ResolvedDeadRowTests,
+    SeveralWaiterTests,
+    StoreSuite,
 ):
     """The rules in plain Python."""
 

@@ -8,11 +8,18 @@ from tests.stores.listing import ListTests
 from tests.stores.mysql.fixtures import SERVERS, Hooks
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
+from tests.stores.several_waiters import SeveralWaiterTests
 from tests.support.mysql import database
 
 
 class TestMysqlStore(
-    Hooks, BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
+    Hooks,
+    BacklogAgeTests,
+    ListTests,
+    ReplayMarkTests,
+    ResolvedDeadRowTests,
+    SeveralWaiterTests,
+    StoreSuite,
 ):
     @pytest.fixture(autouse=True, params=SERVERS)
     def _database(self, request, empty_tables):

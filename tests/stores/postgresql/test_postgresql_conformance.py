@@ -19,6 +19,7 @@ from tests.stores.listing import ListTests
 from tests.stores.postgresql.fixtures import drop, run, unhurried
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
+from tests.stores.several_waiters import SeveralWaiterTests
 from tests.support.postgresql import AWKWARD, sandbox
 from tests.support.servers import Server, needed, postgresql_servers
 
@@ -50,7 +51,12 @@ def empty_schema():
 
 
 class TestPostgresqlStore(
-    BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
+    BacklogAgeTests,
+    ListTests,
+    ReplayMarkTests,
+    ResolvedDeadRowTests,
+    SeveralWaiterTests,
+    StoreSuite,
 ):
     """Every test starts with empty tables, or without tables if it uses no `stage`."""
 

@@ -206,6 +206,17 @@ async def test_a_sleeper_that_was_woken_looks_again_although_another_sleeps(
     assert await quiet(second)
 
 
+async def test_a_commit_without_a_notification_wakes_every_task(sandbox):
+    store = await asleep(sandbox)
+    waits = [asyncio.ensure_future(soon(store)) for _ in range(3)]
+    await sandbox.sql("select setval('postroom_asleep', 0)")
+    await sandbox.sql(PLAIN, "unheard")
+
+    store._listener._heartbeat_at = 0.0
+
+    await asyncio.gather(*waits)
+
+
 async def test_a_listener_that_was_ended_mends_itself(sandbox: StoreFixture) -> None:
     """And ends the wait, for something may have been missed."""
     store = await asleep(sandbox)

@@ -6,6 +6,7 @@ from collections import deque
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from datetime import timedelta
+from weakref import WeakKeyDictionary
 
 from postroom._internal.clock import Clock
 from postroom.errors import StoreError
@@ -76,10 +77,11 @@ class CommitSignal:
         self._mutex = threading.Lock()
         self._sent = 0
         self._received = 0
+        self._received_by_task: WeakKeyDictionary[object, int] = WeakKeyDictionary()
         self._waiters: list[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = []
 
     def notify(self) -> None:
-        """Wake all waiters; if there are none, the next `wait` returns immediately."""
+        """End each task's current wait, or else its next one; any thread may call it."""
         with self._mutex:
             self._sent += 1
             for loop, event in self._waiters:
@@ -88,9 +90,10 @@ class CommitSignal:
     async def wait(self, timeout: timedelta, clock: Clock) -> None:
         """Wait for a signal or the timeout."""
         waiter = (asyncio.get_running_loop(), asyncio.Event())
+        task = asyncio.current_task()
         with self._mutex:
-            if self._sent > self._received:
-                self._received = self._sent
+            if self._sent > self._received_by_task.get(task, self._received):
+                self._received = self._received_by_task[task] = self._sent
                 return
             self._waiters.append(waiter)
         sleep = asyncio.ensure_future(clock.sleep(timeout.total_seconds()))
@@ -100,7 +103,7 @@ class CommitSignal:
         finally:
             with self._mutex:
                 self._waiters.remove(waiter)
-                self._received = self._sent
+                self._received = self._received_by_task[task] = self._sent
             sleep.cancel()
             woken.cancel()
             await asyncio.wait({sleep, woken})

@@ -5,6 +5,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 
 from postroom.errors import StoreError
+from postroom.stores.wakeups import Wakeups
 
 _AFTER_ERROR = 1.0
 """Seconds between polls during an outage, which the relay's own reads report."""
@@ -18,26 +19,21 @@ class Poller:
         self._poll = poll
         self._interval = interval
         self._known: set[object] = set()
-        self._changed = asyncio.Event()
+        self._wakeups = Wakeups()
         self._closing = asyncio.Event()
         self._waiting = 0
         self._task: asyncio.Task[None] | None = None
 
     async def wait(self, timeout: Callable[[], Awaitable[None]]) -> None:
-        """Wait for a change since the previous wait, or for the timeout."""
+        """Wait for a change since this task's previous wait, or for the timeout."""
         self._waiting += 1
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="postroom-poller")
-        changed = asyncio.ensure_future(self._changed.wait())
-        waits = changed, asyncio.ensure_future(timeout())
         try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            if changed.done():
-                self._changed.clear()
+            async with self._wakeups.waiting(timeout) as waiter:
+                await waiter.wait()
         finally:
             self._waiting -= 1
-            for one in waits:
-                one.cancel()
 
     async def close(self) -> None:
         """Stop polling. A running query may finish, so that its connection closes cleanly."""
@@ -58,7 +54,7 @@ class Poller:
                 pause = max(pause, _AFTER_ERROR)
             else:
                 if found - self._known:
-                    self._changed.set()
+                    self._wakeups.wake_all()
                 self._known = found
                 # A slow poll must not keep the server busy.
                 pause = max(pause, min(2 * (time.monotonic() - started), _LONGEST_PAUSE))

@@ -11,6 +11,7 @@ from postroom.errors import StoreUnavailable
 from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
 from postroom.stores.postgresql.transaction import Transaction
+from postroom.stores.wakeups import Wakeups
 
 IDLE_FLAG_TTL = 4.0
 """Seconds for which a relay's idle flag is valid; writers notify while it is set."""
@@ -55,7 +56,7 @@ class Listener:
         self._set_flag: Callable[[], Awaitable[Sequence[Any]]] = _nothing
         """Sets the idle flag, on the listening connection."""
         self._channel = ""
-        self._wakeup = asyncio.Event()
+        self._wakeups = Wakeups()
         self._lock = asyncio.Lock()
         """Serializes use of the connection, because several relays of one process may wait."""
         self._echoed = asyncio.Event()
@@ -77,7 +78,7 @@ class Listener:
         return self._pooled
 
     async def wait(self, sleep: Callable[[], Awaitable[None]]) -> None:
-        """Return when another connection has committed since the last call, or `sleep` ends.
+        """Return when another connection committed since this task's last call, or `sleep` ends.
 
         Returns immediately if a commit may have been missed, because writers notify only once they
         see the idle flag. The writer that notifies clears the flag, and the caller reads without
@@ -85,55 +86,30 @@ class Listener:
         after that read send a notification.
         """
         found, self._found = self._found, False
-        if self._flag_cleared and found and time.monotonic() < self._busy_until:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(NOTIFY_COOLDOWN):
-                    await sleep()
-            return
-        await self._wait_for_notify(sleep)
+        async with self._wakeups.waiting(sleep) as waiter:
+            if self._flag_cleared and found and time.monotonic() < self._busy_until:
+                await waiter.wait(NOTIFY_COOLDOWN)
+                return
+            while not (self._closed or waiter.is_done):
+                async with self._lock:
+                    if not waiter.is_done and await self._missed():
+                        self._wakeups.wake_all()
+                await waiter.wait(HEARTBEAT_INTERVAL)
 
     def record_read(self, *, found: bool) -> None:
         """Record whether a read found rows, to detect load."""
         self._found = self._found or found
 
-    async def _wait_for_notify(self, sleep: Callable[[], Awaitable[None]]) -> None:
-        sleeping = asyncio.ensure_future(sleep())
-        notified = asyncio.ensure_future(self._wakeup.wait())
-        try:
-            while not (self._closed or sleeping.done()):
-                if self._wakeup.is_set():
-                    self._wakeup.clear()
-                    self._flag_cleared = True
-                    now = time.monotonic()
-                    self._cooldown_until, self._busy_until = (
-                        now + NOTIFY_COOLDOWN,
-                        now + BUSY_PERIOD,
-                    )
-                    break
-                async with self._lock:
-                    missed = await self._missed()
-                if missed:
-                    break
-                await asyncio.wait(
-                    {sleeping, notified},
-                    timeout=HEARTBEAT_INTERVAL,
-                    return_when=asyncio.FIRST_COMPLETED,
-                )
-        finally:
-            for task in (sleeping, notified):
-                task.cancel()
-            await asyncio.gather(sleeping, notified, return_exceptions=True)
-
     def close(self) -> None:
         """Close the connection permanently, and end every wait."""
         self._closed = True
         self._drop()
-        self._wakeup.set()
+        self._wakeups.wake_all()
 
     def reconnect(self) -> None:
-        """Close the connection and end the current wait; the next one opens another."""
+        """Close the connection and end every wait; the next one opens another."""
         self._drop()
-        self._wakeup.set()
+        self._wakeups.wake_all()
 
     async def _missed(self) -> bool:
         """Set the idle flag; return whether a commit may have sent no notification."""
@@ -148,10 +124,10 @@ class Listener:
             return False
         if self._flag_cleared:
             await asyncio.sleep(max(self._cooldown_until - time.monotonic(), 0))
-        # Read again even if another relay has set the flag: earlier commits sent no notification.
-        must_read = await self._renew_flag() or must_read
+        # Before the statement, because a notification may arrive together with its reply.
         self._flag_cleared = False
-        return must_read
+        # Read again even if another relay has set the flag: earlier commits sent no notification.
+        return await self._renew_flag() or must_read
 
     async def _renew_flag(self) -> bool:
         """Renew the idle flag; return whether it had lapsed or the connection failed."""
@@ -244,12 +220,19 @@ class Listener:
         return self._echoed.is_set()
 
     def _notified(self, _connection: Any, _pid: int, _channel: str, payload: str) -> None:
-        (self._echoed if payload == _ECHO else self._wakeup).set()
+        if payload == _ECHO:
+            self._echoed.set()
+            return
+        now = time.monotonic()
+        self._flag_cleared = True
+        self._cooldown_until = now + NOTIFY_COOLDOWN
+        self._busy_until = now + BUSY_PERIOD
+        self._wakeups.wake_all()
 
     def _ended(self, connection: Any) -> None:
         if connection is self._connection:
             self._connection = None
-            self._wakeup.set()
+            self._wakeups.wake_all()
 
     def _drop(self) -> None:
         connection, self._connection = self._connection, None

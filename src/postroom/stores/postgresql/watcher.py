@@ -9,14 +9,13 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import Any
-from weakref import WeakKeyDictionary
 
 from postroom.errors import StoreError
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.database import Database, Patience
 from postroom.stores.postgresql.names import Names, queries
 from postroom.stores.postgresql.transaction import Transaction
+from postroom.stores.wakeups import Wakeups
 
 INTERVAL = 0.05
 """Seconds between two checks; twice that once no outbox has changed for `_QUIET` seconds."""
@@ -125,10 +124,7 @@ class Watch:
         self.position: int | None = None
         self.writers = frozenset[str]()
         """The transactions that were writing to the table when the position last moved."""
-        self._changes = 0
-        self._changed = asyncio.Event()
-        self._seen: WeakKeyDictionary[Any, int] = WeakKeyDictionary()
-        """By task, because a relay and several consumers may wait on one store."""
+        self._wakeups = Wakeups()
 
     @property
     def active(self) -> bool:
@@ -137,24 +133,14 @@ class Watch:
 
     def signal(self) -> None:
         """Wake those who wait."""
-        self._changes += 1
-        self._changed.set()
-        self._changed = asyncio.Event()
+        self._wakeups.wake_all()
 
     async def wait(self, sleep: Callable[[], Awaitable[None]]) -> None:
         """Return when there was a put since this task's last call, or `sleep` ends."""
-        task = asyncio.current_task()
-        if self._seen.setdefault(task, 0) == self._changes:
-            waits = [asyncio.ensure_future(one) for one in (self._changed.wait(), sleep())]
-            try:
-                if not self.active:
-                    await self._register()
-                await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                for one in waits:
-                    one.cancel()
-                await asyncio.gather(*waits, return_exceptions=True)
-        self._seen[task] = self._changes
+        async with self._wakeups.waiting(sleep) as waiter:
+            if not (waiter.is_done or self.active):
+                await self._register()
+            await waiter.wait()
 
     async def close(self) -> None:
         """Unregister, and end every wait."""

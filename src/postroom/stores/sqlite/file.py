@@ -1,6 +1,5 @@
 """Manage an open SQLite file: run statements, detect commits and translate errors."""
 
-import asyncio
 import os
 import sqlite3
 from collections.abc import Awaitable, Callable
@@ -8,7 +7,6 @@ from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import TypeVar
-from weakref import WeakKeyDictionary
 
 from postroom._internal.commit_poller import VERSION
 from postroom._internal.forks import check
@@ -17,6 +15,7 @@ from postroom.stores.sqlite.errors import code_of, needs_reconnect, translate
 from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.thread import ConnectionThread
 from postroom.stores.sqlite.watcher import Watcher
+from postroom.stores.wakeups import Wakeups
 
 T = TypeVar("T")
 
@@ -40,8 +39,7 @@ class File:
         self._worker: ConnectionThread | None = None
         self._watcher: Watcher | None = None
         self._seen: int | None = None
-        self._commits: WeakKeyDictionary[object, asyncio.Event] = WeakKeyDictionary()
-        """For each task that calls `changed`: set if there is a commit that it has not seen."""
+        self._wakeups = Wakeups()
         self._pid = os.getpid()
         self._known = False
 
@@ -115,26 +113,16 @@ class File:
         ignores those, so it decides.
         """
         watcher = self._opened(self._watcher)
-        # Before the first await: another task may consume a commit in the meantime.
-        commit = self._commits.setdefault(asyncio.current_task(), asyncio.Event())
-        await watcher.begin()
-        sleeping = asyncio.ensure_future(sleep())
-        notified = asyncio.ensure_future(commit.wait())
-        try:
-            while not sleeping.done() and self._watcher is watcher:
+        async with self._wakeups.waiting(sleep) as waiter:
+            await watcher.begin()
+            while self._watcher is watcher:
                 version = await self._version()
                 if version != self._seen:
                     self._seen = version
-                    for event in self._commits.values():
-                        event.set()
-                if commit.is_set():
-                    commit.clear()
+                    self._wakeups.wake_all()
+                if waiter.is_done:
                     return
-                await watcher.commit_or(sleeping, notified)
-        finally:
-            sleeping.cancel()
-            notified.cancel()
-            await asyncio.gather(sleeping, notified, return_exceptions=True)
+                await watcher.commit_or(*waiter.futures)
 
     async def _version(self) -> int:
         return await self.run(
