@@ -7,7 +7,7 @@ import pytest
 
 from postroom.stores.postgresql.low_water_marks import Candidate, Snapshot
 from tests.stores.pgbouncer import pooled
-from tests.stores.postgresql.fixtures import lease, message, put, sent
+from tests.stores.postgresql.fixtures import LEASE, RENEWAL, lease, message, put, sent
 from tests.stores.postgresql.test_postgresql_marks import lost, mark
 
 GAP = 1_000
@@ -42,6 +42,46 @@ async def test_marks_advance_beside_an_unrelated_transaction(sandbox):
         await send_others(sandbox, store, lanes)
 
         assert mark(store, lanes) == 2 * (GAP + 1)
+
+
+async def lease_inbox(store):
+    """Renew as a consumer of the same process does."""
+    routes = {"inbox:billing": True}
+    return await store.lease("billing", routes=routes, lease=LEASE, renewal=RENEWAL)
+
+
+async def test_marks_outlive_another_relay_of_the_same_store(sandbox):
+    store = await sandbox.store()
+    lanes = await lease(store)
+    await send_others(sandbox, store, lanes)
+    assert await sandbox.raised(store, lanes)
+    assert mark(store, lanes) == GAP + 1
+
+    await lease_inbox(store)
+    assert mark(store, lanes) == GAP + 1
+    assert store._marks.verified == set(lanes)
+
+    await store.leave("billing")
+    assert mark(store, lanes) == GAP + 1
+
+
+@pytest.mark.parametrize("end", ["leave", "takeover"])
+async def test_the_marks_of_lanes_that_no_relay_of_the_store_owns_are_discarded(sandbox, end):
+    store = await sandbox.store()
+    lanes = await lease(store)
+    await lease_inbox(store)
+    await send_others(sandbox, store, lanes)
+    assert await sandbox.raised(store, lanes)
+    assert mark(store, lanes) == GAP + 1
+
+    if end == "leave":
+        await store.leave("relay")
+    else:
+        await sandbox.sql("update postroom_lane set epoch = epoch + 1")
+        await lease(store)
+
+    assert mark(store, lanes) == 0
+    assert store._marks.verified == set()
 
 
 LATE_PUTS = {

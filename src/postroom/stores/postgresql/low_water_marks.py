@@ -98,7 +98,10 @@ class Seen(NamedTuple):
 
 
 class Marks:
-    """The marks of the owned lanes; a lane's mark is discarded when its epoch changes."""
+    """The marks of the owned lanes; a lane's mark is discarded when its epoch changes.
+
+    Several relays may share them: in `postroom run`, each consumer has one for its stored messages.
+    """
 
     def __init__(self, tick: Callable[[], float] = time.monotonic, *, lookback: int = 0) -> None:
         """`tick` is the clock, in seconds, that times proposals and saves."""
@@ -111,6 +114,8 @@ class Marks:
         self.verified: set[Lane] = set()
         self._tick = tick
         self._lanes: dict[Lane, Mark] = {}
+        self._leased: dict[str, set[Lane]] = {}
+        """The lanes of each relay, as of its last renewal."""
         self._candidate: Candidate | None = None
         self._confirmed: Candidate | None = None
         self._saw_rows = False
@@ -119,10 +124,9 @@ class Marks:
         self._list_holders_at = tick()
         self._keep_at = tick() + KEEP_EVERY
 
-    @property
-    def lanes(self) -> Collection[Lane]:
-        """The lanes that have a cached mark."""
-        return self._lanes.keys()
+    def leased_by(self, relay: str) -> Collection[Lane]:
+        """Return the lanes that the relay owned after its last renewal."""
+        return self._leased.get(relay, ())
 
     def of(self, lanes: Iterable[Lane]) -> list[Mark]:
         """Return the marks of these lanes; a new lane gets an empty one."""
@@ -199,11 +203,14 @@ class Marks:
         for _, mark in written:
             mark.kept = mark.place
 
-    def keep_only(self, lanes: Collection[Lane]) -> None:
-        """Discard the marks of all other lanes."""
-        owned = set(lanes)
+    def record_lease(self, relay: str, lanes: Collection[Lane]) -> None:
+        """Record which lanes the relay owns now; discard the marks of those that no relay owns."""
+        self._leased.pop(relay, None)
+        if lanes:
+            self._leased[relay] = set(lanes)
+        owned = set[Lane]().union(*self._leased.values())
         self.verified &= owned
-        for lane in [lane for lane in self._lanes if lane not in owned]:
+        for lane in set(self._lanes) - owned:
             del self._lanes[lane]
 
     def forget(self) -> None:

@@ -327,10 +327,10 @@ class PostgresqlStore(ServerStore):
 
     # Methods for the relay
 
-    async def _renew(self, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
+    async def _renew(self, relay: str, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
         await self._keep_marks()
-        lanes = await super()._renew(renew)
-        self._marks.keep_only(lanes)
+        lanes = await super()._renew(relay, renew)
+        self._marks.record_lease(relay, lanes)
         if lanes and self._reader is not None:
             self._reader.open()
         # Renewals and sweeps skip locked rows, so no lock timeout would reveal a frozen process.
@@ -344,7 +344,8 @@ class PostgresqlStore(ServerStore):
 
     async def leave(self, relay: str) -> None:
         """Give up all of the relay's lanes and deregister the relay."""
-        await self._keep_marks(self._marks.lanes)
+        await self._keep_marks(self._marks.leased_by(relay))
+        self._marks.record_lease(relay, ())
         await super().leave(relay)
 
     async def read(
@@ -445,9 +446,9 @@ class PostgresqlStore(ServerStore):
     async def wait(self, timeout: timedelta) -> None:
         """Wait for the timeout, or until another connection commits messages.
 
-        A commit between two calls makes the second return immediately. Intended for one caller at a
-        time. A transaction that began before the wait may send no notification, so the caller must
-        still poll.
+        A commit between two calls makes the second return immediately. Several tasks may wait, as
+        a relay and a consumer do, and a commit ends the wait of each. A transaction that began
+        before the wait may send no notification, so the caller must still poll.
         """
         listener = self._watch or self._listener
         if listener is None:

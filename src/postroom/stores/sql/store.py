@@ -177,9 +177,10 @@ class SqlStore(SqlWriter):
         If a frozen owner's statement still locks a lane, a later call acquires it.
         """
         return await self._renew(
+            relay,
             lambda tx: leases.renew(
                 tx, relay, routes=routes, lease=lease, renewal=renewal, busy=busy
-            )
+            ),
         )
 
     async def give(self, lanes: Sequence[Lane]) -> None:
@@ -207,7 +208,7 @@ class SqlStore(SqlWriter):
 
         return await self._dialect.write(take)
 
-    async def _renew(self, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
+    async def _renew(self, _relay: str, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
         """Run a lease renewal; a subclass that keeps state about its lanes overrides this."""
         return await self._dialect.write(renew)
 

@@ -141,12 +141,12 @@ class SqliteStore(SqlStore):
 
     # Methods for the relay
 
-    async def _renew(self, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
+    async def _renew(self, relay: str, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
         async def in_this_file(tx: Transaction) -> Sequence[Lane]:
             self._leased_in = self._file.number
             return await renew(tx)
 
-        return await super()._renew(in_this_file)
+        return await super()._renew(relay, in_this_file)
 
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
