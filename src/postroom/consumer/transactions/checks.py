@@ -6,6 +6,7 @@ from postroom._internal.call_groups import CallGroups
 from postroom._internal.reserved_rows import probe_id
 from postroom.connections import outage
 from postroom.connections.outages import caused_by_server
+from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.failures import inbox_error, reason_of
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.executor import (
@@ -14,6 +15,7 @@ from postroom.consumer.transactions.executor import (
     executor_for,
     run_and_roll_back,
 )
+from postroom.consumer.transactions.replicas import counts_on_primary
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.statement import Statement
@@ -74,6 +76,13 @@ async def location_query(store: object) -> Statement | None:
     return await store.located() if isinstance(store, Located) else None
 
 
+async def is_in_database(
+    options: ConsumerOptions, joined: JoinedTransaction, here: Statement
+) -> bool:
+    """Return whether the transaction's writes go to the database that `here` identifies."""
+    return bool(await joined.run(here)) or await counts_on_primary(options, joined, here)
+
+
 async def uses_other_database(options: ConsumerOptions) -> bool:
     """Return whether the consumer's transactions certainly use another database than its store.
 
@@ -86,12 +95,12 @@ async def uses_other_database(options: ConsumerOptions) -> bool:
         return False
     executor = executor_for(options)
 
-    async def work(transaction: HandlerTransaction) -> int:
+    async def work(transaction: HandlerTransaction) -> bool:
         await transaction.joined.require(driver_of(store))
-        return await transaction.joined.run(here)
+        return await is_in_database(options, transaction.joined, here)
 
     try:
-        return await executor.run(work) == 0
+        return not await executor.run(work)
     except Exception as error:
         reason = outage(error)
         if reason is not None:

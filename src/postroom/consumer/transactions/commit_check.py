@@ -21,6 +21,7 @@ from postroom.consumer.transactions.checks import (
     MISMATCH,
     MISMATCH_FIX,
     can_read_inbox,
+    is_in_database,
     location_query,
 )
 from postroom.consumer.transactions.executor import (
@@ -171,7 +172,9 @@ class CommitCheck:
             return NO_COMMIT
         with suppress(Exception):  # the store may be closed, or a role may lack the grant
             here = await location_query(self._store)
-            if here is not None and not await self._dry_run(here):
+            if here is not None and not await run_and_roll_back(
+                self._executor, lambda tx: is_in_database(self._options, tx.joined, here)
+            ):
                 return OTHER_DATABASE
         return None
 

@@ -4,7 +4,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from datetime import UTC, datetime
 from typing import TypeVar, cast
 
@@ -37,6 +37,7 @@ from postroom.consumer.transactions.executor import (
     run_and_roll_back,
 )
 from postroom.consumer.transactions.locks import LockWaits
+from postroom.consumer.transactions.replicas import ReadFromReplicaError, on_primary
 from postroom.consumer.transactions.retention import record_retention
 from postroom.consumer.transactions.server_fence import ServerFence
 from postroom.errors import SettingsError, StoreError, StoreUnavailable, printable
@@ -135,6 +136,8 @@ class ConsumerDatabase:
         backlog: Backlog = NO_BACKLOG,
     ) -> Awaitable[T]:
         """Run `work` in a new transaction, and raise unless it commits."""
+        if self.fence.has_replica_reads:
+            work = on_primary(self._options, work)
         if self.executor.must_confirm:
             return self._commits.run_confirmed(work, cause, span, handled, backlog)
         return self.executor.run(work, cause, span, backlog)
@@ -287,9 +290,10 @@ class ConsumerDatabase:
         try:
             await self.fence.check()
             if self.fence.server is not None:
-                await run_and_roll_back(
-                    self.executor, lambda tx: self.fence.require_server(tx.joined)
-                )
+                with suppress(ReadFromReplicaError):  # from now on, `run` writes first
+                    await run_and_roll_back(
+                        self.executor, lambda tx: self.fence.require_server(tx.joined)
+                    )
         except Exception as error:
             is_transient = outage(error) is not None or isinstance(error, TimeoutError)
             if is_store_optional and (isinstance(error, OtherServerError) or not is_transient):

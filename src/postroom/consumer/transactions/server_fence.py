@@ -22,6 +22,7 @@ from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.transactions.checks import can_read_inbox
+from postroom.consumer.transactions.replicas import ReadFromReplicaError, counts_on_primary
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Entry
 from postroom.outcome import Settled, sent
@@ -49,6 +50,8 @@ class ServerFence(ServerWatch):
             pause=options.on_failover == "pause",
         )
         self.is_enforced = False
+        self.has_replica_reads = False
+        """Whether `begin` was seen to read from a replica until its transaction has written."""
         self.on_change: Callable[[], None] = lambda: None
         """Drops what the process has read from the previous server."""
         self._options = options
@@ -122,14 +125,21 @@ class ServerFence(ServerWatch):
             raise StoreUnavailable(PAUSE_REASON)
 
     async def require_server(self, joined: JoinedTransaction) -> None:
-        """Raise OtherServerError, which also discards the connection, on any other server."""
-        server = self.server
-        if self._store is None or server is None:
+        """Raise OtherServerError, which also discards the connection, on any other server.
+
+        Raises ReadFromReplicaError if only the reads before a first write go to another server.
+        """
+        if self._store is None or self.server is None:
             return
-        if not await joined.run(self._store.on_server(server)):
-            error = OtherServerError(_OTHER_SERVER)
-            self.note_refusal(error)
-            raise error
+        on_server = self._store.on_server(self.server)
+        if await joined.run(on_server):
+            return
+        if await counts_on_primary(self._options, joined, on_server):
+            self.has_replica_reads = True
+            raise ReadFromReplicaError
+        error = OtherServerError(_OTHER_SERVER)
+        self.note_refusal(error)
+        raise error
 
     def handled(self, entry: Entry) -> Settled:
         """Return the outcome of a stored message whose transaction has committed."""
