@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import socket
 from contextlib import AsyncExitStack, closing, suppress
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
@@ -23,7 +24,10 @@ class Network:
         self.connects.append(host)
         if host not in self._ports:
             await asyncio.Event().wait()
-        return await self._connect(protocol, "127.0.0.1", self._ports[host])
+        transport, connection = await self._connect(protocol, "127.0.0.1", self._ports[host])
+        # On loopback the kernel would take megabytes at once, unlike on a network.
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2**16)
+        return transport, connection
 
     async def listen(self, address, serve, tls=None):
         async def accept(reader, writer):

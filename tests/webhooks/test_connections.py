@@ -1,6 +1,7 @@
 """The sender's own connections, with real TLS, a fake resolver and a fake connect."""
 
 import asyncio
+import re
 import socket
 import ssl
 from contextlib import aclosing
@@ -10,6 +11,7 @@ import pytest
 
 from postroom import Query, RetryAfter, State
 from postroom.errors import SettingsError
+from postroom.testing.harness import Harness
 from postroom.webhooks import Endpoint, WebhookFailed, WebhookSender
 from tests.consumer.conftest import SHORT
 from tests.support.certificates import certificates
@@ -81,6 +83,75 @@ async def test_a_connection_that_the_server_closed_costs_no_attempt(app, network
     await deliver(app, sender(app), to=["a", "b"])
 
     assert network.requests[1] == network.requests[2]
+
+
+class EarlyEndpoint:
+    """Answers after the request's head, and leaves the body unread until the sender has that."""
+
+    def __init__(self, response, *, rest=b"", reads_body=True):
+        self.response = response
+        self.rest = rest
+        self.reads_body = reads_body
+        self.bodies = []
+
+    async def serve(self, reader, writer):
+        head = await reader.readuntil(b"\r\n\r\n")
+        writer.transport.pause_reading()
+        writer.write(self.response)
+        await asyncio.sleep(0.15)  # a slow endpoint: the sender waits 0.1 s for a response's body
+        if self.reads_body:
+            writer.write(self.rest)
+            writer.transport.resume_reading()
+            length = int(re.search(rb"content-length: (\d+)", head)[1])
+            self.bodies.append(await reader.readexactly(length))
+
+
+async def deliver_large(app, network, endpoint, tls):
+    """Return the body of a webhook that was posted to the endpoint, with TLS unless it is None."""
+    await network.listen(ALLOWED, endpoint.serve, tls)
+    url = "https://crm.test" if tls else "http://crm.test"
+    webhooks = sender(app, lookup=lambda name: Endpoint(name, url, NEW))
+    with Harness(app) as outbox:
+        with app.begin() as session:
+            (message,) = webhooks.send(session, {"text": "x" * 900_000}, type="report", to="crm")
+        await outbox.drain_async()
+    return message.payload
+
+
+@pytest.mark.soak_two_thirds
+@pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.parametrize(
+    ("response", "rest"),
+    [
+        pytest.param(CLOSING, b"", id="closing"),
+        pytest.param(OK, b"", id="keep-alive"),
+        pytest.param(OK[:-1], OK[-1:], id="late-body"),
+    ],
+)
+async def test_an_endpoint_that_answers_early_gets_the_whole_body(
+    app, network, tls, monkeypatch, scheme, response, rest
+):
+    monkeypatch.setattr("postroom.webhooks.pool._IDLE_SECONDS", 0)
+    endpoint = EarlyEndpoint(response, rest=rest)
+
+    body = await deliver_large(app, network, endpoint, tls if scheme == "https" else None)
+
+    await until(lambda: not network.open_connections)
+    assert endpoint.bodies == [body]
+
+
+async def test_an_early_success_does_not_count_if_the_body_never_arrives(app, network):
+    endpoint = EarlyEndpoint(CLOSING, reads_body=False)
+
+    with pytest.raises(httpx.WriteError, match="must read the body"):
+        await deliver_large(app, network, endpoint, None)
+
+
+async def test_an_early_refusal_counts_although_the_body_never_arrives(app, network):
+    endpoint = EarlyEndpoint(OK.replace(b"200 OK", b"413 Too Large"), reads_body=False)
+
+    with pytest.raises(RetryAfter, match="HTTP 413"):
+        await deliver_large(app, network, endpoint, None)
 
 
 @pytest.mark.soak

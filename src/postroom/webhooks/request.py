@@ -71,7 +71,10 @@ class Client:
                 head = await connection.request("POST", target.raw_path.decode(), headers, body)
                 retry_after = dict(head.headers).get(b"retry-after", b"").decode("latin-1")
                 async with aclosing(connection.body()) as chunks:
-                    return await _summary(head.status_code, retry_after, chunks)
+                    response = await _summary(head.status_code, retry_after, chunks)
+                if httpx.codes.is_success(response.status):
+                    await connection.finish_sending()
+                return response
             finally:
                 pool.release(origin, connection)
 
