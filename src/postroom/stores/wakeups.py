@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from typing import Any
 from weakref import WeakKeyDictionary
 
 
@@ -16,7 +17,7 @@ class Waiter:
     """One task's wait, which ends at a wake-up or at its timeout."""
 
     woken: asyncio.Event
-    futures: tuple[asyncio.Future[object], ...]
+    futures: tuple[asyncio.Future[Any], ...]
 
     @property
     def is_done(self) -> bool:
