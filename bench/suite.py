@@ -26,7 +26,7 @@ from bench.postgresql import server as postgresql
 from bench.postgresql.database import PostgresqlDatabase, prepared
 from bench.report import Measure, Result
 from bench.scale import Scale, server_scale, sqlite_scale
-from bench.sqlite import backlog
+from bench.sqlite import backlog, readme
 from bench.sqlite import latency as sqlite_latency
 from bench.sqlite import put as sqlite_put
 from bench.sqlite.database import SqliteDatabase
@@ -36,6 +36,7 @@ SQLITE: Mapping[str, Callable[[Path, Scale], Iterator[Result]]] = {
     "rate": rate.measure_sqlite,
     "latency": sqlite_latency.measure,
     "backlog": backlog.measure,
+    "readme": readme.measure,
     "held": held.measure_sqlite,
     "memory": lambda directory, scale: memory.measure(
         SqliteDatabase(directory / "outbox.db"), scale

@@ -27,6 +27,7 @@ _FROM, _TO = 0.2, 0.95
 """The part of the backlog that is timed, which leaves out the start and the last slow messages."""
 _SAMPLE_INTERVAL = 0.1
 _PUT = 100
+_TASK_APP = "bench.workers.task_app"
 _CONFIG = f"""
 broker = "memory:"
 routes = [{{ types = ["{TYPE}"], consumers = ["{CONSUMER}"] }}]
@@ -96,6 +97,8 @@ async def drain(
                 await peers.fill_pgqueuer(connection, count)
             case "procrastinate":
                 await peers.fill_procrastinate(url, count)
+            case "postroom-task":
+                await _defer_tasks(url, work, count)
             case _:
                 await _fill_inbox(url, connection, count, work.keys)
         await connection.execute("analyze")
@@ -134,27 +137,44 @@ async def _fill_inbox(url: str, connection: Any, count: int, keys: int) -> None:
                 await outbox.put(connection, *messages)
 
 
-@contextmanager
-def _worker(url: str, contestant: str, work: Work, log: Path) -> Iterator[psutil.Popen]:
-    worker = contestant.removesuffix("-batch").removesuffix("-own-begin")
+async def _defer_tasks(url: str, work: Work, count: int) -> None:
+    async with opened(PostgresqlStore(url)) as store:
+        await store.migrate()
+    command = [sys.executable, "-m", _TASK_APP, str(count)]
+    env = _environment(url, "postroom-task", work)
+    await asyncio.to_thread(subprocess.run, command, env=env, check=True)
+
+
+def _environment(url: str, contestant: str, work: Work) -> dict[str, str]:
     env = {name: value for name, value in os.environ.items() if not name.startswith("POSTROOM_")}
-    env |= {
+    return env | {
         "PYTHONPATH": os.pathsep.join(str(Path(entry).absolute()) for entry in sys.path),
         "BENCH_URL": url,
-        "BENCH_WORKER": worker,
+        "BENCH_WORKER": contestant,
         "BENCH_CLIENT": work.client,
         "BENCH_WAITS": "1" if work.waits else "",
         "BENCH_BATCH": "100" if contestant.endswith("-batch") else "1",
         "BENCH_OWN_BEGIN": "1" if contestant.endswith("-own-begin") else "",
     }
+
+
+@contextmanager
+def _worker(url: str, contestant: str, work: Work, log: Path) -> Iterator[psutil.Popen]:
+    env = _environment(url, contestant, work)
     consume = ["postroom", "consume", "bench.workers.app:consumer"]
-    if work.client == "django":
-        env["DJANGO_SETTINGS_MODULE"] = "bench.workers.django_settings"
-        consume.insert(0, "django")
+    if contestant == "postroom-task":
+        arguments = ["postroom", "--app", f"{_TASK_APP}:app", "run"]
+    elif not contestant.startswith("postroom"):
+        arguments = [peers.__name__]
+    elif work.client == "django":
+        arguments = ["django", *consume]
     else:
+        arguments = consume
         env["POSTROOM_STORE"] = url
         log.with_name("postroom.toml").write_text(_CONFIG)
-    command = [sys.executable, "-m", *(consume if worker == "postroom" else [peers.__name__])]
+    if work.client == "django":
+        env["DJANGO_SETTINGS_MODULE"] = "bench.workers.django_settings"
+    command = [sys.executable, "-m", *arguments]
     with (
         log.open("w") as output,
         psutil.Popen(

@@ -17,13 +17,15 @@ from bench.workers.drain import Run, RunFailed, Work, drain, summarize
 _POSTROOM = ("postroom", "postroom-batch")
 _OPTIONAL = ("pgqueuer", "procrastinate")
 _SYNC = ("postroom", "hand-written", "procrastinate")
-CONTESTANTS = (*_POSTROOM, "postroom-own-begin", "hand-written", *_OPTIONAL)
+_ASYNC = (*_POSTROOM, "postroom-own-begin", "hand-written", *_OPTIONAL)
+CONTESTANTS = (*_ASYNC, "postroom-task")
 RACES = {
-    "quick": (Work(), CONTESTANTS),
-    "mixed": (Work(waits=True), CONTESTANTS),
+    "quick": (Work(), _ASYNC),
+    "mixed": (Work(waits=True), _ASYNC),
     "hot": (Work(keys=1), _POSTROOM),
     "sqlalchemy": (Work(client="sqlalchemy"), _SYNC),
     "django": (Work(client="django"), _SYNC),
+    "task": (Work(client="sqlalchemy"), ("postroom-task", "hand-written", "procrastinate")),
 }
 NAMES = (*RACES, "backlog")
 _RATIOS = (
@@ -35,6 +37,8 @@ _RATIOS = (
     ("sqlalchemy", "postroom", "procrastinate", None),
     ("django", "postroom", "hand-written", 0.75),
     ("django", "postroom", "procrastinate", None),
+    ("task", "postroom-task", "hand-written", None),
+    ("task", "postroom-task", "procrastinate", None),
 )
 """The race, the contestant, its baseline and the goal."""
 

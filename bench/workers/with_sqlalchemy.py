@@ -6,7 +6,8 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sess
 from bench.workers.workload import CLAIM, CONCURRENCY, number_in, setting
 
 _URL = make_url(setting("URL")).set(drivername="postgresql+psycopg")
-begin = sessionmaker(create_engine(_URL, pool_size=CONCURRENCY, max_overflow=0)).begin
+engine = create_engine(_URL, pool_size=CONCURRENCY, max_overflow=0)
+begin = sessionmaker(engine).begin
 
 
 class _Model(DeclarativeBase):

@@ -56,6 +56,13 @@ async def test_a_worker_drains_its_backlog(postgresql, tmp_path, contestant, cli
 
 
 @pytest.mark.soak
+async def test_the_task_worker_drains_its_backlog(postgresql, tmp_path):
+    samples = await drain(postgresql, tmp_path, "postroom-task", Work(client="sqlalchemy"), 10)
+
+    assert samples[-1].effects == 10
+
+
+@pytest.mark.soak
 async def test_a_worker_that_exits_fails_the_run_with_its_output(postgresql, tmp_path):
     with pytest.raises(RunFailed, match=r"(?s)exited with code 1.*with_unknown"):
         await drain(postgresql, tmp_path, "hand-written", Work(client="unknown"), 10)
