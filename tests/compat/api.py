@@ -29,7 +29,7 @@ NAMES = """
     observe.health:Health observe.health:Report observe.logs:LogObserver observe.logs:handler
     events:Observer whereabouts:Local whereabouts:Located
     testing.conformance.partition_suite:PartitionSuite
-    lane:LeasedLanes lane:Pause connections.sqlalchemy:begin_immediately
+    lane:LeasedLanes lane:Pause store:UniqueClaims connections.sqlalchemy:begin_immediately
     integrations.django.celery:OutboxTask integrations.django.tasks:PostroomBackend
 """
 # Defined in a public module, but not documented.

@@ -21,6 +21,12 @@ URLS = [
     *(f"store {scheme}://me@localhost/shop" for scheme in ("mssql", "sqlserver", "mssql+pyodbc")),
     *("store postgresql+asyncpg://localhost", "store sqlite+aiosqlite:///x.db"),
     "broker sqs://us-east-1",
+    *(f"broker {scheme}+sentinel://localhost/main" for scheme in ("redis", "rediss")),
+    # `has_option` cannot see the options that a driver parses itself, but a refused URL raises.
+    (
+        "broker redis+sentinel://me:key@localhost:26379,127.0.0.1:26380/main/1"
+        "?sentinel_username=me&sentinel_password=key"
+    ),
 ]
 # An endpoint has only one of `secret` and `secret_env`.
 _WEBHOOKS = """\
@@ -29,6 +35,7 @@ name = "crm"
 url = "http://localhost/crm"
 secret_env = "CRM_SECRET"
 types = ["shop.*"]
+concurrency = 4
 
 [[webhooks]]
 name = "erp"

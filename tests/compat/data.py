@@ -5,11 +5,13 @@ The tests of old recordings rely on these ids and states: add rows, but keep the
 
 import asyncio
 import hashlib
+import json
 from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
+from operator import itemgetter
 from pathlib import Path
 from uuid import UUID
 
@@ -142,21 +144,61 @@ async def consume_until(consumer, *left):
             await asyncio.sleep(0.02)
 
 
+@asynccontextmanager
+async def running_relay(app):
+    async with opened(app.broker), app.running_relay():
+        yield
+
+
 async def send(store, begin, message):
     """Put the message, and mark it as sent."""
     with begin() as connection:
         SyncOutbox(store).put(connection, message)
+    await mark_sent(store)
+
+
+async def mark_sent(store):
+    """Mark the only ready message as sent."""
     lanes = await store.lease("sender", routes={"default": True}, lease=HOUR, renewal=HOUR / 10)
     (entry,) = await store.read(lanes, limit=100, per_lane=100, max_bytes=10_000)
     await store.settle(lanes, [Settled(entry, Sent())], keep=True)
     await store.leave("sender")
 
 
+def keep(store, begin, consumer_name, message):
+    """Store the message in a consumer's inbox."""
+    with begin() as connection:
+        run(connection, store.keep([Kept(consumer_name, message)]))
+
+
+async def entries(store):
+    return await Desk(store).find(Query())
+
+
+async def portable_entries(store):
+    """Return the rows, whose payloads are text, in a form that is the same in each run.
+
+    They are sorted by content, and each random id is replaced with the number of its first row.
+    """
+    rows = [
+        plain(entry.message)
+        | {"payload": entry.message.payload.decode()}
+        | {name: plain(getattr(entry, name)) for name in ("route", "state", "attempts", "due_at")}
+        for entry in await entries(store)
+    ]
+    rows.sort(key=itemgetter("route", "type", "payload"))
+    text = json.dumps(rows)
+    for number, row in enumerate(rows):
+        if UUID(row["id"]).version == 7:
+            text = text.replace(row["id"], f"id of row {number}")
+    return json.loads(text)
+
+
 async def stored_messages(store):
     """Return each row's message with its route, for payloads that are text."""
     return [
         plain(entry.message) | {"route": entry.route, "payload": entry.message.payload.decode()}
-        for entry in await Desk(store).find(Query())
+        for entry in await entries(store)
     ]
 
 
@@ -188,9 +230,9 @@ async def fill_store(store, begin, clock):
     for route, relay in [("default", "killed"), ("inbox:billing", "stopped")]:
         lanes = await store.lease(relay, routes={route: True}, lease=HOUR / 60, renewal=HOUR / 600)
         read = await store.read(lanes, limit=100, per_lane=100, max_bytes=10_000)
-        entries = {name_of(entry.message): entry for entry in read}
-        await store.settle(lanes, [Settled(entries[n], o) for n, o in OUTCOMES.items()], keep=True)
-        await store.hold(lanes, [entries["held-by-waiting"], entries["held-by-parked"]])
+        by_name = {name_of(entry.message): entry for entry in read}
+        await store.settle(lanes, [Settled(by_name[n], o) for n, o in OUTCOMES.items()], keep=True)
+        await store.hold(lanes, [by_name["held-by-waiting"], by_name["held-by-parked"]])
     await store.leave("stopped")
     await Desk(store, actor="Zoë").discard(Query(ids=[message("discarded").id]))
     sent = Query(ids=[message("replayed").id], route="default", states=[State.SENT])

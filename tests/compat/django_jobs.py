@@ -1,6 +1,14 @@
-"""The task that recordings name by its import path, so it cannot move. It needs Django's setup."""
+"""The tasks of the Django project, which need Django's setup.
+
+Recordings name `send_receipt` by its import path, so it cannot move.
+"""
+
+from decimal import Decimal
 
 import django
+
+from postroom import RetryPolicy
+from postroom.integrations import django as postroom_django
 
 if django.VERSION < (6,):
     from django_tasks import task
@@ -8,9 +16,20 @@ else:
     from django.tasks import task
 
 calls = []
+refunds = []
 
 
 @task(takes_context=True)
 def send_receipt(context, order, *, city):
     result = context.task_result
     calls.append({"id": result.id, "queue": result.task.queue_name, "order": order, "city": city})
+
+
+@postroom_django.task(key="order", retry=RetryPolicy(max_attempts=1))
+def charge(order: int, amount: Decimal):
+    raise RuntimeError(f"declined {amount!r} for {order!r}")
+
+
+@charge.on_failure
+def refund(error, order, amount):
+    refunds.append([error, order, str(amount)])

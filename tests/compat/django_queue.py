@@ -1,4 +1,4 @@
-"""Run the queued `django.tasks` of a SQLite database, then queue new ones.
+"""Run the queued `django.tasks` and Postroom tasks of a SQLite database, then queue new ones.
 
     python -m tests.compat.django_queue DATABASE    # prints the calls and the new stored messages
 
@@ -10,6 +10,7 @@ import json
 import subprocess
 import sys
 from contextlib import redirect_stdout
+from decimal import Decimal
 from pathlib import Path
 
 import django
@@ -48,14 +49,23 @@ def _main(database):
         USE_TZ=True,
     )
     django.setup()
-    from tests.compat.django_jobs import calls, send_receipt  # noqa: PLC0415 - needs the settings
+    from tests.compat import django_jobs  # noqa: PLC0415 - needs the settings
 
     call_command("migrate", verbosity=0)
     call_command("postroom", "run", "--until-empty")
+    send_receipt = django_jobs.send_receipt
     send_receipt.enqueue(1, city="Köln")
     send_receipt.using(queue_name="mail", run_after=data.START).enqueue(2, city="Zürich")
     send_receipt.using(backend="reports").enqueue(3, city="注文")
-    return {"calls": calls, "stored": asyncio.run(_stored_messages(database))}
+    django_jobs.charge.using(headers={"note": "grüß dich"}).defer(4, amount=Decimal("9.90"))
+
+    stored = asyncio.run(_stored_messages(database))
+    return {
+        "calls": django_jobs.calls,
+        "refunds": django_jobs.refunds,
+        "stored": [row for row in stored if row["route"] != "inbox:tasks"],
+        "deferred": [row | {"id": None} for row in stored if row["route"] == "inbox:tasks"][-1:],
+    }
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from postroom.consumer import Result
 from postroom.operations import Operations
 from postroom.store import Kept
 from postroom.testing.delivering import deliver
-from tests.compat import data, reserved_rows
+from tests.compat import data, databases
 
 KEY = "zoe@example.org"
 HANDLED = data.message("handled", id=f"welcome-{KEY}", key=KEY, version=2)
@@ -30,4 +30,4 @@ async def fill(path):
             run(connection, app.store.keep([Kept("billing", DISCARDED)]))
         result = await Operations(app).erase(KEY, unsent="discard").apply(actor="privacy")
         assert result.complete
-        return reserved_rows.read_rows(begin, queries=_QUERIES)
+        return databases.read_rows(begin, _QUERIES)

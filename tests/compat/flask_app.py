@@ -26,6 +26,21 @@ def _is_known(folder, key):
     return True
 
 
+def _task_names(folder):
+    """Waiting calls are stored under a task's default name and consumer."""
+
+    def send_welcome(): ...
+
+    database = SQLAlchemy()
+    postroom = FlaskPostroom(database)
+    task = postroom.task(send_welcome)
+    app = Flask("shop", instance_path=str(folder))
+    app.config.update(SQLALCHEMY_DATABASE_URI="sqlite:///shop.db")
+    database.init_app(app)
+    postroom.init_app(app)
+    return f"name={task.name} consumer={task.consumer.name}"
+
+
 def describe(folder):
     assert not _is_known(folder, "POSTROOM_NONSENSE"), "unknown keys are no longer detected"
     arguments = {*inspect.signature(Postroom.from_engine).parameters}
@@ -35,5 +50,6 @@ def describe(folder):
     return {
         "commands": " ".join(sorted(app.cli.commands)),
         "extensions": " ".join(sorted(app.extensions.keys() - {"sqlalchemy"})),
+        "task": _task_names(folder),
         "config": " ".join(key for key in keys if _is_known(folder, key)),
     }

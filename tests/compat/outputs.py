@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 
 import typer
 
-from postroom import Consumer, Entry, Postroom, Settings, State, SyncOutbox, events
+from postroom import Consumer, Entry, Postroom, Query, Settings, State, SyncOutbox, events
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.cli.main import app
 from postroom.connections import sqlite3_transactions
@@ -29,6 +29,7 @@ from postroom.observe.logs import LogObserver, handler
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.compat import data
+from tests.support.waiting import until
 
 # Run in this order, on one database. `@name` is the id of that message.
 COMMANDS = """\
@@ -74,6 +75,18 @@ prune --sent-older-than 1s --archive archive
 replay --archive archive --since 1d --yes
 erase --key Köln --dry-run
 erase --key Köln --unsent discard --yes"""
+# Run in this order, on a database with a periodic task. `TICK` is the id of its dead call.
+TASK_COMMANDS = """\
+status
+doctor
+find
+show TICK
+dead show TICK --from tasks
+dead list --from tasks
+dead replay --from tasks --allow-duplicates --yes
+reprocess --from billing @handled --dry-run
+replay --from billing @handled --yes
+prune --allow-duplicates --dry-run"""
 MANY_OUTBOXES_COMMANDS = (
     "pause --route default",
     "resume --route default",
@@ -211,6 +224,34 @@ def application_commands(folder):
     return outputs
 
 
+async def _fill_with_tasks():
+    """Store a schedule, a handled message and a dead sensitive tick; return the tick's id."""
+    clock = ManualClock(datetime.now(UTC) - data.HOUR)
+    store = SqliteStore("postroom.db", clock=clock)
+    with closing(sqlite3_transactions("postroom.db")) as begin:
+        async with Postroom(Settings(), store=store, observers=[]) as shop:
+            await store.migrate()
+            options = {"begin": begin, "broker": None, "poll": 0.05}
+            tasks = shop.consumer("tasks", errors={ZeroDivisionError: "dead"}, **options)
+            shop.periodic("10m", name="divide", sensitive=True)(lambda: 1 / 0)
+            async with data.running(tasks):
+                await until(store.schedules)
+            clock.advance(data.HOUR / 2)
+            async with data.running(tasks):
+                dead = await until(lambda: shop.desk.find(Query(states=[State.DEAD])))
+
+            data.keep(store, begin, "billing", data.message("handled"))
+            billing = data.consumer("billing", store, begin, [], broker=None, keep_handled=True)
+            await data.consume_until(billing)
+    return dead[0].message.id
+
+
+def task_commands(folder):
+    with chdir(folder), patch.dict(os.environ, environment(), clear=True):
+        tick_id = asyncio.run(_fill_with_tasks())
+        return {line: run(line.replace("TICK", tick_id)) for line in TASK_COMMANDS.splitlines()}
+
+
 SHOP = """
 from postroom import Consumer, Postroom
 from postroom.connections import sqlite3_transactions
@@ -295,5 +336,12 @@ def health(_folder):
 
 SOURCES = {
     source.__name__: source
-    for source in (operator_commands, application_commands, process_commands, logs, health)
+    for source in (
+        operator_commands,
+        application_commands,
+        task_commands,
+        process_commands,
+        logs,
+        health,
+    )
 }

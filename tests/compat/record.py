@@ -9,31 +9,24 @@ import argparse
 import asyncio
 import json
 import os
-import re
-import sqlite3
 import subprocess
 import sys
-from contextlib import closing
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 
-from pymysql.converters import escape_item
-
 import postroom
 from postroom.brokers.sqlite import EmbeddedBroker
-from postroom.connections import sqlite3_transactions
 from postroom.stores.mssql import MssqlStore
-from postroom.stores.mysql import MysqlStore
-from postroom.stores.postgresql import PostgresqlStore
-from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.compat import (
     api,
     archive,
     celery_tasks,
+    claims,
     configuration,
     data,
+    databases,
+    derived_ids,
     django_app,
     django_queue,
     erasure,
@@ -42,14 +35,18 @@ from tests.compat import (
     metrics,
     outputs,
     partitions,
+    positions,
     reserved_rows,
+    sensitive,
+    server_records,
+    task_calls,
+    ticks,
     webhooks,
     wire,
 )
+from tests.compat.databases import SQLITE, dump_sqlite, flavor_of
 from tests.compat.recordings import RELEASES
-from tests.support import mysql as mysql_helpers
-from tests.support.postgresql import database
-from tests.support.servers import mysql_servers
+from tests.support.servers import Server, mysql_servers
 
 
 def output_of(*command, **options):
@@ -61,38 +58,11 @@ def server(kind):
     return os.environ[f"POSTROOM_TEST_{name.upper()}"].split()[0]
 
 
-def dump_sqlite(path):
-    with closing(sqlite3.connect(path)) as connection:
-        pragmas = [
-            f"PRAGMA {name} = {connection.execute(f'PRAGMA {name}').fetchone()[0]};"
-            for name in ("journal_mode", "application_id", "user_version")
-        ]
-        return "\n".join([*pragmas, *connection.iterdump(), ""])
-
-
-def dump_postgresql(url):
-    dump = output_of("pg_dump", "--inserts", "--no-owner", "-n", data.SCHEMA, url).decode()
-    # Comments, psql commands and session settings depend on the version of pg_dump.
-    # Strings are kept whole, because they may have empty lines.
-    return re.sub(r"(?m)^(?:--.*|\\.*|SET .*|)\n|('[^']*')", r"\1", dump)
-
-
-def dump_mysql(url):
-    def literal(value):
-        return f"x'{value.hex()}'" if isinstance(value, bytes) else escape_item(value, "utf8mb4")
-
-    query, lines = partial(mysql_helpers.query, url), []
-    for (table,) in query("show tables"):
-        lines.append(f"{query(f'show create table {table}')[0][1]};")
-        columns = [
-            row[0]
-            for row in query(f"show columns from {table}")
-            if "GENERATED" not in row[5].split()
-        ]
-        names = ", ".join(f"`{column}`" for column in columns)
-        rows = [", ".join(map(literal, row)) for row in query(f"select {names} from {table}")]  # noqa: S608
-        lines += [f"insert into {table} ({names}) values ({row});" for row in rows]  # noqa: S608
-    return "\n".join([*lines, ""])
+def database_servers():
+    """Return SQLite, the oldest PostgreSQL, MySQL and MariaDB."""
+    servers = [SQLITE, Server("postgresql", server("postgresql")), *mysql_servers()]
+    assert set(map(flavor_of, servers)) == {"sqlite", "postgresql", "mysql", "mariadb"}
+    return servers
 
 
 def interface(tree):
@@ -115,62 +85,53 @@ def interface(tree):
     }
 
 
-async def sqlite(tree):
-    path, clock = tree / "store.db", ManualClock(data.START)
-    with closing(sqlite3_transactions(path)) as begin:
-        async with data.opened(SqliteStore(path, clock=clock)) as store:
-            await data.fill_store(store, begin, clock)
-            return {"sqlite.json": await data.read_store(store), "sqlite.sql": dump_sqlite(path)}
-
-
-async def postgresql(_tree):
-    clock = ManualClock(data.START)
-    with database(server("postgresql")) as url:
-        async with data.opened(PostgresqlStore(url, schema=data.SCHEMA, clock=clock)) as store:
-            await data.fill_store(store, partial(data.postgresql_transaction, url), clock)
-            rows = await data.read_store(store)
-        return {"postgresql.json": rows, "postgresql.sql": dump_postgresql(url)}
-
-
-async def mysql(_tree):
-    """MySQL and MariaDB get different tables from the same migration."""
+async def stores(_tree):
     files = {}
-    for running in mysql_servers():
-        flavor, clock = running.name.partition("-")[0], ManualClock(data.START)
-        with mysql_helpers.database(running.url) as url:
-            async with data.opened(MysqlStore(url, clock=clock)) as store:
-                await data.fill_store(store, partial(data.mysql_transaction, url), clock)
-                files[f"{flavor}.json"] = await data.read_store(store)
-            files[f"{flavor}.sql"] = dump_mysql(url)
-    assert files.keys() >= {"mysql.sql", "mariadb.sql"}, "both servers are needed"
+    for database_server in database_servers():
+        async with databases.migrated(database_server) as database:
+            await data.fill_store(database.store, database.begin, database.clock)
+            files[f"{database.flavor}.json"] = await data.read_store(database.store)
+            files[f"{database.flavor}.sql"] = database.dump()
     return files
 
 
-async def reserved(tree):
+async def reserved(_tree):
     """These rows get databases of their own, because a pause would stop the other rows."""
     files = {}
-    path, clock = tree / "reserved.db", ManualClock(data.START)
-    with closing(sqlite3_transactions(path)) as begin:
-        store = SqliteStore(path, clock=clock)
-        async with data.opened(store), reserved_rows.filled(store, begin, clock):
-            files["sqlite-reserved.json"] = reserved_rows.read_rows(begin)
-            files["sqlite-reserved.sql"] = dump_sqlite(path)
-            files["sqlite-stalls.json"] = reserved_rows.read_stall_files(path)
-    with database(server("postgresql")) as url:
-        begin, clock = partial(data.postgresql_transaction, url), ManualClock(data.START)
-        store = PostgresqlStore(url, schema=data.SCHEMA, clock=clock)
-        async with data.opened(store), reserved_rows.filled(store, begin, clock):
-            files["postgresql-reserved.json"] = reserved_rows.read_rows(begin, data.SCHEMA)
-            files["postgresql-reserved.sql"] = dump_postgresql(url)
-    for running in mysql_servers():
-        flavor, clock = running.name.partition("-")[0], ManualClock(data.START)
-        with mysql_helpers.database(running.url) as url:
-            begin, store = partial(data.mysql_transaction, url), MysqlStore(url, clock=clock)
-            async with data.opened(store), reserved_rows.filled(store, begin, clock):
-                files[f"{flavor}-reserved.json"] = reserved_rows.read_rows(begin)
-                files[f"{flavor}-reserved.sql"] = dump_mysql(url)
-    assert files.keys() >= {"mysql-reserved.sql", "mariadb-reserved.sql"}, "both are needed"
+    for database_server in database_servers():
+        async with databases.migrated(database_server) as database, reserved_rows.filled(database):
+            files[f"{database.flavor}-reserved.json"] = reserved_rows.read_rows(database)
+            files[f"{database.flavor}-reserved.sql"] = database.dump()
+            if database_server == SQLITE:
+                files["sqlite-stalls.json"] = reserved_rows.read_stall_files(database.store.path)
     return files
+
+
+async def _fill_each(subject, fill, servers):
+    """Return the rows that `fill` reports and a dump, for a new database on each server."""
+    files = {}
+    for database_server in servers:
+        async with databases.migrated(database_server) as database:
+            files[f"{database.flavor}-{subject}.json"] = await fill(database)
+            files[f"{database.flavor}-{subject}.sql"] = database.dump()
+    return files
+
+
+async def tasks(_tree):
+    files = await _fill_each("calls", task_calls.fill, database_servers())
+    return files | await _fill_each("ticks", ticks.fill, database_servers())
+
+
+async def puts(_tree):
+    files = await _fill_each("claims", claims.fill, database_servers())
+    return files | await _fill_each("sensitive", sensitive.fill, database_servers())
+
+
+async def recovery(_tree):
+    files = await _fill_each("positions", positions.fill, database_servers())
+    servers = [candidate for candidate in database_servers() if candidate != SQLITE]
+    files |= await _fill_each("servers", server_records.fill, servers)
+    return files | {"derived-ids.json": await derived_ids.record()}
 
 
 async def archives(tree):
@@ -184,10 +145,12 @@ async def erased(tree):
 
 async def queued(tree):
     """Tasks and webhooks are ordinary rows, so one kind of store is enough."""
+    django_report = django_queue.run_and_enqueue(tree / "django-tasks.db")
     files = {
         "celery.json": await celery_tasks.fill(tree / "celery.db"),
         "webhooks.json": await webhooks.fill(tree / "webhooks.db"),
-        "django-tasks.json": django_queue.run_and_enqueue(tree / "django-tasks.db")["stored"],
+        "django-tasks.json": django_report["stored"],
+        "django-calls.json": django_report["deferred"],
     }
     for name in ("celery", "webhooks", "django-tasks"):
         files[f"{name}.sql"] = dump_sqlite(tree / f"{name}.db")
@@ -221,10 +184,11 @@ PARTS = {
     part.__name__: part
     for part in (
         interface,
-        sqlite,
-        postgresql,
-        mysql,
+        stores,
         reserved,
+        tasks,
+        puts,
+        recovery,
         archives,
         erased,
         queued,
@@ -244,6 +208,14 @@ def to_json(value, depth, indent=""):
         return "[\n" + ",\n".join(inner + to_json(one, 0) for one in value) + f"\n{indent}]"
     lines = [f"{inner}{to_json(k, 0)}: {to_json(v, depth - 1, inner)}" for k, v in value.items()]
     return "{\n" + ",\n".join(lines) + f"\n{indent}}}"
+
+
+def without_paths(text, tree):
+    """Replace this machine's folders, which stored tracebacks name; a dump may have them in hex."""
+    for folder in map(str, (tree, RELEASES.parents[2])):
+        text = text.replace(f"{folder}/", "/app/")
+        text = text.replace(f"{folder}/".encode().hex(), b"/app/".hex())
+    return text
 
 
 def main():
@@ -267,7 +239,7 @@ def main():
     folder.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
         text = content if isinstance(content, str) else to_json(content, 4) + "\n"
-        (folder / name).write_text(text, "utf-8")
+        (folder / name).write_text(without_paths(text, args.tree), "utf-8")
 
 
 if __name__ == "__main__":

@@ -32,10 +32,14 @@ def each_release(name):
     return pytest.mark.parametrize("release", releases_with(name), ids=lambda folder: folder.name)
 
 
-def each_release_with_older_in_soak(name):
-    """Like `each_release`, but `make test` runs only the newest."""
-    *older, newest = releases_with(name)
-    cases = [*(pytest.param(folder, marks=pytest.mark.soak) for folder in older), newest]
+def each_release_with_older_in_soak(name, *, except_oldest=False):
+    """Like `each_release`, but `make test` runs only the newest, and the oldest if asked."""
+    releases = releases_with(name)
+    kept = {releases[-1], releases[0]} if except_oldest else {releases[-1]}
+    cases = [
+        pytest.param(folder, marks=[] if folder in kept else [pytest.mark.soak])
+        for folder in releases
+    ]
     return pytest.mark.parametrize("release", cases, ids=lambda folder: folder.name)
 
 

@@ -5,8 +5,9 @@ migration describes them, so only a recording shows that their format has change
 """
 
 import asyncio
+import json
 import math
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from unittest.mock import patch
@@ -18,7 +19,6 @@ from postroom.observe.failures import notes_id
 from postroom.store import Failure, Kept
 from tests.compat import data
 from tests.compat.data import HOUR, START, message
-from tests.compat.recordings import plain
 from tests.support.waiting import until
 
 END = START + 4 * HOUR
@@ -84,9 +84,9 @@ async def _reporting_a_stall(store):
 
 
 @asynccontextmanager
-async def filled(store, begin, clock):
+async def filled(database):
     """Within the block, the store has each kind of row, and a message behind each pause."""
-    await store.migrate()
+    store, begin, clock = database.store, database.begin, database.clock
     await _write_history(store, begin, clock)
     with begin() as connection:
         SyncOutbox(store).put(connection, message("behind-the-route"))
@@ -105,18 +105,13 @@ async def filled(store, begin, clock):
         yield
 
 
-def read_rows(begin, schema=None, queries=_QUERIES):
-    rows = {}
-    with begin() as connection, closing(connection.cursor()) as cursor:
-        for subject, query in queries.items():
-            cursor.execute(query.format(f"{schema}." if schema else ""))
-            columns = [column[0] for column in cursor.description]
-            rows[subject] = [dict(zip(columns, row, strict=True)) for row in cursor.fetchall()]
-            assert rows[subject], f"there are no {subject}"
-    rows = plain(rows)
-    for record in rows.get("audit log", ()):
-        # Release 0.3.0 wrote only the sentence; test_reserved_formats.py covers the JSON after it.
-        record["detail"] = record["detail"].partition(' {"sent_before":')[0]
+def read_rows(database):
+    rows = database.read_rows(_QUERIES)
+    for record in rows["audit log"]:
+        # Release 0.3.0 wrote only the sentence of a prune, so its JSON is a key of its own.
+        sentence, start, rest = record["detail"].partition(' {"sent_before":')
+        if start:
+            record |= {"detail": sentence, "cutoffs": json.loads(start + rest)}
     return rows
 
 

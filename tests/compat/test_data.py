@@ -5,7 +5,6 @@ from contextlib import closing
 from datetime import timedelta
 from functools import partial
 from types import SimpleNamespace
-from uuid import uuid4
 
 import pytest
 
@@ -16,12 +15,11 @@ from postroom.codecs import decode
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer import Result
 from postroom.stores.mssql import MssqlStore
-from postroom.stores.mysql import MysqlStore
-from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.delivering import deliver
-from tests.compat import data
+from tests.compat import data, databases
+from tests.compat.cases import MYSQL, POSTGRESQL
 from tests.compat.data import HANG, HOUR, START, TOPIC, consume_until, message, name_of, opened
 from tests.compat.recordings import (
     assert_compatible,
@@ -32,9 +30,6 @@ from tests.compat.recordings import (
     plain,
     restore_sqlite,
 )
-from tests.stores.mysql.fixtures import script
-from tests.support import mysql
-from tests.support.servers import mysql_servers, needed, postgresql_servers
 
 
 @each_release("migrations.json")
@@ -51,42 +46,28 @@ def test_payload_encoding_and_idempotency_keys(release):
 
 
 @each_release("sqlite.sql")
-async def test_sqlite_store(release, tmp_path):
-    path, clock = restore_sqlite(release / "sqlite.sql", tmp_path), ManualClock(START)
-    with closing(sqlite3_transactions(path)) as begin:
-        store = SqliteStore(path, clock=clock)
-        await check_store(
-            load(release / "sqlite.json"), store, MemoryBroker(clock=clock), begin, clock
-        )
+async def test_sqlite_store(release):
+    await check_database(release, databases.SQLITE)
 
 
-@each_release("postgresql.sql")
-@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
+@each_release_with_older_in_soak("postgresql.sql", except_oldest=True)  # it runs every migration
+@pytest.mark.parametrize("server", POSTGRESQL)
 async def test_postgresql_store(release, server):
-    schema, clock = f"compat_{uuid4().hex}", ManualClock(START)
-    begin = partial(data.postgresql_transaction, server.url)
-    with begin() as connection:
-        connection.execute(load(release / "postgresql.sql").replace(data.SCHEMA, schema))
-    try:
-        store, broker = (
-            PostgresqlStore(server.url, schema=schema, clock=clock),
-            MemoryBroker(clock=clock),
-        )
-        await check_store(load(release / "postgresql.json"), store, broker, begin, clock)
-    finally:
-        with begin() as connection:
-            connection.execute(f"drop schema {schema} cascade")
+    await check_database(release, server)
 
 
-@each_release_with_older_in_soak("mysql.sql")  # all have the same schema
-@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+@each_release_with_older_in_soak("mysql.sql", except_oldest=True)
+@pytest.mark.parametrize("server", MYSQL)
 async def test_mysql_store(release, server):
-    flavor, clock = server.name.partition("-")[0], ManualClock(START)
-    with mysql.database(server.url) as url:
-        script(url, load(release / f"{flavor}.sql"))
-        store, broker = MysqlStore(url, clock=clock), MemoryBroker(clock=clock)
-        begin = partial(data.mysql_transaction, url)
-        await check_store(load(release / f"{flavor}.json"), store, broker, begin, clock)
+    await check_database(release, server)
+
+
+async def check_database(release, server):
+    flavor = databases.flavor_of(server)
+    recorded = load(release / f"{flavor}.json")
+    with databases.created(server, dump=release / f"{flavor}.sql") as database:
+        broker = MemoryBroker(clock=database.clock)
+        await check_store(recorded, database.store, broker, database.begin, database.clock)
 
 
 @each_release("mssql.sql")
@@ -100,7 +81,7 @@ def test_the_sql_server_schema_starts_with_the_released_one(release):
     assert statements(MssqlStore(data.MSSQL_URL).schema())[: len(released)] == released
 
 
-@each_release("api.json")
+@each_release_with_older_in_soak("api.json", except_oldest=True)  # it has the fewest members
 async def test_drivers_that_have_only_the_released_members(release, tmp_path):
     def restricted(driver, contract):
         names = filter(str.isidentifier, load(release / "api.json")[contract])
@@ -220,7 +201,7 @@ async def finish_versions(store, begin):
     assert handled == [data.versioned(2), data.versioned(3)]
 
 
-@each_release("embedded.sql")
+@each_release_with_older_in_soak("embedded.sql")  # all have the same schema
 async def test_embedded_broker(release, tmp_path):
     path, clock = restore_sqlite(release / "embedded.sql", tmp_path), ManualClock(START)
     # With a short lease, the broker soon notices that the recorded consumer is dead.

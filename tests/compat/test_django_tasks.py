@@ -7,8 +7,9 @@ from tests.compat import django_queue
 from tests.compat.recordings import (
     assert_compatible,
     differences,
-    each_release,
+    each_release_with_older_in_soak,
     load,
+    releases_with,
     restore_sqlite,
 )
 
@@ -19,7 +20,7 @@ def stable(stored):
     return stored | {"id": None, "payload": payload}
 
 
-@each_release("django-tasks.sql")
+@each_release_with_older_in_soak("django-tasks.sql")
 def test_released_tasks_run_and_new_ones_are_stored_as_released(release, tmp_path):
     """One test, because it starts a process."""
     released = load(release / "django-tasks.json")
@@ -33,3 +34,6 @@ def test_released_tasks_run_and_new_ones_are_stored_as_released(release, tmp_pat
         {"id": ids[3], "queue": "default", "order": 3, "city": "注文"},
     ]
     assert_compatible(differences([*map(stable, released)], [*map(stable, report["stored"])]))
+    if release in releases_with("django-calls.json"):
+        assert report["refunds"] == [["RuntimeError: declined Decimal('9.90') for 4", 4, "9.90"]]
+        assert_compatible(differences(load(release / "django-calls.json"), report["deferred"]))

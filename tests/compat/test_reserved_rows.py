@@ -1,127 +1,39 @@
 """A release's pauses, limits, retentions, reports and cutoffs apply, and are written as before."""
 
-from contextlib import closing
 from datetime import timedelta
 from functools import partial
-from uuid import uuid4
 
 import pytest
 
 from postroom import Postroom, Relay, Settings
 from postroom.brokers.memory import MemoryBroker
-from postroom.connections import sqlite3_transactions
 from postroom.consumer import Result
 from postroom.errors import DuplicateRisk
 from postroom.events import OperatorPaused
 from postroom.operations import Operations, Selection
-from postroom.stores.mysql import MysqlStore
-from postroom.stores.postgresql import PostgresqlStore
-from postroom.stores.sqlite import SqliteStore
-from postroom.testing.clock import ManualClock
 from postroom.testing.delivering import deliver
-from tests.compat import data, reserved_rows
+from tests.compat import data, databases, reserved_rows
+from tests.compat.cases import each_database
 from tests.compat.data import HOUR, START, message, name_of, opened
 from tests.compat.recordings import (
     assert_compatible,
     differences,
-    each_release,
+    each_release_with_older_in_soak,
     load,
     plain,
-    restore_sqlite,
 )
 from tests.compat.reserved_rows import ACTOR, END, PAUSES, RATE, STALL
-from tests.stores.mysql.fixtures import script
-from tests.support import mysql
-from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.support.waiting import until
 
-each_postgresql = pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
-each_mysql = pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+pytestmark = [each_release_with_older_in_soak("sqlite-reserved.sql"), each_database]
 
 
-@pytest.fixture
-def schema(server):
-    name = f"compat_{uuid4().hex}"
-    yield name
-    with data.postgresql_transaction(server.url) as connection:
-        connection.execute(f"drop schema if exists {name} cascade")
+async def test_released_rows_apply(release, server):
+    async with databases.restored(release, "reserved", server, now=END) as database:
+        store, begin, clock = database.store, database.begin, database.clock
+        if database.flavor == "sqlite":
+            restore_stall_files(release, store.path)
 
-
-def flavor_of(server):
-    return server.name.partition("-")[0]
-
-
-@each_release("sqlite-reserved.sql")
-async def test_released_rows_apply_on_sqlite(release, tmp_path):
-    path = restore_sqlite(release / "sqlite-reserved.sql", tmp_path)
-    folder = reserved_rows.stall_folder(path)
-    folder.mkdir()
-    for name, text in load(release / "sqlite-stalls.json").items():
-        (folder / name).write_text(text, "utf-8")
-    clock = ManualClock(END)
-    with closing(sqlite3_transactions(path)) as begin:
-        await check_rows_apply(SqliteStore(path, clock=clock), begin, clock)
-
-
-@each_release("postgresql-reserved.sql")
-@each_postgresql
-async def test_released_rows_apply_on_postgresql(release, server, schema):
-    begin = partial(data.postgresql_transaction, server.url)
-    with begin() as connection:
-        connection.execute(load(release / "postgresql-reserved.sql").replace(data.SCHEMA, schema))
-    clock = ManualClock(END)
-    await check_rows_apply(PostgresqlStore(server.url, schema=schema, clock=clock), begin, clock)
-
-
-@each_release("mysql-reserved.sql")
-@each_mysql
-async def test_released_rows_apply_on_mysql(release, server):
-    clock = ManualClock(END)
-    with mysql.database(server.url) as url:
-        script(url, load(release / f"{flavor_of(server)}-reserved.sql"))
-        begin = partial(data.mysql_transaction, url)
-        await check_rows_apply(MysqlStore(url, clock=clock), begin, clock)
-
-
-@each_release("sqlite-reserved.json")
-async def test_rows_are_written_as_released_on_sqlite(release, tmp_path):
-    path = tmp_path / "store.db"
-    clock = ManualClock(START)
-    with closing(sqlite3_transactions(path)) as begin:
-        store = SqliteStore(path, clock=clock)
-        async with opened(store), reserved_rows.filled(store, begin, clock):
-            rows = reserved_rows.read_rows(begin)
-            files = reserved_rows.read_stall_files(path)
-    assert_compatible(differences(load(release / "sqlite-reserved.json"), rows))
-    assert_compatible(differences(load(release / "sqlite-stalls.json"), files))
-
-
-@each_release("postgresql-reserved.json")
-@each_postgresql
-async def test_rows_are_written_as_released_on_postgresql(release, server, schema):
-    clock = ManualClock(START)
-    begin = partial(data.postgresql_transaction, server.url)
-    store = PostgresqlStore(server.url, schema=schema, clock=clock)
-    async with opened(store), reserved_rows.filled(store, begin, clock):
-        rows = reserved_rows.read_rows(begin, schema)
-    assert_compatible(differences(load(release / "postgresql-reserved.json"), rows))
-
-
-@each_release("mysql-reserved.json")
-@each_mysql
-async def test_rows_are_written_as_released_on_mysql(release, server):
-    clock = ManualClock(START)
-    with mysql.database(server.url) as url:
-        begin = partial(data.mysql_transaction, url)
-        store = MysqlStore(url, clock=clock)
-        async with opened(store), reserved_rows.filled(store, begin, clock):
-            rows = reserved_rows.read_rows(begin)
-    assert_compatible(differences(load(release / f"{flavor_of(server)}-reserved.json"), rows))
-
-
-async def check_rows_apply(store, begin, clock):
-    async with opened(store):
-        await store.migrate()
         await check_reports(store, begin)
         await check_prune_cutoffs(store, begin)
         await check_pauses(store)
@@ -130,6 +42,22 @@ async def check_rows_apply(store, begin, clock):
         await check_rate_limit(store, clock)
         clock.advance(timedelta(days=31))
         await check_retention(store, begin)
+
+
+async def test_rows_are_written_as_released(release, server):
+    async with databases.migrated(server) as database, reserved_rows.filled(database):
+        released = load(release / f"{database.flavor}-reserved.json")
+        assert_compatible(differences(released, reserved_rows.read_rows(database)))
+        if database.flavor == "sqlite":
+            files = reserved_rows.read_stall_files(database.store.path)
+            assert_compatible(differences(load(release / "sqlite-stalls.json"), files))
+
+
+def restore_stall_files(release, path):
+    folder = reserved_rows.stall_folder(path)
+    folder.mkdir()
+    for name, text in load(release / "sqlite-stalls.json").items():
+        (folder / name).write_text(text, "utf-8")
 
 
 def operations_on(store, **retention):

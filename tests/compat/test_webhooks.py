@@ -12,6 +12,7 @@ from tests.compat.recordings import (
     differences,
     each_release,
     load,
+    releases_with,
     restore_sqlite,
 )
 
@@ -50,6 +51,25 @@ async def test_webhooks_that_a_release_received_take_effect_once(release, scheme
         assert webhooks.post(receiver, webhooks.signed_request(scheme, "new")) == 200
         await data.consume_until(receiver.consumer)
     assert handled == ["pending", "new"]
+
+
+@pytest.mark.parametrize(
+    "release",
+    [
+        pytest.param(release, id=release.name)
+        for release in releases_with("webhooks.json")
+        if "ids and first bodies" in load(release / "webhooks.json")
+    ],
+)
+async def test_another_body_under_a_released_github_id_is_no_duplicate(release, tmp_path):
+    handled = []
+    request = webhooks.signed_request("github", "old", city="Zürich")
+    async with data.application(restore_sqlite(release / "webhooks.sql", tmp_path)) as (app, begin):
+        receiver = webhooks.receiver(app, begin, "github", handled)
+        assert webhooks.post(receiver, request) == 200
+        await data.consume_until(receiver.consumer)
+
+    assert sorted(handled) == ["old", "pending"]
 
 
 def stable(recording):

@@ -16,7 +16,7 @@ from postroom.webhooks import (
     WebhookReceiver,
     WebhookSender,
 )
-from tests.compat import data
+from tests.compat import data, databases
 
 KEY = b"a key for compatibility tests"
 SECRET = "whsec_" + b64encode(KEY).decode()
@@ -29,11 +29,17 @@ VERIFIERS = {
     "stripe": Stripe(SECRET, tolerance=_FOREVER),
     "github": GitHub(SECRET),
 }
+_QUERIES = {
+    "ids and first bodies": (
+        "select consumer, message_key, message_id from postroom_inbox "
+        "where message_id like 'postroom:webhook-%' order by message_id"
+    )
+}
 
 
-def signed_request(scheme, event_id):
+def signed_request(scheme, event_id, city="Köln"):
     """Return the headers and body that the scheme's sender would post."""
-    body = json.dumps({"id": event_id, "type": EVENT_TYPE, "city": "Köln"}, ensure_ascii=False)
+    body = json.dumps({"id": event_id, "type": EVENT_TYPE, "city": city}, ensure_ascii=False)
     if scheme == "standard":
         with patch("time.time", return_value=_SIGNED_AT):
             headers = StandardWebhooks(SECRET).sign(event_id, body.encode())
@@ -106,4 +112,5 @@ async def fill(path):
         with begin() as connection:
             sending.send(connection, data.ORDER, to=ENDPOINT.name)
             sending.send(connection, {"city": "Köln"}, type="shop.shipped", to=ENDPOINT.name)
-        return {"received": requests, "stored": await data.stored_messages(app.store)}
+        stored = await data.stored_messages(app.store)
+        return {"received": requests, "stored": stored} | databases.read_rows(begin, _QUERIES)

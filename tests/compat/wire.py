@@ -6,6 +6,7 @@ JSON values, with the payload in hex.
 
 import base64
 from contextlib import ExitStack, asynccontextmanager, closing
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import confluent_kafka
@@ -14,8 +15,9 @@ from azure.servicebus import ServiceBusMessage
 from azure.servicebus.aio import ServiceBusClient
 
 from postroom import Message
+from postroom.codecs import encode
 from postroom.drivers import open_broker
-from tests.compat import data
+from tests.compat import data, sensitive
 from tests.compat.recordings import plain
 from tests.compat.wire_aws import Sns, Sqs, StandardSns, StandardSqs
 from tests.compat.wire_site import GROUP, Site
@@ -258,6 +260,7 @@ def messages(topic):
         data.message("long", topic=topic, id="i" * 200, key="k" * 200),
         data.message("replay", topic=topic, headers={"postroom-replay": "2"}),
         data.message("text", topic=topic, payload='"Köln"'.encode(), headers=traced),
+        replace(encode(sensitive.EVENT), id="sensitive", topic=topic),
         Message(id="minimal", type=data.TYPE, topic=topic, payload=b""),
     ]
 

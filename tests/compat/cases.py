@@ -1,0 +1,27 @@
+"""The parts that tests on each kind of database share."""
+
+import pytest
+
+from tests.compat.databases import SQLITE, flavor_of, migrated
+from tests.compat.recordings import assert_compatible, differences, load
+from tests.support.servers import mysql_servers, needed, postgresql_servers
+
+POSTGRESQL = needed(postgresql_servers(), "PostgreSQL")
+MYSQL = needed(mysql_servers(), "MySQL")
+
+each_server = pytest.mark.parametrize("server", [*POSTGRESQL, *MYSQL])
+each_database = pytest.mark.parametrize(
+    "server", [pytest.param(SQLITE, id="sqlite"), *POSTGRESQL, *MYSQL]
+)
+
+
+async def assert_written_as_released(release, subject, server, fill):
+    """Two releases share the rows during a rolling upgrade, so both must write the same forms."""
+    released = load(release / f"{flavor_of(server)}-{subject}.json")
+    assert released
+    assert all(released.values())
+
+    async with migrated(server) as database:
+        written = await fill(database)
+
+    assert_compatible(differences(released, written))
