@@ -1,10 +1,6 @@
-"""Describe the Django app. Django's settings are global, so tests run this as a process.
-
-python -m tests.compat.django_app RELEASE-FOLDER...    # prints what is incompatible
-"""
+"""Describe the Django app. Django's settings are global, so tests run this in `django_queue.py`."""
 
 import asyncio
-import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -13,14 +9,14 @@ from django.conf import settings
 from django.test import RequestFactory
 
 from tests.compat import api, data, webhooks
-from tests.compat.recordings import load, missing
+from tests.compat.recordings import load, missing, releases_with
 
 APP = "postroom.integrations.django"
 
 
-def set_up():
+def set_up(*apps, **options):
     contrib = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes")]
-    settings.configure(INSTALLED_APPS=[*contrib, APP])
+    settings.configure(INSTALLED_APPS=[*contrib, APP, *apps], **options)
     django.setup()
 
 
@@ -59,14 +55,11 @@ async def _webhook_replies():
     return replies
 
 
-def problems(release):
-    yield from missing(load(release / "django.json"), describe())
-    for name, entry in load(release / "api.json").items():
-        if name.startswith(APP):
-            yield from api.breaks(name, entry, api.find(name))
-
-
-if __name__ == "__main__":
-    set_up()
-    for folder in sys.argv[1:]:
-        sys.stdout.writelines(f"{problem}\n" for problem in problems(Path(folder)))
+def problems():
+    """Yield what is incompatible with any release."""
+    current = describe()
+    for release in releases_with("django.json"):
+        yield from missing(load(release / "django.json"), current)
+        for name, entry in load(release / "api.json").items():
+            if name.startswith(APP):
+                yield from api.breaks(name, entry, api.find(name))

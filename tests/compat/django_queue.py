@@ -3,6 +3,7 @@
     python -m tests.compat.django_queue DATABASE    # prints the calls and the new stored messages
 
 Django's settings are global, so this is a process.
+It also reports the problems that `django_app.py` finds, which saves starting another.
 """
 
 import asyncio
@@ -14,11 +15,10 @@ from decimal import Decimal
 from pathlib import Path
 
 import django
-from django.conf import settings
 from django.core.management import call_command
 
 from postroom.stores.sqlite import SqliteStore
-from tests.compat import data
+from tests.compat import data, django_app
 
 _BACKEND = {
     "BACKEND": "postroom.integrations.django.tasks.PostroomBackend",
@@ -41,17 +41,16 @@ async def _stored_messages(database):
 
 def _main(database):
     backport = ["django_tasks"] if django.VERSION < (6,) else []
-    settings.configure(
-        INSTALLED_APPS=["postroom.integrations.django", *backport],
+    django_app.set_up(
+        *backport,
         DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": database}},
         POSTROOM={"broker": "memory:", "log": {"level": "warning"}},
         TASKS={"default": _BACKEND, "reports": _BACKEND},
         USE_TZ=True,
     )
-    django.setup()
     from tests.compat import django_jobs  # noqa: PLC0415 - needs the settings
 
-    call_command("migrate", verbosity=0)
+    call_command("migrate", "postroom", verbosity=0)
     call_command("postroom", "run", "--until-empty")
     send_receipt = django_jobs.send_receipt
     send_receipt.enqueue(1, city="Köln")
@@ -61,6 +60,7 @@ def _main(database):
 
     stored = asyncio.run(_stored_messages(database))
     return {
+        "problems": list(django_app.problems()),
         "calls": django_jobs.calls,
         "refunds": django_jobs.refunds,
         "stored": [row for row in stored if row["route"] != "inbox:tasks"],

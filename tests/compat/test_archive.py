@@ -7,10 +7,16 @@ import pytest
 
 from postroom.operations import Operations, Selection
 from tests.compat import archive, data
-from tests.compat.recordings import assert_compatible, differences, each_release, load, plain
+from tests.compat.recordings import (
+    assert_compatible,
+    differences,
+    each_release_with_older_in_soak,
+    load,
+    plain,
+)
 
 
-@each_release("archive.json")
+@each_release_with_older_in_soak("archive.json")
 @pytest.mark.parametrize("outbox", archive.OUTBOXES)
 async def test_a_released_archive_is_replayed(release, outbox, tmp_path):
     folder = tmp_path / "archive"
@@ -39,7 +45,7 @@ def by_name_pattern(files):
     return lines
 
 
-@each_release("archive.json")
+@each_release_with_older_in_soak("archive.json")
 async def test_an_archive_is_written_as_released(release, tmp_path):
     released = by_name_pattern(load(release / "archive.json"))
     assert len(released) == len(archive.OUTBOXES)

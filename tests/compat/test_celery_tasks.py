@@ -11,7 +11,7 @@ from tests.compat.celery_tasks import OPTIONS, QUEUE, TASK
 from tests.compat.recordings import (
     assert_compatible,
     differences,
-    each_release,
+    each_release_with_older_in_soak,
     load,
     restore_sqlite,
 )
@@ -25,7 +25,7 @@ def take_published(celery):
     return published
 
 
-@each_release("celery.sql")
+@each_release_with_older_in_soak("celery.sql")
 async def test_released_tasks_are_published(release, tmp_path):
     path = restore_sqlite(release / "celery.sql", tmp_path)
     with celery_tasks.celery_app() as celery:
@@ -70,7 +70,7 @@ def stable(stored):
     return stored | {"id": None, "payload": payload}
 
 
-@each_release("celery.json")
+@each_release_with_older_in_soak("celery.json")
 async def test_tasks_are_stored_as_released(release, tmp_path):
     released = [stable(stored) for stored in load(release / "celery.json")]
     current = [stable(stored) for stored in await celery_tasks.fill(tmp_path / "store.db")]

@@ -45,7 +45,7 @@ def test_payload_encoding_and_idempotency_keys(release):
     assert_compatible(differences(recorded, data.encoding()))
 
 
-@each_release("sqlite.sql")
+@each_release_with_older_in_soak("sqlite.sql", except_oldest=True)
 async def test_sqlite_store(release):
     await check_database(release, databases.SQLITE)
 
@@ -56,7 +56,7 @@ async def test_postgresql_store(release, server):
     await check_database(release, server)
 
 
-@each_release_with_older_in_soak("mysql.sql", except_oldest=True)
+@each_release_with_older_in_soak("mysql.sql")
 @pytest.mark.parametrize("server", MYSQL)
 async def test_mysql_store(release, server):
     await check_database(release, server)

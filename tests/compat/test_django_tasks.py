@@ -1,4 +1,4 @@
-"""Django tasks that a release queued are run, and new ones are stored as before."""
+"""The Django app keeps its interface, runs a release's tasks, and stores new ones as before."""
 
 import json
 from datetime import datetime
@@ -21,13 +21,14 @@ def stable(stored):
 
 
 @each_release_with_older_in_soak("django-tasks.sql")
-def test_released_tasks_run_and_new_ones_are_stored_as_released(release, tmp_path):
+def test_the_app_is_compatible_and_its_tasks_run_and_are_stored_as_released(release, tmp_path):
     """One test, because it starts a process."""
     released = load(release / "django-tasks.json")
     ids = {json.loads(stored["payload"])["args"][0]: stored["id"] for stored in released}
 
     report = django_queue.run_and_enqueue(restore_sqlite(release / "django-tasks.sql", tmp_path))
 
+    assert_compatible(report["problems"])
     assert sorted(report["calls"], key=lambda call: call["order"]) == [
         {"id": ids[1], "queue": "default", "order": 1, "city": "Köln"},
         {"id": ids[2], "queue": "mail", "order": 2, "city": "Zürich"},

@@ -6,13 +6,13 @@ from tests.compat import data, erasure
 from tests.compat.recordings import (
     assert_compatible,
     differences,
-    each_release,
+    each_release_with_older_in_soak,
     load,
     restore_sqlite,
 )
 
 
-@each_release("erasure.sql")
+@each_release_with_older_in_soak("erasure.sql")
 async def test_erased_messages_take_no_effect_again(release, tmp_path):
     assert erasure.KEY not in load(release / "erasure.sql")
     older = data.message("older", key=erasure.KEY, version=1)
@@ -25,7 +25,7 @@ async def test_erased_messages_take_no_effect_again(release, tmp_path):
     assert results == [Result.DUPLICATE, Result.DUPLICATE, Result.STALE, Result.DONE]
 
 
-@each_release("erasure.json")
+@each_release_with_older_in_soak("erasure.json")
 async def test_an_erasure_leaves_the_released_rows(release, tmp_path):
     rows = await erasure.fill(tmp_path / "store.db")
 

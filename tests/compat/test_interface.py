@@ -1,9 +1,6 @@
 """Programs, drivers, scripts and settings written for a release keep working."""
 
-import subprocess
-import sys
 import tomllib
-from pathlib import Path
 from pkgutil import iter_modules
 from typing import Protocol, TypedDict, Unpack
 
@@ -11,7 +8,14 @@ import pytest
 
 from postroom import Settings, integrations
 from tests.compat import api, configuration, django_app, flask_app, http_routes, metrics, outputs
-from tests.compat.recordings import assert_compatible, each_release, load, missing, releases_with
+from tests.compat.recordings import (
+    assert_compatible,
+    each_release,
+    each_release_with_older_in_soak,
+    load,
+    missing,
+    releases_with,
+)
 
 
 @each_release("api.json")
@@ -30,17 +34,10 @@ def test_the_recorder_covers_every_integration():
     assert names <= set(api.MODULES.split())
 
 
-@each_release("flask.json")
+@each_release_with_older_in_soak("flask.json")
 def test_the_flask_extension(release, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert_compatible(missing(load(release / "flask.json"), flask_app.describe(tmp_path)))
-
-
-def test_the_django_app():
-    command = [sys.executable, "-m", django_app.__name__, *releases_with("django.json")]
-    root = Path(__file__).parents[2]
-    done = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, text=True, check=True)
-    assert_compatible(done.stdout.splitlines())
 
 
 @each_release("cli.json")

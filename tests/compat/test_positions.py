@@ -1,5 +1,7 @@
 """A release's positions restore a key's order, and new ones are stored as before."""
 
+import pytest
+
 from postroom.operations import Operations, Selection
 from tests.compat import data, databases, positions
 from tests.compat.cases import assert_written_as_released, each_database
@@ -14,6 +16,7 @@ async def current_order(store):
     return tuple(data.name_of(entry.message) for entry in await data.entries(store))
 
 
+@pytest.mark.soak_except("sqlite")  # the next test checks the form on each database
 async def test_a_replay_follows_the_released_positions(release, server):
     async with databases.restored(release, "positions", server, now=START) as database:
         assert await current_order(database.store) == ORDER[::-1]

@@ -1,5 +1,7 @@
 """A release's server records reveal a failover and only that; new ones are stored as before."""
 
+import pytest
+
 from postroom.operations import Operations
 from tests.compat import data, databases, server_records
 from tests.compat.cases import assert_written_as_released, each_server
@@ -21,6 +23,7 @@ async def paused_routes(database):
     return {pause.route: pause.actor for pause in await database.store.pauses()}
 
 
+@pytest.mark.soak_cases("mysql")  # the last test checks the form on each database
 async def test_an_upgrade_on_the_same_server_is_no_failover(release, server):
     handled = []
     async with databases.restored(release, "servers", server, now=START) as database:
@@ -34,6 +37,7 @@ async def test_an_upgrade_on_the_same_server_is_no_failover(release, server):
         assert FORMER_SERVER in await failover_warning(database)
 
 
+@pytest.mark.soak_cases("mysql")  # the last test checks the form on each database
 async def test_a_change_of_the_released_server_is_noticed(release, server):
     async with databases.restored(release, "servers", server, now=START) as database:
         assert THIS_SERVER in await failover_warning(database)

@@ -2,6 +2,8 @@
 
 from datetime import timedelta
 
+import pytest
+
 from postroom.operations import Operations
 from tests.compat import data, databases, ticks
 from tests.compat.cases import assert_written_as_released, each_database
@@ -15,6 +17,7 @@ def times_of(name, shop):
     return [at for task, at in shop.runs if task == name]
 
 
+@pytest.mark.soak_except("sqlite")  # the next test checks the form on each database
 async def test_released_ticks_run_once_and_their_schedules_continue(release, server):
     async with databases.restored(release, "ticks", server, now=END) as database:
         shop = Shop(database)

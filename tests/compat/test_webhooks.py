@@ -10,14 +10,14 @@ from tests.compat import data, webhooks
 from tests.compat.recordings import (
     assert_compatible,
     differences,
-    each_release,
+    each_release_with_older_in_soak,
     load,
     releases_with,
     restore_sqlite,
 )
 
 
-@each_release("webhooks.sql")
+@each_release_with_older_in_soak("webhooks.sql")
 async def test_released_outgoing_webhooks_are_signed_and_sent_in_order(release, tmp_path):
     stored = load(release / "webhooks.json")["stored"]
     queued = [message for message in stored if message["route"] == "inbox:webhooks"]
@@ -36,7 +36,7 @@ async def test_released_outgoing_webhooks_are_signed_and_sent_in_order(release, 
         assert request.headers["webhook-signature"] == f"v1,{signature}"
 
 
-@each_release("webhooks.sql")
+@each_release_with_older_in_soak("webhooks.sql")
 @pytest.mark.parametrize("scheme", webhooks.VERIFIERS)
 async def test_webhooks_that_a_release_received_take_effect_once(release, scheme, tmp_path):
     requests = load(release / "webhooks.json")["received"][scheme]
@@ -84,7 +84,7 @@ def stable(recording):
     return recording | {"stored": [without_id_and_time(row) for row in recording["stored"]]}
 
 
-@each_release("webhooks.json")
+@each_release_with_older_in_soak("webhooks.json")
 async def test_webhooks_are_signed_and_stored_as_released(release, tmp_path):
     current = await webhooks.fill(tmp_path / "store.db")
     assert_compatible(differences(stable(load(release / "webhooks.json")), stable(current)))

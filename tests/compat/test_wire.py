@@ -9,7 +9,7 @@ from tests.compat import data, partitions, wire
 from tests.compat.recordings import (
     assert_compatible,
     differences,
-    each_release,
+    each_release_with_older_in_soak,
     load,
     releases_with,
 )
@@ -87,7 +87,7 @@ def comparable(recording, known):
     }
 
 
-@each_release("topology.json")
+@each_release_with_older_in_soak("topology.json")
 def test_topology_names(release):
     assert_compatible(
         f"{kind}: {part} is gone"
