@@ -1,16 +1,17 @@
 """One instance of an application: it migrates, then writes, relays and consumes until stdin ends.
 
-    python instance.py NAME STORE BROKER [future | unmigrated]
+    python instance.py NAME STORE BROKER [future | unmigrated] [tasks]
 
 It uses only the API of release 0.1.0, unless `future` adds the migrations of a later release.
 With `unmigrated`, it runs on the schema that it finds.
+With `tasks`, it also defers and runs those of `task_traffic.py`, which need release 0.4.0.
 """
 
 import asyncio
 import itertools
 import sys
 import threading
-from contextlib import closing, contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager
 from datetime import timedelta
 from functools import partial
 
@@ -19,6 +20,7 @@ import pymysql
 
 from postroom import Consumer, Message, Postroom, RelayOptions, Settings
 from postroom.connections import sqlite3_transactions
+from tests.compat import task_traffic
 from tests.support.mysql import connect_arguments
 
 
@@ -76,15 +78,23 @@ def shipping(name, begin, store):
     return consumer
 
 
-async def main(name, store, broker, variant=None):
+async def main(name, store, broker, *variants):
     begin = transactions(store)
     relay = RelayOptions(renewal=timedelta(seconds=0.3))
     postroom = Postroom(Settings(store=store, broker=broker, relay=relay))
-    if variant == "future":
+    if "future" in variants:
         from tests.compat.future import add_future_migrations  # noqa: PLC0415
 
         add_future_migrations(postroom.store)
-    consumer = shipping(name, begin, postroom.store)
+    consumers = [shipping(name, begin, postroom.store)]
+    tasks = None
+    if "tasks" in variants:
+        task_traffic.hide_planned_failures()
+        tasks = task_traffic.Tasks(name, postroom, begin, execute)
+        consumers.append(tasks.consumer)
+
+    # An order with tasks is three times the work, and a slow host must keep up with it.
+    interval = 0.12 if tasks else 0.04
 
     def place(number):
         key = f"{name}-{number % 16}"
@@ -92,15 +102,20 @@ async def main(name, store, broker, variant=None):
             execute(connection, f"insert into placed values ('{key}', {number})")  # noqa: S608
             message = Message(type="placed", key=key, payload=str(number).encode())
             postroom.sync_outbox.put(connection, message)
+            if tasks:
+                tasks.defer(connection, key, number)
 
     async with postroom:
-        if variant != "unmigrated":
+        if "unmigrated" not in variants:
             await postroom.store.migrate()
-        async with postroom.running_consumer(consumer), postroom.running_relay():
+        async with AsyncExitStack() as running:
+            for consumer in consumers:
+                await running.enter_async_context(postroom.running_consumer(consumer))
+            await running.enter_async_context(postroom.running_relay())
             stop = asyncio.ensure_future(asyncio.to_thread(sys.stdin.read))
             for number in itertools.count():
                 await asyncio.to_thread(place, number)
-                if (await asyncio.wait([stop], timeout=0.04))[0]:
+                if (await asyncio.wait([stop], timeout=interval))[0]:
                     break
 
 

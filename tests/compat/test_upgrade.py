@@ -1,4 +1,4 @@
-"""A rolling upgrade with a schema change, while messages flow through both releases."""
+"""A rolling upgrade with a schema change, while messages and tasks flow through both releases."""
 
 import asyncio
 import os
@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import sys
 from contextlib import ExitStack, asynccontextmanager, closing
-from itertools import cycle, islice
+from itertools import cycle, islice, permutations
 from pathlib import Path
 
 import psycopg
@@ -17,6 +17,7 @@ from tests.compat import data, partitions
 from tests.compat.future import add_future_migrations
 from tests.compat.instance import execute, shipping, transactions
 from tests.compat.recordings import load, releases_with
+from tests.compat.task_traffic import FAILING_EVERY, Tasks
 from tests.support import mysql
 from tests.support.postgresql import database
 from tests.support.servers import (
@@ -60,7 +61,9 @@ def old_source(release, tmp_path):
 
 
 class Deployment:
-    def __init__(self, store, folder, broker=None):
+    def __init__(self, store, folder, broker=None, *, release=None):
+        """The instances also use tasks if the `release` that is upgraded has them."""
+        self.has_tasks = release in releases_with("sqlite-calls.sql")
         self.store, self.broker = store, broker or f"sqlite:///{folder}/broker.db"
         self.folder, self.begin, self.running = folder, transactions(store), {}
         serial = "integer" if store.startswith("sqlite") else "serial"
@@ -69,6 +72,10 @@ class Deployment:
             f"create table effect (n {serial} primary key, customer text, number integer, "
             "handler text)"
         )
+        self.rows(
+            f"create table task_effect (n {serial} primary key, kind text, customer text, "
+            "number integer, handler text)"
+        )
 
     def rows(self, sql):
         for name, process in self.running.items():
@@ -76,10 +83,12 @@ class Deployment:
         with self.begin() as connection:
             return execute(connection, sql)
 
-    async def start(self, name, source, *variant):
+    async def start(self, name, source, *variants):
+        if self.has_tasks:
+            variants = (*variants, "tasks")
         with (self.folder / f"{name}.log").open("w") as log:
             self.running[name] = subprocess.Popen(  # noqa: ASYNC220
-                [*INSTANCE, name, self.store, self.broker, *variant],
+                [*INSTANCE, name, self.store, self.broker, *variants],
                 env=os.environ | {"PYTHONPATH": os.pathsep.join([str(source), str(ROOT)])},
                 stdin=subprocess.PIPE,
                 stderr=log,
@@ -96,6 +105,30 @@ class Deployment:
         last = f"select coalesce(max(number), 0) from {{}} where customer like '{name}-%'"  # noqa: S608
         ((placed,),) = self.rows(last.format("placed"))
         await until(lambda: self.rows(last.format("effect"))[0][0] > placed + 3)
+        if self.has_tasks:
+            calls = last.format("task_effect") + " and kind = 'call'"
+            await until(lambda: self.rows(calls)[0][0] > placed + 3)
+
+    async def ticks(self, name):
+        """Return once this instance, which must be the only one, has put and run a tick."""
+        if not self.has_tasks:
+            return
+        ((due_before,),) = self.rows("select covered_until from postroom_schedule")
+        later = f"number > {due_before // 1_000_000} and handler = '{name}'"
+        ticks = f"select n from task_effect where kind = 'tick' and {later}"  # noqa: S608
+        await until(lambda: self.rows(ticks))
+
+    async def exchanges_tasks(self, *names):
+        """Return once each of two instances has run calls and hooks of the other's orders."""
+        if not self.has_tasks:
+            return
+        wanted = {(kind, *pair) for kind in ("call", "hook") for pair in permutations(names)}
+
+        def exchanged():
+            rows = self.rows("select distinct kind, customer, handler from task_effect")
+            return {(kind, key.partition("-")[0], handler) for kind, key, handler in rows}
+
+        await until(lambda: wanted <= exchanged())
 
     def close(self):
         for process in self.running.values():
@@ -113,6 +146,7 @@ class Deployment:
 
 async def roll_out(deployment, postroom, old_source):
     """Run both releases on the migrated schema, then check every message."""
+    await deployment.ticks("old")
     await deployment.start("new", ROOT / "src", "future")
     await deployment.start("restarted", old_source)
     await deployment.stop("old")
@@ -125,9 +159,11 @@ async def roll_out(deployment, postroom, old_source):
     if "partitions" in deployment.broker:
         recent = "select handler from effect order by n desc limit 40"
         await until(lambda: set(deployment.rows(recent)) == {("new",), ("restarted",)})
+    await deployment.exchanges_tasks("new", "restarted")
     await deployment.flows("restarted")
     await deployment.stop("restarted")
     await deployment.flows("new")
+    await deployment.ticks("new")
     await deployment.stop("new")
 
     consumer = shipping("test", deployment.begin, postroom.store)
@@ -136,6 +172,38 @@ async def roll_out(deployment, postroom, old_source):
     async with postroom.running_relay(), postroom.running_consumer(consumer):
         await until(lambda: len(deployment.rows(effects)) >= len(placed))
     assert deployment.rows(effects) == placed
+    if deployment.has_tasks:
+        await finish_tasks(deployment, postroom)
+        check_tasks(deployment, placed)
+
+
+async def finish_tasks(deployment, postroom):
+    tasks = Tasks("test", postroom, deployment.begin, execute, ticks=False)
+    unfinished = "select seq from postroom_outbox where route = 'inbox:tasks' and state <> 'dead'"
+    async with postroom.running_consumer(tasks.consumer):
+        await until(lambda: not deployment.rows(unfinished))
+
+
+def check_tasks(deployment, placed):
+    """Each committed call, hook, unique value and tick has taken effect once."""
+
+    def effects(kind, order):
+        select = f"select customer, number from task_effect where kind = '{kind}' order by {order}"  # noqa: S608
+        return deployment.rows(select)
+
+    assert effects("call", "customer, n") == placed
+    failed = [(customer, number) for customer, number in placed if number % FAILING_EVERY == 0]
+    assert effects("hook", "customer, number") == failed
+
+    values = sorted({number for _, number in placed})
+    assert len(values) < len(placed)
+    assert [number for _, number in effects("unique", "number")] == values
+
+    ((created_at, last_tick),) = deployment.rows(
+        "select created_at, last_tick from postroom_schedule"
+    )
+    seconds = range(created_at // 1_000_000 + 1, last_tick // 1_000_000 + 1)
+    assert [second for _, second in effects("tick", "n")] == list(seconds)
 
 
 async def migrate_and_roll_out(deployment, old_source):
@@ -149,16 +217,17 @@ async def migrate_and_roll_out(deployment, old_source):
             await roll_out(deployment, postroom, old_source)
 
 
-@pytest.mark.parametrize("release", [OLDEST], ids=lambda folder: folder.name)
-async def test_on_sqlite(old_source, tmp_path):
-    """Later releases run on SQLite in the test of partitions."""
-    await migrate_and_roll_out(Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path), old_source)
+@pytest.mark.parametrize("release", [OLDEST, NEWEST], ids=lambda folder: folder.name)
+async def test_on_sqlite(release, old_source, tmp_path):
+    """The releases between them run on SQLite in the test of partitions."""
+    deployment = Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path, release=release)
+    await migrate_and_roll_out(deployment, old_source)
 
 
 @each_release_and_server(releases_with("mysql.sql"), needed(mysql_servers(), "MySQL"))
-async def test_on_mysql(server, old_source, tmp_path):
+async def test_on_mysql(server, release, old_source, tmp_path):
     with mysql.database(server.url) as url:
-        await migrate_and_roll_out(Deployment(url, tmp_path), old_source)
+        await migrate_and_roll_out(Deployment(url, tmp_path, release=release), old_source)
 
 
 @each_release_and_server(
@@ -169,10 +238,11 @@ async def test_on_mysql(server, old_source, tmp_path):
         *needed(redis_servers()[:1], "Redis"),
     ],
 )
-async def test_both_releases_share_the_partitions_of_a_group(server, old_source, tmp_path):
+async def test_both_releases_share_the_partitions_of_a_group(server, release, old_source, tmp_path):
     with ExitStack() as stack:
         site = partitions.SITES[server.name.partition("-")[0]](server.url, stack)
-        deployment = Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path, site.declaring_url())
+        store = f"sqlite:///{tmp_path}/shop.db"
+        deployment = Deployment(store, tmp_path, site.declaring_url(), release=release)
         try:
             await migrate_and_roll_out(deployment, old_source)
         finally:
@@ -201,7 +271,7 @@ async def migrate_to_this_release(deployment):
 async def test_on_postgresql(server, release, old_source, tmp_path):
     with ExitStack() as stack:
         url = stack.enter_context(database(server.url))
-        deployment = stack.enter_context(closing(Deployment(url, tmp_path)))
+        deployment = stack.enter_context(closing(Deployment(url, tmp_path, release=release)))
         await deployment.start("old", old_source)
         added = data.migration_checksums().keys() - load(release / "migrations.json").keys()
         if any(name.startswith("postgresql/") for name in added):

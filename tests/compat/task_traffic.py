@@ -1,0 +1,71 @@
+"""The tasks of `instance.py`. Each writes a row to the table `task_effect`, in its transaction.
+
+They use only the API of release 0.4.0.
+"""
+
+import logging
+from datetime import datetime
+
+from postroom import RetryPolicy
+
+FAILING_EVERY = 5
+"""The orders whose number is a multiple of this also get a call that fails."""
+ERROR = "RuntimeError: declined as planned"
+
+
+class Tasks:
+    def __init__(self, name, postroom, begin, execute, *, ticks=True):
+        # With `pause`, no call would run if two releases disagreed on the server's identity.
+        on_failover = "continue" if postroom.store.name == "sqlite" else "pause"
+        self.consumer = postroom.consumer(
+            "tasks", begin=begin, broker=None, poll=0.1, on_failover=on_failover
+        )
+
+        def record(context, kind, customer, number):
+            row = f"'{kind}', '{customer}', {number}, '{name}'"
+            insert = f"insert into task_effect (kind, customer, number, handler) values ({row})"  # noqa: S608
+            execute(context.connection, insert)
+
+        @postroom.task(key="customer")
+        def pack(context, customer: str, number: int):
+            record(context, "call", customer, number)
+
+        @postroom.task(retry=RetryPolicy(max_attempts=1))
+        def charge(customer: str, number: int):
+            raise RuntimeError(f"declined as planned\nfor {customer} and {number}")
+
+        @charge.on_failure
+        def cancel(context, error, customer, number):
+            assert error == ERROR
+            record(context, "hook", customer, number)
+
+        @postroom.task
+        def greet(context, customer: str, number: int):
+            record(context, "unique", customer, number)
+
+        def count_stock(context, at: datetime):
+            record(context, "tick", "", int(at.timestamp()))
+
+        declare = postroom.periodic("1s", missed="all") if ticks else postroom.task
+        declare(count_stock)
+        self._pack = pack
+        self._charge = charge
+        self._greet = greet
+
+    def defer(self, connection, customer, number):
+        self._pack.defer(connection, customer, number)
+        if number % FAILING_EVERY == 0:
+            self._charge.defer(connection, customer, number)
+        # Each instance counts from 0, so it repeats the values of those that started before it.
+        # With the delay, some calls are still waiting when their instance stops.
+        self._greet.using(unique=number, delay="1s").defer(connection, customer, number)
+
+
+def hide_planned_failures():
+    """Leave only unexpected lines in the log. The ledger shows any other call that died."""
+
+    def is_unexpected(record):
+        line = record.getMessage()
+        return ERROR not in line and not line.startswith("event=dead-lettered more=")
+
+    logging.lastResort.addFilter(is_unexpected)
