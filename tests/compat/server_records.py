@@ -60,6 +60,8 @@ async def fill(database):
     """Only billing has seen a failover. It and ledger each have a stored message."""
     async with data.running(consumer(database, "billing", [], [])):
         await _until_recorded(database, 1)
+    (record,) = await database.store.server_records()
+    assert record.server == identity(database)
     rename_server(database, identity(database), FORMER_SERVER)
     await run_until_paused(database, "billing")
 
