@@ -85,8 +85,12 @@ async def test_a_connection_that_the_server_closed_costs_no_attempt(app, network
     assert network.requests[1] == network.requests[2]
 
 
+def content_length(head):
+    return int(re.search(rb"content-length: (\d+)", head)[1])
+
+
 class EarlyEndpoint:
-    """Answers after the request's head, and leaves the body unread until the sender has that."""
+    """Answers after the request's head, and reads the body later, if at all."""
 
     def __init__(self, response, *, rest=b"", reads_body=True):
         self.response = response
@@ -98,12 +102,11 @@ class EarlyEndpoint:
         head = await reader.readuntil(b"\r\n\r\n")
         writer.transport.pause_reading()
         writer.write(self.response)
-        await asyncio.sleep(0.15)  # a slow endpoint: the sender waits 0.1 s for a response's body
+        await asyncio.sleep(0.15)  # a slow endpoint
         if self.reads_body:
             writer.write(self.rest)
             writer.transport.resume_reading()
-            length = int(re.search(rb"content-length: (\d+)", head)[1])
-            self.bodies.append(await reader.readexactly(length))
+            self.bodies.append(await reader.readexactly(content_length(head)))
 
 
 async def deliver_large(app, network, endpoint, tls):
@@ -137,6 +140,32 @@ async def test_an_endpoint_that_answers_early_gets_the_whole_body(
     body = await deliver_large(app, network, endpoint, tls if scheme == "https" else None)
 
     await until(lambda: not network.open_connections)
+    assert endpoint.bodies == [body]
+
+
+class StreamingEndpoint:
+    """Has the whole request in its buffers, as behind a proxy, and streams while it uses it."""
+
+    def __init__(self):
+        self.bodies = []
+
+    async def serve(self, reader, writer):
+        head = await reader.readuntil(b"\r\n\r\n")
+        body = await reader.readexactly(content_length(head))
+        writer.write(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n")
+        for _ in range(6):
+            await asyncio.sleep(0.05)  # slow work
+            writer.write(b"1\r\n.\r\n")
+            await writer.drain()
+        self.bodies.append(body)
+        writer.write(b"0\r\n\r\n")
+
+
+async def test_an_endpoint_that_streams_its_response_is_not_cut_off(app, network):
+    endpoint = StreamingEndpoint()
+
+    body = await deliver_large(app, network, endpoint, None)
+
     assert endpoint.bodies == [body]
 
 

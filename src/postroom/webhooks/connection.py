@@ -20,6 +20,8 @@ if sys.platform == "linux":
     import termios
 
 _MAX_HEADER_BYTES = 100 * 1024
+_MAX_RESPONSE_BYTES = 256 * 1024
+"""Further bytes are dropped, so that an endless response cannot fill the memory."""
 _POLL_SECONDS = 0.02
 """Neither the kernel nor a transport below TLS reports when its buffer has drained."""
 
@@ -37,7 +39,7 @@ class Connection(asyncio.Protocol):
         self._was_used = False
         self._is_sending = False
         """Whether a part of the request had not reached the server when it last sent data."""
-        self._is_discarding = False
+        self._response_bytes = 0
 
     @property
     def _transport(self) -> asyncio.Transport:
@@ -50,8 +52,9 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Pass a response to the parser."""
         self._is_sending = self._has_unsent_bytes()
-        if self._is_discarding:
+        if self._response_bytes > _MAX_RESPONSE_BYTES:
             return
+        self._response_bytes += len(data)
         if self._was_used and self._parser.our_state is h11.IDLE:
             self.close()  # or it would count as the answer to the next request
             return
@@ -66,7 +69,7 @@ class Connection(asyncio.Protocol):
     @property
     def is_reusable(self) -> bool:
         """Whether it is open, and has sent a whole request and received exactly one response."""
-        if self._is_sending or self._is_discarding:
+        if self._is_sending or self._response_bytes > _MAX_RESPONSE_BYTES:
             return False
         unread, _ = self._parser.trailing_data
         return self._parser.our_state is h11.IDLE and not unread and self._loss is None
@@ -103,6 +106,7 @@ class Connection(asyncio.Protocol):
         self, method: str, target: str, headers: Mapping[str, str], body: bytes
     ) -> h11.Response:
         """Send a request, and return the status and headers of the final response."""
+        self._response_bytes = 0
         head = h11.Request(method=method, target=target, headers=list(headers.items()))
         parts = [self._parser.send(part) for part in (head, h11.Data(body), h11.EndOfMessage())]
         if self._loss is None:
@@ -126,7 +130,6 @@ class Connection(asyncio.Protocol):
         kernel drop its own. Raises WriteError if the connection is reset first.
         """
         while self._is_sending and self._loss is None:
-            self._is_discarding = True  # an endless response must not fill the memory
             await asyncio.sleep(_POLL_SECONDS)
             self._is_sending = self._has_unsent_bytes()
         # After the server's EOF, the transport and the kernel send what they still have.

@@ -17,6 +17,9 @@ Transports = Callable[[], httpx.AsyncBaseTransport]
 _EXCERPT_BYTES, _EXCERPT_SECONDS = 200, 1.0
 _DRAIN_BYTES, _DRAIN_SECONDS = 2**16, 0.1
 """A connection is reusable only after the whole body; beyond these limits a new one is cheaper."""
+_LARGE_REQUEST_BYTES, _SILENCE_SECONDS = 2**14, 2.0
+"""An endpoint may still be reading a larger request while it streams a 2xx response. A close would
+reset the connection and end that, so the response is read until it ends or falls silent."""
 _parse_url = lru_cache(maxsize=256)(httpx.URL)
 
 
@@ -70,11 +73,10 @@ class Client:
             try:
                 head = await connection.request("POST", target.raw_path.decode(), headers, body)
                 retry_after = dict(head.headers).get(b"retry-after", b"").decode("latin-1")
-                async with aclosing(connection.body()) as chunks:
-                    response = await _summary(head.status_code, retry_after, chunks)
-                if httpx.codes.is_success(response.status):
+                if httpx.codes.is_success(head.status_code):
                     await connection.finish_sending()
-                return response
+                async with aclosing(connection.body()) as chunks:
+                    return await _summary(head.status_code, retry_after, chunks, len(body))
             finally:
                 pool.release(origin, connection)
 
@@ -112,21 +114,37 @@ async def _post_through(
                 # Raw, because a compressed body could expand without limit.
                 chunks = cast("AsyncIterable[bytes]", response.stream)
                 retry_after = response.headers.get("retry-after", "")
-                return await _summary(response.status_code, retry_after, chunks)
+                return await _summary(response.status_code, retry_after, chunks, len(body))
         except (httpx.ConnectError, httpx.ConnectTimeout) as error:
             failure = error
     raise failure
 
 
-async def _summary(status: int, retry_after: str, chunks: AsyncIterable[bytes]) -> Response:
-    is_success = httpx.codes.is_success(status)
-    max_bytes = _DRAIN_BYTES if is_success else _EXCERPT_BYTES
+async def _summary(
+    status: int, retry_after: str, chunks: AsyncIterable[bytes], request_bytes: int
+) -> Response:
+    if not httpx.codes.is_success(status):
+        start = await _read(chunks, _EXCERPT_BYTES, _EXCERPT_SECONDS)
+    elif request_bytes <= _LARGE_REQUEST_BYTES:
+        start = await _read(chunks, _DRAIN_BYTES, _DRAIN_SECONDS)
+    else:
+        # The response may echo the request.
+        start = await _read(chunks, _DRAIN_BYTES + request_bytes, _SILENCE_SECONDS, per_chunk=True)
+    excerpt = " ".join(start[:_EXCERPT_BYTES].decode(errors="replace").split())
+    return Response(status, retry_after, excerpt)
+
+
+async def _read(
+    chunks: AsyncIterable[bytes], max_bytes: int, seconds: float, *, per_chunk: bool = False
+) -> bytearray:
+    """Read until the body ends or a limit is reached; `per_chunk` restarts the timeout."""
     start = bytearray()
     with suppress(httpx.TransportError, TimeoutError):
-        async with asyncio.timeout(_DRAIN_SECONDS if is_success else _EXCERPT_SECONDS):
+        async with asyncio.timeout(seconds) as timeout:
             async for chunk in chunks:
                 start += chunk
                 if len(start) > max_bytes:
                     break
-    excerpt = " ".join(start[:_EXCERPT_BYTES].decode(errors="replace").split())
-    return Response(status, retry_after, excerpt)
+                if per_chunk:
+                    timeout.reschedule(asyncio.get_running_loop().time() + seconds)
+    return start
