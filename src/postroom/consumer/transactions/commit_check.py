@@ -55,7 +55,7 @@ NO_ROLLBACK = Problem(
 )
 NOT_VISIBLE = Problem(
     problem="its store does not see what its `begin` writes: `begin` does not commit (a savepoint "
-    "is not enough), or uses a different database or schema",
+    "is not enough) or uses a different database or schema, or the store reads from a replica",
     fix=f"{MISMATCH_FIX}, and {_FIX}",
 )
 _GROUP_SECONDS = 0.015
