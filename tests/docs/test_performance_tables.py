@@ -28,7 +28,10 @@ def test_a_missing_result_is_an_error(tmp_path, monkeypatch):
         ("{} times as long with SQLAlchemy", "postgresql", "put, SQLAlchemy,*"),
         ("{} with asyncpg", "postgresql", "put, asyncpg,*"),
         ("{} of the rate on one connection", "postgresql", "inbox around a business*, 1 conn*"),
-        ("{} of the rate of a hand-written", "workers", "quick*postroom against hand-written"),
+        ("{} tasks per second", "readme-task", "task*: postroom-task"),
+        ("{} times Procrastinate's rate", "readme-task", "task*against procrastinate"),
+        ("{} of that of a hand-written", "readme-task", "task*against hand-written"),
+        ("{} orders per second", "readme-shop", "README's shop.py"),
         ("{} times the rate", "partitions-rabbitmq-quorum", "*three processes*"),
         ("p50 {} ms", "postgresql", "commit to publish, idle, p50"),
         ("p99 {} ms", "postgresql", "commit to publish, idle, p99"),
@@ -43,13 +46,12 @@ def test_the_readme_rounds_the_recorded_result(phrase, file, name):
     assert figure == f"{float(result.ratio or result.value):.{decimals}f}"
 
 
-def test_the_readme_gives_the_rate_and_the_missed_goal_of_stored_messages():
-    result = lookup("workers", "quick*postroom against hand-written")
-    row = r"\[Stored messages\].* ([\d,]+) per second.* misses the goal of ([\d.]+)"
+def test_the_benchmark_declares_the_task_as_the_readme_does():
+    declaration = re.compile(r"^@app\.task.*\ndef .*?-> None:", re.MULTILINE)
 
-    ((rate, goal),) = re.findall(row, (ROOT / "README.md").read_text("utf-8"))
+    (measured,) = declaration.findall((ROOT / "bench/workers/task_app.py").read_text("utf-8"))
 
-    assert (rate, f"at least {goal}", "MISSED") == (result.value, result.goal, result.met)
+    assert declaration.findall((ROOT / "README.md").read_text("utf-8")) == [measured]
 
 
 def test_the_readme_repeats_the_comparison_with_debezium():
