@@ -3,13 +3,14 @@
 import re
 import sqlite3
 from contextlib import closing
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 
 import httpx
 import pytest
 from prometheus_client import CollectorRegistry
 
+import postroom
 from postroom import Consumer, Message, Postroom, RetryAfter, Route, Settings, ids
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.connections import run, sqlite3_transactions
@@ -107,6 +108,31 @@ async def shop(tmp_path, monkeypatch):
             await store.migrate()
         await shop.subscribe()
         yield shop
+
+
+@postroom.message("shop.reset-requested", sensitive=True)
+@dataclass
+class ResetRequested:
+    token: str
+
+
+@pytest.mark.parametrize(
+    ("is_queued", "has_sensitive_type", "levels"),
+    [(True, True, ["warning"]), (True, False, ["note"]), (False, True, [])],
+)
+async def test_a_repair_of_queued_messages_reports_that_it_overtakes_sensitive_ones(
+    shop, is_queued, has_sensitive_type, levels
+):
+    if has_sensitive_type:
+        shop.consumers[0].on(ResetRequested)(lambda _event: None)
+    await (shop.send("a1") if is_queued else shop.lose("a1"))
+
+    report = await shop.operations.reconcile(consumers=shop.consumers[:1], include_in_flight=True)
+    preview = await shop.operations.repair(report).preview()
+
+    notices = [notice for notice in preview.warnings if notice.code == "overtakes_sensitive"]
+    assert missing(report) == ["a1"]
+    assert [notice.level for notice in notices] == levels
 
 
 async def test_with_on_failover_a_delivery_waits_for_a_repair_in_the_mode_broker(shop):

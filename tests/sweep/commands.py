@@ -47,6 +47,19 @@ class Operator:
         self._trace("RESULT", sorted(pairs), sorted(codes))
         if codes & _ORDER_WARNINGS:
             self._journal.unordered |= pairs
+        if "overtakes_sensitive" in codes:
+            self._journal.unordered |= self._sensitive_of_same_keys(pairs)
+
+    def _sensitive_of_same_keys(self, pairs):
+        puts = self._journal.puts.values()
+        key_of = {put.label: put.key for put in puts}
+        keys = {(consumer, key_of[label]) for consumer, label in pairs}
+        return {
+            (consumer, put.label)
+            for consumer, key in keys
+            for put in puts
+            if put.is_sensitive and put.key == key
+        }
 
     async def pause(self, consumer, seconds, whole_route):
         tenant = self._tenant

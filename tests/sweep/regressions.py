@@ -62,6 +62,14 @@ def a_failover_during_the_check_of_begin_does_not_end_the_consumer():
 
 
 @case
+def a_repair_reports_that_it_overtakes_a_queued_sensitive_message():
+    paused = consumer(transaction=True, on_failover="pause")
+    puts = put(2, 2, keys="a", sensitive=(True, False))
+    journal = play([paused], [Step(1, "fail_over", {"seconds": 0.3}), puts], route="broker")
+    assert journal.unordered == {("mail", "m1")}, journal.unordered
+
+
+@case
 def a_poison_message_is_found_behind_one_without_an_inbox_row():
     for options in ({}, {"transaction": True, "batch": 2}):
         steps = [put(1, 4, keys="a", behaviour=(2, "kills"))]

@@ -37,6 +37,7 @@ _HINTS = {
     "backlog": "--include-in-flight lists them all, and a repair of them is safe",
     "not_checked": "add them as MODULE:CONSUMER",
     "nothing_compared": "run: postroom --app PRODUCER_MODULE:APP reconcile MODULE:CONSUMER",
+    "overtakes_sensitive": "narrow the repair with --key or --until if that does harm",
     "out_of_order": "narrow the repair with --key, --type or --since if that does harm",
 }
 Reports = Mapping[str, Reconciliation]

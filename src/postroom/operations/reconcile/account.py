@@ -4,7 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Collection, Sequence
 from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import cast
+from typing import Literal, cast
 
 from postroom import ids
 from postroom._internal.clock import to_micros
@@ -52,6 +52,8 @@ class Account:
         self._counts: Counter[str] = Counter()
         self._unknown: Counter[str] = Counter()
         self._first_arrived: int | None = None
+        self._includes_queued = False
+        """Whether some candidates may still be in the broker's queue."""
         self._kind_of = lru_cache(maxsize=4096)(self._classify)
 
     def _classify(self, route_name: str, topic: str, kind: str) -> str:
@@ -197,7 +199,20 @@ class Account:
                 "the repair of later messages of its key would overtake it"
             )
             warnings.append(Notice(code="out_of_order", message=text))
+        if self._includes_queued and candidates.has_any_key():
+            warnings.append(self._overtakes_sensitive())
         candidates.order_warnings = warnings
+
+    def _overtakes_sensitive(self) -> Notice:
+        """A sent sensitive message has no row, so a repair cannot put it in its key's order."""
+        text = (
+            "repaired messages overtake any sensitive messages of their keys that are still in the "
+            f"queue of consumer {self.name}"
+        )
+        # Other messages are sensitive only if their sender has set the header.
+        is_likely = bool(self._consumer.handlers.sensitive_types())
+        level: Literal["warning", "note"] = "warning" if is_likely else "note"
+        return Notice(code="overtakes_sensitive", message=text, level=level)
 
     async def _explain(self, *, include_in_flight: bool) -> None:
         broker, backlog = self._sources.postroom.broker_of(self._consumer), Backlog(0)
@@ -216,6 +231,7 @@ class Account:
             await history.update()
             counts["discarded"] += candidates.remove(history.discarded[self.name])
         limit = len(candidates) if backlog.is_busy else backlog.size
+        self._includes_queued = include_in_flight and limit > 0
         limit = 0 if include_in_flight else limit
         if waiting := candidates.remove_newest(limit, sent_since=backlog.sent_since):
             counts["in_flight"] += waiting

@@ -69,6 +69,11 @@ class Candidates:
         sql = "select 1 from candidate where id = ?"
         return self._file.execute(sql, [message_id]).fetchone() is not None
 
+    def has_any_key(self) -> bool:
+        """Return whether any message has a key."""
+        sql = "select 1 from candidate where key is not null"
+        return self._file.execute(sql).fetchone() is not None
+
     def has_key(self, key: str | None, *, after: int = 0) -> bool:
         """Return whether a message of this key has a rank above `after`."""
         sql = "select 1 from candidate where key = ? and rank > ?"
