@@ -2,12 +2,13 @@
 
 import gc
 import random
+import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from sqlalchemy import event
 from sqlalchemy.exc import IntegrityError
-from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from postroom import Postroom, Route, Settings
@@ -203,6 +204,42 @@ def test_the_owner_of_a_sessions_connection_may_commit(app, engine, place):
         session.flush()
 
     assert place.keys() == place.orders() == ["1"]
+
+
+@on_sqlite
+async def test_a_put_can_follow_a_query_of_an_async_session(app, place):
+    engine = place.async_engine()
+    async with AsyncSession(engine) as session:
+        await session.connection()
+        app.put(session, OrderPlaced("1"))
+        await session.commit()
+    await engine.dispose()
+
+    assert place.keys() == ["1"]
+
+
+@on_sqlite
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="the driver's autocommit came with 3.12")
+@pytest.mark.parametrize("same_thread", [False, True])
+async def test_a_put_on_aiosqlite_with_autocommit_is_refused(app, engine, place, same_thread):
+    url = engine.url.set(drivername="sqlite+aiosqlite")
+    arguments = {"autocommit": True, "check_same_thread": same_thread}
+    autocommitting = create_async_engine(url, connect_args=arguments)
+    steps = []
+
+    async def put_and_commit():
+        async with AsyncSession(autocommitting) as session:
+            await session.connection()
+            app.put(session, OrderPlaced("1"))
+            steps.append("put")
+            await session.commit()
+
+    with pytest.raises(NoTransaction, match=r"(?i)autocommit"):
+        await put_and_commit()
+    await autocommitting.dispose()
+
+    assert steps == (["put"] if same_thread else [])
+    assert place.keys() == []
 
 
 async def test_an_async_session_on_a_connection_must_commit_first(app, place):

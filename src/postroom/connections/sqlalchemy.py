@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection, Engine, event
-from sqlalchemy.exc import DBAPIError, InvalidRequestError, UnboundExecutionError
+from sqlalchemy.exc import DBAPIError, InvalidRequestError, MissingGreenlet, UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
 
@@ -404,9 +404,20 @@ def _autocommit(connection: Connection) -> bool | None:
         mode = getattr(driver, "autocommit", None)
     else:
         adapted: Any = connection.connection.dbapi_connection
-        # aiosqlite does not expose it, and it can only be read on the connection's own thread.
-        mode = adapted.run_async(_read_autocommit)
+        try:
+            # aiosqlite does not expose it, and may allow only its own thread to read it.
+            mode = adapted.run_async(_read_autocommit)
+        except MissingGreenlet:  # a put on an AsyncSession cannot wait for that thread
+            mode = _peek_autocommit(driver)
     return mode if isinstance(mode, bool) else None
+
+
+def _peek_autocommit(driver: Any) -> object:
+    """Read the mode from this thread, as SQLAlchemy's default for files allows; else None."""
+    try:
+        return driver._conn.autocommit  # noqa: SLF001
+    except (AttributeError, sqlite3.ProgrammingError):
+        return None  # the write at the commit repeats the check
 
 
 async def _read_autocommit(driver: Any) -> object:
