@@ -34,7 +34,7 @@ app = typer.Typer()
 _PROGRESS_INTERVAL = 2.0
 _HINTS = {
     "before_first_record": "if so, leave those out with --since",
-    "backlog": "--include-in-flight lists them all, and a repair of them is safe",
+    "backlog": "--include-in-flight lists them all, and a repair of them repeats no effect",
     "not_checked": "add them as MODULE:CONSUMER",
     "nothing_compared": "run: postroom --app PRODUCER_MODULE:APP reconcile MODULE:CONSUMER",
     "overtakes_sensitive": "narrow the repair with --key or --until if that does harm",
