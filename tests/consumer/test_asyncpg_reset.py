@@ -1,4 +1,4 @@
-"""A consumer resets an asyncpg connection together with its commit; a handler cannot tell."""
+"""Each message gets a clean connection from an asyncpg pool."""
 
 from contextlib import asynccontextmanager, suppress
 from urllib.parse import urlsplit
@@ -60,7 +60,7 @@ async def select(connection):
     await connection.execute("select 1")
 
 
-async def test_a_message_takes_four_round_trips(place):
+async def test_a_message_takes_five_round_trips(place):
     server = urlsplit(place.url)
     with counting(server.hostname, server.port) as trips:
         url = place.url.replace(f":{server.port}/", f":{trips.port}/")
@@ -69,7 +69,7 @@ async def test_a_message_takes_four_round_trips(place):
             before = trips.count
 
             assert await attempt() is Result.DONE
-            assert trips.count - before == 4
+            assert trips.count - before == 5
 
 
 async def test_no_session_state_reaches_the_next_user(place):

@@ -1,20 +1,12 @@
 """Run statements and open transactions on asyncpg connections, pooled or not."""
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary
 
-from postroom.connections.asyncpg_release import (
-    has_default_reset,
-    lend_again,
-    may_skip_pool,
-    release_without_reset,
-)
-from postroom.connections.chaining import NO_BACKLOG, Checkout, KeptConnections
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.sqlite import CLOSED
@@ -142,8 +134,7 @@ def asyncpg_transactions(
     `patience`, or if the connection was lost. `options` are passed to `connection.transaction`, for
     example `isolation="serializable"`.
 
-    During a backlog, a consumer's commit also begins the next message's transaction, so `now()` can
-    be up to 0.1 s older than otherwise. `chain=False` turns that off, at the cost of a round trip.
+    `chain` is accepted for earlier releases, and has no effect.
 
     An unopened pool is opened by the first transaction. `pool` may also be a factory, such as
     `lambda: asyncpg.create_pool(...)`. It is called on the event loop that uses the pool, so it can
@@ -153,10 +144,9 @@ def asyncpg_transactions(
         _require_pool(pool)
     _check_options(chain, options.get("isolation"))
     pools = Pools(pool)
-    chained_begin = _begin_sql(options) if chain else None
 
     def begin() -> PooledTransaction:
-        return PooledTransaction(pools, patience, options, chained_begin)
+        return PooledTransaction(pools, patience, options)
 
     return begin
 
@@ -178,153 +168,66 @@ def _check_options(chain: object, isolation: object) -> None:
         raise SettingsError(f"isolation must be one of {levels}, not {isolation!r}")
 
 
-def _begin_sql(options: dict[str, Any]) -> str | None:
-    """Return what `connection.transaction` sends; None for options other than `isolation`."""
-    if options.keys() - {"isolation"}:
-        return None
-    isolation = str(options.get("isolation") or "").replace("_", " ")
-    return f"BEGIN ISOLATION LEVEL {isolation}" if isolation else "BEGIN"
-
-
 class PooledTransaction:
     """The block of one transaction, from taking a connection to returning it."""
 
-    def __init__(
-        self,
-        pools: "Pools",
-        patience: timedelta,
-        options: dict[str, Any],
-        chained_begin: str | None,
-    ) -> None:
+    def __init__(self, pools: "Pools", patience: timedelta, options: dict[str, Any]) -> None:
         """`options` are passed to `connection.transaction`."""
-        self.kept: KeptConnections | None = None
-        """If set, the pool's reset and the next BEGIN may share the commit's round trip.
-
-        Their failure then looks like a failed commit, so only a consumer sets it: its next attempt
-        finds the inbox row.
-        """
-        self.backlog = NO_BACKLOG
         self._pools = pools
         self._patience = patience
         self._options = options
-        self._chained_begin = chained_begin
 
     async def __aenter__(self) -> Any:
         """Take a connection and begin."""
-        checkout = self.kept.take() if self.kept is not None else None
-        if checkout is None or not self._may_use(checkout):
-            checkout = await self._begin(checkout)
-        self._checkout = checkout
-        self._bare = _bare(checkout.connection)
-        _CHECKED.add(id(self._bare))
-        return checkout.connection
-
-    def _may_use(self, checkout: Checkout) -> bool:
-        is_open = _bare(checkout.connection) is not None
-        is_own = checkout.source is self._pools  # a user's `begin` may choose among several pools
-        return is_open and is_own and checkout.has_valid_start(self.backlog)
-
-    async def _begin(self, unusable: Checkout | None) -> Checkout:
-        if unusable is not None:
-            await release_unused(unusable)
-        pool = await self._pools.opened()
-        connection = await _acquired(pool, self._patience)
+        self._pool = await self._pools.opened()
+        self._connection = connection = await _acquired(self._pool, self._patience)
         try:
-            transaction = connection.transaction(**self._options)
-            await transaction.start()
+            self._transaction = connection.transaction(**self._options)
+            await self._transaction.start()
         except BaseException:
-            await _released(pool, connection)
+            await _released(self._pool, connection)
             raise
-        return Checkout(self._pools, pool, connection, transaction, time.monotonic())
+        self._bare = _bare(connection)
+        _CHECKED.add(id(self._bare))
+        return connection
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         """Commit or roll back, and return the connection."""
         _CHECKED.discard(id(self._bare))
-        checkout = self._checkout
-        pool = checkout.pool
-        connection = checkout.connection
-        is_returned = False
         try:
-            if error is not None:
-                await self._roll_back(error)
-            elif not self._is_outermost():
-                await connection.execute("select 1")  # raises in a failed transaction
-                await checkout.transaction.commit()
-            elif self.kept is None or not has_default_reset(pool, connection):
+            if error is None:
                 await self._commit()
-            elif (
-                self._chained_begin
-                and self.kept.wants(checkout, self.backlog)
-                and may_skip_pool(pool, connection)
-            ):
-                is_returned = await self._commit_and_chain(self.kept)
             else:
-                await self._commit_and_run(self._bare.get_reset_query())
-                is_returned = await release_without_reset(connection)
+                await self._roll_back(error)
         finally:
-            if not is_returned:
-                await _released(pool, connection)
-
-    def _is_outermost(self) -> bool:
-        bare = _bare(self._checkout.connection)
-        # Check the class too: a proxy can expose an attribute that it cannot set.
-        return hasattr(type(bare), "_top_xact") and bare._top_xact is self._checkout.transaction  # noqa: SLF001
+            await _released(self._pool, self._connection)
 
     async def _commit(self) -> None:
-        """Raise FailedTransaction if the server rolled back instead, which asyncpg ignores."""
-        self._bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
-        if await self._bare.execute("COMMIT") != "COMMIT":
-            raise FailedTransaction(FAILED)
-
-    async def _commit_and_chain(self, kept: KeptConnections) -> bool:
-        """Return whether the connection is kept."""
-        checkout = self._checkout
-        checkout.begun_at = time.monotonic()
-        # The reset commits by itself, or a rollback of the next message would undo it.
-        sql = f"BEGIN; {self._bare.get_reset_query()} COMMIT; {self._chained_begin}"
-        kept.committing += 1
+        """Raise FailedTransaction if the server rolls back instead, which asyncpg ignores."""
+        bare = _bare(self._connection)
+        # Check the class too: a proxy can expose an attribute that it cannot set.
+        if hasattr(type(bare), "_top_xact") and bare._top_xact is self._transaction:  # noqa: SLF001
+            # `transaction.commit` hides the command tag, so it needs one more round trip.
+            bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
+            if await bare.execute("COMMIT") != "COMMIT":
+                raise FailedTransaction(FAILED)
+            return
         try:
-            await self._commit_and_run(sql)
-        except (asyncio.CancelledError, TimeoutError):
-            self._bare.terminate()  # the server may or may not have begun the next transaction
-            raise
-        finally:
-            kept.committing -= 1
-        if _bare(checkout.connection) is None:
-            return False  # lost right after the commit
-        checkout.connection = lend_again(checkout.connection, checkout.transaction)
-        kept.add(checkout)
-        return True
-
-    async def _commit_and_run(self, sql: str) -> None:
-        """Only the last command tag is returned, so a SELECT detects a failed transaction."""
-        self._bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
-        try:
-            await self._bare.execute(f"SELECT; COMMIT; {sql}")
+            await self._connection.execute("select 1")
         except Exception as error:
             if getattr(error, "sqlstate", None) != _IN_FAILED_TRANSACTION:
                 raise
-            await self._bare.execute("ROLLBACK")
-            raise FailedTransaction(FAILED) from None
+            await _rolled_back(self._connection, self._transaction)
+            raise FailedTransaction(FAILED) from error
+        await self._transaction.commit()
 
     async def _roll_back(self, error: BaseException) -> None:
         from asyncpg import InterfaceError, InternalClientError
 
-        is_alive = await _rolled_back(self._checkout.connection, self._checkout.transaction)
+        is_alive = await _rolled_back(self._connection, self._transaction)
         client_errors = InterfaceError | InternalClientError | TimeoutError | NoTransaction
         if not is_alive and isinstance(error, client_errors):
             raise StoreUnavailable("the connection to the database was lost") from error
-
-
-async def release_unused(checkout: Checkout) -> None:
-    """Roll back a chained transaction that no message has used, and return its connection."""
-    is_returned = False
-    try:
-        if await _rolled_back(checkout.connection, checkout.transaction):
-            is_returned = await release_without_reset(checkout.connection)
-    finally:
-        if not is_returned:
-            await _released(checkout.pool, checkout.connection)
 
 
 class Pools:

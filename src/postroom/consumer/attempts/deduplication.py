@@ -16,7 +16,6 @@ from postroom._internal.call_groups import CallGroups
 from postroom._internal.derived_ids import refusing_puts_without_cause
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import to_its_end
-from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.connections.commit_guard import (
     CommitGuard,
     EndedByHandler,
@@ -32,6 +31,7 @@ from postroom.consumer.handlers import Handler
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
+from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.consumer.transactions.database import ConsumerDatabase, checks_of
 from postroom.consumer.transactions.executor import HandlerTransaction, Work
 from postroom.consumer.transactions.threads import Timeout

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.consumer.attempts.admission import Admission, Claim
+from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.message import Message
 from postroom.tracing import NO_SPAN, ProcessSpan
 

@@ -11,7 +11,6 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.connections import outage
-from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
@@ -30,6 +29,7 @@ from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.former_ids import former_id_of, known_by_former_id
 from postroom.consumer.receiving.identity import id_error, stable_name, with_position
 from postroom.consumer.result import BatchOutcome, Failed, Locked, Result, Split, Unavailable
+from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError

@@ -1,7 +1,6 @@
 """Handle deliveries concurrently, but those of one key in arrival order."""
 
 import asyncio
-import math
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
@@ -10,11 +9,11 @@ from itertools import chain
 from typing import Any, cast
 
 from postroom.broker import Delivery
-from postroom.connections.chaining import Backlog
 from postroom.consumer.attempts.active import ActiveTasks, Job
 from postroom.consumer.attempts.admission import Slot
 from postroom.consumer.failures import reason_of
 from postroom.consumer.result import BatchOutcome, Split
+from postroom.consumer.transactions.commit_check import Backlog
 from postroom.errors import BrokerUnavailable, DeliveryLost
 
 
@@ -61,8 +60,8 @@ class KeyScheduler:
         self._active = active or ActiveTasks()
         self._queued: dict[Hashable, list[Delivery]] = {}
         """For each busy slot, the deliveries that wait for it."""
-        self._ready_since: dict[Hashable, float] = {}
-        """By slot: when its last delivery arrived, if the slot has not been busy since."""
+        self._ready: set[Hashable] = set()
+        """The slots that were free when their delivery arrived, and have not been busy since."""
         self._offloading: dict[Hashable, asyncio.Event] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._waiting = 0
@@ -80,7 +79,7 @@ class KeyScheduler:
         self._arrived.append(delivery)
         slot = slot_of(delivery)
         if self._batch == 1 and slot not in self._queued:
-            self._ready_since[slot] = time.monotonic()
+            self._ready.add(slot)
         self._schedule()
 
     async def end(self, *, within: float | None = None) -> None:
@@ -205,8 +204,8 @@ class KeyScheduler:
     ) -> None:
         """Handle one delivery; if its key must wait, take that key out of the rest of the batch."""
         slot = slot_of(delivery)
-        ready_at = self._ready_since.pop(slot, math.inf)
-        backlog = Backlog(ready_at, self._ready_since.__len__, capacity.free)
+        self._ready.discard(slot)
+        backlog = Backlog(self._ready.__len__, capacity.free)
         result = await self._work(delivery, backlog)
         key = delivery.message.key
         if result is True or (result is False and key is None):

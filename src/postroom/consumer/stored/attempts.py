@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from postroom._internal.cache import BoundedCache
-from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.consumer.attempts.admission import Admission, Claim
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -12,6 +11,7 @@ from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_rea
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Split, Unavailable
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.read_ahead import Key, Row
+from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.lane import Lane

@@ -4,7 +4,6 @@ Reads skip the rows that are tracked here. So if a key's rows are dropped while 
 that read may return their successors. The key therefore refuses rows until the next read begins.
 """
 
-import math
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -31,8 +30,6 @@ class Row:
     """Whether a dead process may have started it."""
     is_forgotten: bool = False
     """Whether its server was replaced while it ran; its outcome is then dropped."""
-    ready_at: float = math.inf
-    """Since when no earlier row of its key is queued or running."""
 
 
 def stops_key(outcome: Outcome) -> bool:
@@ -75,7 +72,6 @@ class ReadAhead:
             queue = self._queues[key] = deque()
             if key not in self.running:
                 self.ready[key] = None
-                row.ready_at = time.monotonic()
         queue.append(row)
 
     def add_finished(self, row: Row, outcome: Outcome) -> None:
@@ -123,7 +119,6 @@ class ReadAhead:
             del self.running[key]
             if key in self._queues:
                 self.ready[key] = None
-                self._queues[key][0].ready_at = time.monotonic()
 
     def abort(self, key: Key) -> None:
         """Drop a running key's unfinished rows, none of which is in a handler."""

@@ -9,7 +9,6 @@ from datetime import timedelta
 from functools import partial
 
 from postroom._internal.load import Load
-from postroom.connections.chaining import Backlog
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Claim, Slot
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import LeaseLostError, reason_of
@@ -20,6 +19,7 @@ from postroom.consumer.stored.attempts import HANDLED, StoredAttempts
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.consumer.stored.reading import Reader
 from postroom.consumer.stored.settling import Settler
+from postroom.consumer.transactions.commit_check import Backlog
 from postroom.outcome import Outcome, Retry
 from postroom.relay.plan import EXPIRED
 from postroom.relay.route_worker import RouteWorker
@@ -201,7 +201,7 @@ class Runners:
             return self._attempts.attempt_batch(rows, admission)
         if self._options.handlers.is_call(rows[0].entry.message):
             return self._call(rows[0], admission)
-        backlog = Backlog(rows[0].ready_at, self._waiting, admission.slot.free)
+        backlog = Backlog(self._waiting, admission.slot.free)
         return self._attempts.attempt(rows[0], admission, backlog=backlog)
 
     def _waiting(self) -> int:

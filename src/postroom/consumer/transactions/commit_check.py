@@ -8,12 +8,11 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import TypeVar, cast
+from typing import NamedTuple, TypeVar, cast
 
 from postroom._internal.call_groups import CallGroups
 from postroom._internal.reserved_rows import probe_id
 from postroom.connections.asyncpg import checked_commit
-from postroom.connections.chaining import Backlog
 from postroom.connections.commit_errors import SUPPRESSED
 from postroom.connections.outages import conflict
 from postroom.consumer.options import ConsumerOptions
@@ -62,6 +61,18 @@ _GROUP_SECONDS = 0.015
 """How long a lookup waits for others, while enough messages are ready to use every slot."""
 _REPLICA_LAG = 0.5
 """Seconds until a second lookup, for a proxy that sends reads to a replica."""
+
+
+class Backlog(NamedTuple):
+    """The messages that wait for the slot of a running one."""
+
+    waiting: Callable[[], int]
+    """Returns how many other messages are free to start."""
+    free_slot: Callable[[], None] = lambda: None
+    """Lets one of them start, once this message's transaction has ended."""
+
+
+NO_BACKLOG = Backlog(lambda: 0)
 
 
 class CommitCheck:

@@ -12,7 +12,6 @@ from postroom._internal.observers import Observers
 from postroom._internal.reserved_rows import probe_id
 from postroom.abilities.failover import OtherServerError
 from postroom.connections import outage
-from postroom.connections.chaining import NO_BACKLOG, Backlog
 from postroom.connections.logins import explain_timeout
 from postroom.connections.outages import (
     caused_by_data,
@@ -25,8 +24,10 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.transactions.checks import stale_reads
 from postroom.consumer.transactions.commit_check import (
+    NO_BACKLOG,
     NOT_VISIBLE,
     OTHER_DATABASE,
+    Backlog,
     CommitCheck,
     HandledMessages,
 )
@@ -140,7 +141,7 @@ class ConsumerDatabase:
             work = on_primary(self._options, work)
         if self.executor.must_confirm:
             return self._commits.run_confirmed(work, cause, span, handled, backlog)
-        return self.executor.run(work, cause, span, backlog)
+        return self.executor.run(work, cause, span)
 
     def note_failure(self, error: BaseException) -> bool:
         """Return whether one of Postroom's statements raised the error; probes then repeat it."""

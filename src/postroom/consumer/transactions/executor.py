@@ -22,10 +22,8 @@ from typing import Any, Protocol, TypeVar, cast
 
 from postroom._internal.derived_ids import without_cause
 from postroom.codecs.unique import options_of
-from postroom.connections.asyncpg import PooledTransaction, release_unused
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
-from postroom.connections.chaining import NO_BACKLOG, Backlog, KeptConnections
 from postroom.connections.commit_errors import raises_commit_errors
 from postroom.connections.interrupts import (
     closed_sessions,
@@ -131,7 +129,6 @@ class HandlerExecutor(Protocol):
         work: Work[T],
         cause: Message | None = None,
         span: ProcessSpan = NO_SPAN,
-        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         """Run `work` in a new transaction and commit; an error or a cancellation rolls it back.
 
@@ -139,10 +136,6 @@ class HandlerExecutor(Protocol):
         is current for as long. Raises SettingsError if `begin` is async and the handlers are not,
         or the reverse.
         """
-        ...
-
-    async def release_connections(self) -> None:
-        """Return the connections that were kept for waiting messages."""
         ...
 
     def close(self) -> None:
@@ -186,21 +179,16 @@ class _AdaptiveExecutor:
         work: Work[T],
         cause: Message | None = None,
         span: ProcessSpan = NO_SPAN,
-        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         if self._chosen is None:
             try:
-                result = await self._guess.run(work, cause, span, backlog)
+                result = await self._guess.run(work, cause, span)
             except SettingsError:  # `begin` is of the other kind
                 self._chosen = self._other
             else:
                 self._chosen = self._guess
                 return result
-        return await self._chosen.run(work, cause, span, backlog)
-
-    async def release_connections(self) -> None:
-        await self._guess.release_connections()
-        await self._other.release_connections()
+        return await self._chosen.run(work, cause, span)
 
     def close(self) -> None:
         self._threads.close()
@@ -229,10 +217,6 @@ class _Executor:
     def __init__(self, options: ConsumerOptions) -> None:
         self._options = options
         self.must_confirm = options.confirm_commits is True
-        self._kept = KeptConnections(release_unused)
-
-    async def release_connections(self) -> None:
-        await self._kept.release_all()
 
     def _new_block(self) -> Any:
         block = self._options.begin()
@@ -240,7 +224,7 @@ class _Executor:
             self.must_confirm = True
         return block
 
-    def _begin(self, backlog: Backlog) -> AbstractAsyncContextManager[Any]:
+    def _begin(self) -> AbstractAsyncContextManager[Any]:
         raise NotImplementedError
 
     async def _transact(
@@ -249,7 +233,6 @@ class _Executor:
         work: Work[T],
         cause: Message | None,
         span: ProcessSpan,
-        backlog: Backlog,
     ) -> T:
         scope = ContextScope(self._options.follow_up_ids)
         as_cause: AbstractContextManager[None] = _NO_CAUSE
@@ -261,7 +244,7 @@ class _Executor:
         hook_check = HookAwaitCheck(scope.runner)
         try:
             with as_cause, span.current(), hook_check:
-                async with self._begin(backlog) as connection:
+                async with self._begin() as connection:
                     try:
                         transaction = wrap(connection, scope)
                         hook_check.connection = connection
@@ -324,7 +307,6 @@ class _TaskExecutor(_Executor):
         work: Work[T],
         cause: Message | None = None,
         span: ProcessSpan = NO_SPAN,
-        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         parent = asyncio.current_task()
         drivers: list[Any] = []
@@ -336,7 +318,7 @@ class _TaskExecutor(_Executor):
 
         async def in_task() -> tuple[T | None, BaseException | None]:
             try:
-                return await self._transact(wrap, work, cause, span, backlog), None
+                return await self._transact(wrap, work, cause, span), None
             except BaseException as error:  # a task that raises SystemExit would stop the loop
                 return None, error
 
@@ -350,12 +332,9 @@ class _TaskExecutor(_Executor):
     def close(self) -> None:
         pass
 
-    def _begin(self, backlog: Backlog) -> AbstractAsyncContextManager[Any]:
+    def _begin(self) -> AbstractAsyncContextManager[Any]:
         block = self._new_block()
-        if isinstance(block, PooledTransaction):
-            block.kept = None if self._options.handlers.skips_inbox else self._kept
-            block.backlog = backlog
-        elif not hasattr(block, "__aenter__"):
+        if not hasattr(block, "__aenter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
                 "`async with` cannot use; make the handlers plain functions, or use an async "
@@ -502,7 +481,6 @@ class _ThreadExecutor(_Executor):
         work: Work[T],
         cause: Message | None = None,
         span: ProcessSpan = NO_SPAN,
-        backlog: Backlog = NO_BACKLOG,
     ) -> T:
         jobs: list[ThreadJob] = []
 
@@ -512,7 +490,7 @@ class _ThreadExecutor(_Executor):
             def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
                 return _ThreadTransaction(connection, self._options, self._outbox, job, scope)
 
-            return at_once(self._transact(wrap, work, cause, span, backlog))
+            return at_once(self._transact(wrap, work, cause, span))
 
         try:
             return await self._pool.run(in_thread)
@@ -525,8 +503,7 @@ class _ThreadExecutor(_Executor):
     def close(self) -> None:
         self._pool.close()
 
-    def _begin(self, backlog: Backlog) -> AbstractAsyncContextManager[Any]:
-        del backlog  # sync clients send their own BEGIN
+    def _begin(self) -> AbstractAsyncContextManager[Any]:
         block = self._new_block()
         if not hasattr(block, "__enter__"):
             raise SettingsError(

@@ -101,10 +101,10 @@ class AsyncpgConnection(ShopConnection):
 
 
 class _TransactionWithSettings(PooledTransaction):
-    """A subclass, because a consumer keeps no connection of a wrapped `asyncpg_transactions`."""
+    """A subclass, because a consumer looks up the commits of a wrapped `asyncpg_transactions`."""
 
     def __init__(self, pools: Pools, local: str) -> None:
-        super().__init__(pools, timedelta(seconds=CONNECT_TIMEOUT), {}, "BEGIN")
+        super().__init__(pools, timedelta(seconds=CONNECT_TIMEOUT), {})
         self._local = local
 
     async def __aenter__(self) -> Any:

@@ -1,16 +1,13 @@
-"""A consumer saves round trips during a backlog; a handler cannot tell."""
+"""During a backlog, the messages of a consumer share connections; a handler cannot tell."""
 # ruff: noqa: S608
 
 import asyncio
 import subprocess
 import sys
-import time
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from itertools import pairwise
 from pathlib import Path
-from types import SimpleNamespace
 
 import asyncpg
 import pytest
@@ -19,14 +16,11 @@ from sqlalchemy import orm
 
 from postroom import Consumer, Message, events
 from postroom.brokers.memory import MemoryBroker
-from postroom.connections import asyncpg_transactions, chaining, run
+from postroom.connections import asyncpg_transactions, run
 from postroom.connections import sqlalchemy_sessions as sessions
 from postroom.consumer.attempts.attempt import AttemptRunner
-from postroom.consumer.receiving.ack import Acknowledger
-from postroom.consumer.receiving.ordering import KeyScheduler
-from postroom.consumer.stored.read_ahead import ReadAhead
 from postroom.retry import Backoff, RetryPolicy
-from postroom.store import Kept, inbox_route
+from postroom.store import Kept
 from tests.consumer.test_asyncpg_reset import CHANGE_SESSION, SESSION_STATE
 from tests.stores.pgbouncer import pooled
 from tests.support.postgresql import sandbox
@@ -39,8 +33,6 @@ TABLES = (
 )
 BRIEF = Backoff(initial=timedelta(milliseconds=5), factor=1, jitter=0)
 INBOX_ROWS = "select 1 from postroom_inbox where message_id not like 'postroom-probe%'"
-HOUR = 3600
-IDLE = chaining._IDLE
 
 # For tests of code that deliveries and stored messages share.
 repeated = pytest.mark.soak_cases("stored")
@@ -57,9 +49,6 @@ class Run:
     now: datetime
     """What `now()` returned."""
     called_at: datetime
-    checkout: object
-    is_chained: bool
-    """Whether its connection came from an earlier message, without passing through the pool."""
 
 
 class Worker:
@@ -125,10 +114,8 @@ class Worker:
         async def handle(_message, context):
             connection = context.connection
             key, number = context.message.key, int(context.message.payload)
-            checkout = connection._holder._in_use  # the pool makes a new one for each acquire
-            is_chained = any(earlier.checkout is checkout for earlier in self.runs)
             row = await connection.fetchrow(insert, key, number)
-            self.runs.append(Run(key, number, context.attempt, *row, checkout, is_chained))
+            self.runs.append(Run(key, number, context.attempt, *row))
             if handler is not None:
                 await handler(connection, self.runs[-1])
 
@@ -151,9 +138,6 @@ class Worker:
         return [
             number for (number,) in self.place.query("select number from effect order by place")
         ]
-
-    def chained(self):
-        return [call.is_chained for call in self.runs]
 
     def count(self, kind):
         return sum(isinstance(event, kind) for event in self.events)
@@ -190,9 +174,7 @@ def place(request):
 
 
 @pytest.fixture(params=["delivered", "stored"])
-async def worker(request, place, monkeypatch):
-    for limit in ("_MAX_HOLD", "_MAX_AGE", "_IDLE"):  # or a slow machine would not chain
-        monkeypatch.setattr(chaining, limit, HOUR)
+async def worker(request, place):
     async with AsyncExitStack() as stack:
         worker = Worker(place, request.param, stack)
         for driver in (worker.store, worker.broker):
@@ -225,54 +207,9 @@ async def test_no_session_state_reaches_the_next_message(worker, route):
 
         await worker.drain(worker.on_asyncpg(change_session))
 
-        assert worker.chained() == [False, True, True, True]
         assert states == [clean] * 4
         assert tuple(await pool.fetchrow(SESSION_STATE))[1:] == clean
         assert worker.is_released()
-
-
-@repeated
-async def test_a_rollback_does_not_restore_the_state_of_the_previous_message(worker):
-    states = []
-
-    async def change_or_roll_back(connection, run):
-        if len(worker.runs) == 1:
-            await connection.execute(CHANGE_SESSION)
-        elif len(worker.runs) == 2:
-            await connection.execute("rollback")
-            states.append(await connection.fetchrow(SESSION_STATE))
-            raise ValueError(run.key)
-
-    pool = await worker.open_pool()
-    clean = await pool.fetchrow(SESSION_STATE)
-    await worker.send("abc")
-
-    await worker.drain(worker.on_asyncpg(change_or_roll_back))
-
-    assert worker.runs[1].is_chained
-    assert states == [clean]
-
-
-@repeated
-async def test_an_unused_transaction_leaves_no_state_in_the_pool(worker):
-    async def change_session(connection, _run):
-        await connection.execute(CHANGE_SESSION)
-
-    pool = await worker.open_pool()
-    clean = await pool.fetchrow(SESSION_STATE)
-    open_at_commit = []
-    await worker.send("ab")
-
-    async with worker.running(worker.on_asyncpg(change_session)) as task:
-        worker.on_commit = lambda: (
-            open_at_commit.append(worker.open_transactions()),
-            task.cancel(),
-        )
-        await asyncio.wait([task])
-
-    assert open_at_commit[0] == 1
-    assert worker.is_released()
-    assert await pool.fetchrow(SESSION_STATE) == clean
 
 
 @repeated
@@ -293,23 +230,7 @@ async def test_a_connection_and_its_statements_end_with_the_message(worker):
 
     await worker.drain(worker.on_asyncpg(use_earlier))
 
-    assert worker.chained() == [False, True]
     assert ["released" in error for error in errors] == [True, True]
-
-
-@only_delivered
-@pytest.mark.filterwarnings("ignore:.*is being released to the pool")
-async def test_a_listener_ends_with_its_message(worker):
-    async def listen_once(connection, run):
-        if run.number == 1:
-            await connection.add_listener("news", lambda *_: None)
-
-    await worker.open_pool()
-    await worker.send("abcd")
-
-    await worker.drain(worker.on_asyncpg(listen_once))
-
-    assert worker.chained() == [False, True, False, True]
 
 
 @only_delivered
@@ -335,25 +256,20 @@ async def test_each_message_has_the_configured_settings_and_a_new_snapshot(worke
     begin = asyncpg_transactions(pool, isolation=isolation)
     await worker.drain(worker.on_asyncpg(change_defaults, begin=begin))
 
-    assert worker.chained() == [False, True, True]
     assert seen == [(isolation or "repeatable read", "5MB", parts) for parts in range(3)]
 
 
-@pytest.mark.soak_cases("stored", "deferrable", "reset", "setup")
-@pytest.mark.parametrize("reason", ["chain", "deferrable", "setup", "reset", "hold"])
-async def test_each_message_passes_through_the_pool_if_it_must(worker, monkeypatch, reason):
-    async def hook(_connection):
-        pass
-
-    pool = await worker.open_pool(**{reason: hook} if reason in ("setup", "reset") else {})
-    options = {reason: False} if reason in ("chain", "deferrable") else {}
-    if reason == "hold":
-        monkeypatch.setattr(chaining, "_MAX_HOLD", 0)
+@only_delivered
+@pytest.mark.parametrize("chain", [True, False])
+async def test_no_transaction_is_open_between_messages(worker, chain):
+    open_at_commit = []
+    worker.on_commit = lambda: open_at_commit.append(worker.open_transactions())
+    pool = await worker.open_pool()
     await worker.send("abc")
 
-    await worker.drain(worker.on_asyncpg(begin=asyncpg_transactions(pool, **options)))
+    await worker.drain(worker.on_asyncpg(begin=asyncpg_transactions(pool, chain=chain)))
 
-    assert worker.chained() == [False] * 3
+    assert open_at_commit == [0, 0, 0]
 
 
 # The pool
@@ -377,13 +293,11 @@ async def test_a_waiting_user_of_the_pool_goes_before_the_next_message(worker):
 
     await worker.drain(worker.on_asyncpg(start_user))
 
-    assert worker.chained() == [False, True, False, True, True]
     assert await users[0] == (2, False)
 
 
 @pytest.mark.soak
-async def test_a_pool_below_the_concurrency_is_enough(worker, monkeypatch):
-    monkeypatch.setattr(chaining, "_IDLE", IDLE)
+async def test_a_pool_below_the_concurrency_is_enough(worker):
     await worker.open_pool(2)
     await worker.send("abcdefgh" * 3)
 
@@ -406,7 +320,6 @@ async def test_a_consumer_takes_no_more_connections_than_its_concurrency(worker)
 
     await worker.drain(worker.on_asyncpg(count, concurrency=2))
 
-    assert any(worker.chained())
     assert max(in_use) <= 2
 
 
@@ -426,69 +339,11 @@ async def test_closing_the_pool_does_not_wait_for_the_backlog(worker):
         await until(lambda: closing)
         await closing[0]
 
-    assert worker.chained() == [False, True]
     assert worker.effects() == [0, 1]
 
 
-# Idle transactions
-
-
-async def test_the_last_message_of_a_backlog_begins_no_transaction(worker):
-    open_at_commit = []
-    worker.on_commit = lambda: open_at_commit.append(worker.open_transactions())
-    await worker.open_pool()
-    await worker.send("abc")
-
-    await worker.drain(worker.on_asyncpg())
-
-    assert open_at_commit == [1, 1, 0]
-
-
-@only_delivered
-async def test_a_transaction_does_not_wait_for_a_slow_broker(worker, monkeypatch):
-    answer, ack, open_at_commit = asyncio.Event(), Acknowledger.ack, []
-
-    async def slow_ack(*arguments):
-        await answer.wait()
-        await ack(*arguments)
-
-    monkeypatch.setattr(Acknowledger, "ack", slow_ack)
-    monkeypatch.setattr(chaining, "_IDLE", IDLE)
-    worker.on_commit = lambda: open_at_commit.append(worker.open_transactions())
-    await worker.open_pool()
-    await worker.send("ab")
-
-    async with worker.running(worker.on_asyncpg()):
-        try:
-            await until(lambda: open_at_commit and worker.is_released(), within=20)
-        finally:
-            answer.set()
-        await worker.finished()
-
-    assert open_at_commit == [1, 0]
-
-
-@pytest.mark.soak
-async def test_no_transaction_stays_open_during_a_pause(worker, monkeypatch):
-    route = inbox_route("billing")
-
-    async def pause(_connection, _run):
-        if len(worker.runs) == 2:
-            await worker.store.pause(route, actor="ann", reason="test")
-            await until(lambda: worker.count(events.OperatorPaused))
-
-    monkeypatch.setattr(chaining, "_IDLE", 0.2)
-    await worker.open_pool()
-    await worker.send("abcd")
-
-    async with worker.running(worker.on_asyncpg(pause, lease=timedelta(seconds=2))):
-        await until(lambda: worker.count(events.Committed) == 2 and worker.is_released(), within=20)
-
-        assert worker.chained() == [False, True]
-
-
 @repeated
-async def test_a_stop_returns_the_kept_connection(worker):
+async def test_a_stop_returns_the_connection(worker):
     async def stop(_connection, _run):
         if len(worker.runs) == 2:
             worker.stop.set()
@@ -500,118 +355,8 @@ async def test_a_stop_returns_the_kept_connection(worker):
     async with worker.running(worker.on_asyncpg(stop)) as task:
         await task
 
-    assert worker.chained() == [False, True]
+    assert len(worker.runs) == 2
     assert worker.is_released()
-
-
-# The time of a transaction
-
-
-@pytest.mark.soak
-async def test_now_follows_the_commit_of_the_previous_message_of_the_key(worker, monkeypatch):
-    committed_at = {}
-
-    def note_commit():
-        committed_at[worker.runs[-1].number] = worker.place.query("select clock_timestamp()")[0][0]
-
-    monkeypatch.setattr(chaining.KeptConnections, "wants", lambda *_: True)
-    worker.on_commit = note_commit
-    await worker.open_pool()
-    await worker.send("aabbcacbaa")
-
-    await worker.drain(worker.on_asyncpg())
-
-    assert any(worker.chained())
-    for key in "abc":
-        runs = [call for call in worker.runs if call.key == key]
-        assert [call.number for call in runs] == sorted(call.number for call in runs)
-        for previous, following in pairwise(runs):
-            assert following.now > committed_at[previous.number]
-
-
-async def test_now_follows_the_previous_message_on_another_connection(worker, monkeypatch):
-    """The commit of `b` begins a transaction while the first message of `a` is still running."""
-    ended_at, is_sent = {}, asyncio.Event()
-    rows_read = record_calls(monkeypatch, ReadAhead, "add")
-
-    async def overlap(connection, run):
-        if run.number == 1:
-            await is_sent.wait()
-        if run.number == 0:
-            await worker.send("a")
-            if worker.source == "stored":  # the broker withholds a message whose key is busy
-                await until(lambda: len(rows_read) == 3)
-            is_sent.set()
-            await until(lambda: worker.count(events.Committed))
-            assert worker.open_transactions() == 2
-        ended_at[run.number] = await connection.fetchval("select clock_timestamp()")
-
-    monkeypatch.setattr(chaining.KeptConnections, "wants", lambda *_: True)
-    await worker.open_pool(2)
-    await worker.send("ab")
-
-    await worker.drain(worker.on_asyncpg(overlap, concurrency=2))
-
-    assert sorted(call.number for call in worker.runs) == [0, 1, 2]
-    assert worker.runs[2].now > ended_at[0]
-
-
-@repeated
-async def test_now_follows_the_arrival_of_the_message(worker, monkeypatch):
-    monkeypatch.setattr(chaining.KeptConnections, "wants", lambda *_: True)
-    await worker.open_pool()
-    await worker.send("a")
-
-    async with worker.running(worker.on_asyncpg()):
-        await until(lambda: worker.count(events.Committed))
-        assert worker.open_transactions() == 1
-        [(sent_at,)] = worker.place.query("select clock_timestamp()")
-        await worker.send("b")
-        await worker.finished()
-
-    assert worker.runs[1].now > sent_at
-
-
-@repeated
-async def test_a_transaction_that_is_too_old_is_replaced(worker, monkeypatch):
-    def age_after_second():
-        if len(worker.runs) == 2:
-            assert worker.open_transactions() == 1
-            monkeypatch.setattr(chaining, "_MAX_AGE", 0.02)
-            waited.extend(worker.place.query("select clock_timestamp() from pg_sleep(0.03)")[0])
-
-    waited = []
-    worker.on_commit = age_after_second
-    await worker.open_pool()
-    await worker.send("abc")
-
-    await worker.drain(worker.on_asyncpg())
-
-    assert worker.chained() == [False, True, False]
-    assert worker.runs[2].now > waited[0]
-
-
-async def test_a_delivery_is_not_ready_while_its_key_is_busy():
-    """The memory broker holds such a delivery back, but other brokers do not."""
-    times = []
-
-    def deliver():
-        scheduler.add(SimpleNamespace(message=Message(type="order", key="a", payload=b"")))
-
-    async def work(_delivery, backlog):
-        if not times:
-            deliver()
-        times.append((backlog.ready_at, time.monotonic()))
-        return True
-
-    scheduler = KeyScheduler(work, capacity=asyncio.Semaphore(2), end_subscription=pytest.fail)
-
-    deliver()
-    await until(lambda: len(times) == 2)
-    await scheduler.end()
-
-    (first_ready, first_ended), (second_ready, _) = times
-    assert first_ready <= first_ended <= second_ready
 
 
 # Failures
@@ -640,7 +385,6 @@ async def test_a_failure_in_a_backlog_affects_only_its_message(worker, failure):
     await worker.drain(worker.on_asyncpg(fail_second))
 
     effects, number = worker.effects(), failed[0].number
-    assert failed[0].is_chained
     assert sorted(effects) == list(range(8))
     assert all(effects.index(first) < effects.index(first + 4) for first in range(4))
     assert [(call.number, call.attempt) for call in worker.runs if call.attempt > 1] == [
@@ -652,7 +396,7 @@ async def test_a_failure_in_a_backlog_affects_only_its_message(worker, failure):
 
 @pytest.mark.parametrize("is_noticed", [False, True], ids=["unnoticed", "noticed"])
 @pytest.mark.soak_cases("noticed")
-async def test_a_kept_connection_that_the_server_ends_costs_no_attempt(worker, is_noticed):
+async def test_an_idle_connection_that_the_server_ends_costs_no_attempt(worker, is_noticed):
     ended = []
 
     def end_session():
@@ -672,7 +416,7 @@ async def test_a_kept_connection_that_the_server_ends_costs_no_attempt(worker, i
 
     await worker.drain(worker.on_asyncpg(note, retry=RetryPolicy(max_attempts=1)))
 
-    assert ended == [1]
+    assert ended == [0]
     assert sorted(worker.effects()) == [0, 1, 2]
     assert worker.count(events.HandlerFailed) == 0
     assert worker.is_released()
@@ -702,7 +446,7 @@ async def test_a_cancellation_during_the_commit_leaves_no_transaction(worker):
         await asyncio.wait([task])
     place.query("select pg_advisory_unlock_all()")
 
-    assert query.endswith("BEGIN")
+    assert query == "COMMIT"
     await until(worker.is_released, within=20)
     assert len(worker.effects()) == len(place.query(INBOX_ROWS))
 
