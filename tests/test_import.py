@@ -1,14 +1,108 @@
 """Imports need no extra, have no cycle, and keep their released paths."""
 
+import ast
+import inspect
 import subprocess
 import sys
 from graphlib import TopologicalSorter
 from importlib import import_module
+from pathlib import Path
+from typing import get_type_hints
 
 import grimp
 import pytest
 
+import postroom
 from postroom._compat import RETIRED
+
+SOURCE = Path(postroom.__file__).parent
+LAZY_PACKAGES = sorted(
+    ".".join(path.parent.relative_to(SOURCE.parent).parts)
+    for path in SOURCE.rglob("__init__.py")
+    if "lazy_exports" in path.read_text("utf-8")
+)
+ONLY_FOR_RUNNING = (
+    *("app.runner", "checks.", "desk", "inbox", "outboxes", "relay.relay", "relay.publisher"),
+    *("consumer.runtime", "consumer.attempts", "consumer.receiving", "consumer.stored"),
+    *("consumer.transactions", "consumer.failures"),
+)
+DEFERS_A_TASK = """
+from postroom import Postroom
+
+app = Postroom.from_url("sqlite:///shop.db")
+
+@app.task
+def greet(name: str) -> None: ...
+
+with app.begin() as session:
+    greet.defer(session, "Ann")
+"""
+
+
+def modules_after(script, cwd=None):
+    """Run it in a new process; return Postroom's modules, without the name of the package."""
+    script += "\nimport sys; print(*sys.modules)"
+    ended = subprocess.run(
+        [sys.executable, "-c", script], capture_output=True, text=True, cwd=cwd, check=False
+    )
+    assert ended.returncode == 0, ended.stderr
+    names = (name.partition(".") for name in ended.stdout.split())
+    return sorted(name for package, _, name in names if package == "postroom")
+
+
+def test_the_import_loads_only_what_declarations_need():
+    """If it fails, `python -X importtime -c "import postroom"` shows who imports what."""
+    loaded = modules_after("from postroom import Postroom")
+
+    assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING)] == []
+    assert len(loaded) <= 80
+
+
+async def test_deferring_a_task_loads_no_consumer_relay_or_other_database(tmp_path):
+    async with postroom.Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker="memory:") as app:
+        await app.store.migrate()
+    other_stores = ("stores.postgresql", "stores.mysql", "stores.mssql")
+
+    loaded = modules_after(DEFERS_A_TASK, tmp_path)
+
+    assert [name for name in loaded if name.startswith(ONLY_FOR_RUNNING + other_stores)] == []
+    assert len(loaded) <= 200
+
+
+def test_opening_an_application_loads_its_relay_and_consumers():
+    """A later import would block the event loop while leases and deadlines run."""
+    loaded = modules_after(
+        "import asyncio; from postroom import Postroom, Settings\n"
+        "asyncio.run(Postroom(Settings(store='memory:', broker='memory:')).__aenter__())"
+    )
+
+    assert {"relay.relay", "consumer.runtime"} <= set(loaded)
+
+
+def test_submodules_are_attributes_of_the_package():
+    assert "desk" in modules_after("import postroom; postroom.desk.Desk; postroom.observe")
+    assert not hasattr(postroom, "Relai")
+
+
+@pytest.mark.parametrize("name", LAZY_PACKAGES)
+def test_type_checkers_see_the_lazy_exports_that_programs_get(name):
+    package = import_module(name)
+    statements = ast.parse(inspect.getsource(package)).body
+    (block,) = (statement for statement in statements if isinstance(statement, ast.If))
+
+    for statement in block.body:
+        for alias in statement.names:
+            declared = getattr(import_module(statement.module), alias.name)
+            assert getattr(package, alias.name) is declared
+    assert set(package.__all__) <= set(dir(package))
+
+
+@pytest.mark.parametrize("cls", [postroom.Postroom, postroom.Consumer, postroom.Outbox])
+def test_the_annotations_of_public_methods_can_be_evaluated(cls):
+    get_type_hints(cls)
+    for name, method in inspect.getmembers(cls, inspect.isroutine):
+        if name == "__init__" or not name.startswith("_"):
+            get_type_hints(method)
 
 
 def test_the_import_is_light() -> None:

@@ -1,8 +1,10 @@
 """Postroom: a transactional outbox and inbox. Committed messages are sent and take effect once."""
 
 from importlib.metadata import version as _version
+from typing import TYPE_CHECKING
 
 from postroom import _compat
+from postroom._internal.lazy import lazy_exports
 from postroom.app import Postroom
 from postroom.consumer import (
     AsyncBatchContext,
@@ -16,9 +18,7 @@ from postroom.consumer import (
     ParkGaps,
     RateLimit,
 )
-from postroom.desk import Desk
 from postroom.errors import PostroomError
-from postroom.inbox import Inbox
 from postroom.message import Entry, Limits, Message, State, message, upcast
 from postroom.outbox import (
     BoundOutbox,
@@ -28,13 +28,29 @@ from postroom.outbox import (
     SyncOutbox,
     SyncOutboxPort,
 )
-from postroom.outboxes import Outboxes, TenantConsumer
-from postroom.relay import Relay, RelayOptions
+from postroom.relay import RelayOptions
 from postroom.retry import Backoff, RetryAfter, RetryPolicy
 from postroom.route import Route, Routes
 from postroom.settings import Settings
 from postroom.store import Query
 from postroom.tasks import Task
+
+if TYPE_CHECKING:
+    from postroom.desk import Desk
+    from postroom.inbox import Inbox
+    from postroom.outboxes import Outboxes, TenantConsumer
+    from postroom.relay import Relay
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "Desk": "desk",
+            "Inbox": "inbox",
+            "Outboxes": "outboxes",
+            "Relay": "relay",
+            "TenantConsumer": "outboxes",
+        },
+    )
 
 _compat.register()
 

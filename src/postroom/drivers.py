@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
+from pathlib import Path
 from typing import Any, cast
 from urllib.parse import parse_qsl, unquote
 
@@ -312,6 +313,12 @@ _MISTAKEN_URLS = (
     ),
 )
 _UNSUPPORTED = frozenset({"cockroachdb", "oracle", "mongodb", "pubsub", "pulsar"})
+
+
+def file_of(driver: Store | Broker) -> Path | None:
+    """Return the path of a store's or broker's file, existing or not; None if it uses no file."""
+    path = getattr(driver, "path", None)
+    return path if isinstance(path, Path) else None
 
 
 def open_store(url: str, **options: object) -> Store:

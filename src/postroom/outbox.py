@@ -21,7 +21,6 @@ from postroom.codecs.unique import Unique, pop_unique
 from postroom.connections import (
     AsyncConnection,
     SyncConnection,
-    claims,
     require_transaction,
     require_transaction_async,
     run,
@@ -332,6 +331,8 @@ def claim_for(
     outbox: SyncOutbox, connection: SyncConnection, message: Message, unique: Unique
 ) -> bool:
     """Take a prepared message's claim; the caller must then write the message, or not commit."""
+    from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
+
     encoder = outbox._encoder  # noqa: SLF001
     require_transaction(connection, encoder.driver)
     if not encoder.rows((message,)):  # a harness outside a test
@@ -344,6 +345,8 @@ async def _insert_unique(
     joined: JoinedTransaction, encoder: "_Encoder", rows: list[Addressed], unique: Unique
 ) -> bool:
     """Write a message's claim and rows, both or neither; return False for a duplicate."""
+    from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
+
     store, digest = encoder.require_claims(), encoder.digest(rows[0].message, unique)
     insert = encoder.insert(rows)
     if not await claims.claim(joined, store.claim(digest, unique.window), encoder.driver):

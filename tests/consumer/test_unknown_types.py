@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from postroom import State, events
-from postroom.consumer.failures import Action
+from postroom.consumer.result import Action
 from postroom.errors import UnknownType
 from postroom.store import Query
 from tests.consumer.conftest import Billing, OrderPlaced, _message

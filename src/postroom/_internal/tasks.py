@@ -1,7 +1,7 @@
 """Helpers for asyncio task groups and cancellation."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
@@ -86,3 +86,17 @@ async def unless_stopped(work: Awaitable[T], stop: asyncio.Event) -> T | None:
         stopping.cancel()
         await asyncio.wait((working, stopping))
     return None if working.cancelled() else working.result()
+
+
+@asynccontextmanager
+async def in_background(
+    run: Callable[[asyncio.Event], Coroutine[None, None, None]],
+) -> AsyncIterator[asyncio.Task[None]]:
+    """Run a task during the block, then set its stop event and await it."""
+    stop = asyncio.Event()
+    task = asyncio.create_task(run(stop))
+    try:
+        yield task
+    finally:
+        stop.set()
+        await task

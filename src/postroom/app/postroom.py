@@ -1,23 +1,26 @@
-"""`Postroom`, the application object: it declares the database, brokers and consumers."""
+"""`Postroom`, the application object: it declares the database, brokers and consumers.
+
+Importing it loads what declarations need, creating it loads its drivers, and opening or running it
+loads the rest. `relays.Relay` and `checks.Finding` load on first use, also in `get_type_hints`.
+"""
+# ruff: noqa: PLC0415
 
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from datetime import datetime
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from types import MethodType, TracebackType
-from typing import Any, Generic, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast, overload
 from weakref import WeakSet
 
+from postroom import checks
+from postroom import relay as relays
 from postroom._internal.arguments import check_arguments
-from postroom._internal.tasks import unless_stopped
-from postroom.app.resources import Resources, driver_url, importing_sqlalchemy
-from postroom.app.runner import Runner, in_background, run_until_signal
+from postroom._internal.tasks import in_background, unless_stopped
 from postroom.broker import Broker, Introduced
-from postroom.checks.broker import implicit_broker
-from postroom.checks.finding import Finding
 from postroom.codecs import PutOptions
 from postroom.connections import (
     AsyncSqlalchemySession,
@@ -32,18 +35,20 @@ from postroom.consumer import Consumer
 from postroom.consumer.handlers import Middleware
 from postroom.consumer.middleware import as_middleware
 from postroom.consumer.options import ConsumerArguments, M
-from postroom.desk import Desk
 from postroom.errors import SettingsError
 from postroom.events import ConsumerPaused, Event, Observer, Stopping, Subscribed
 from postroom.message import Message
-from postroom.observe.health import Health
-from postroom.observe.logs import LogObserver
 from postroom.outbox import Outbox, QueuedMessages, SyncOutbox
-from postroom.relay import Relay
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, SettingsArguments, require_broker, url_text, with_arguments
 from postroom.store import Store
 from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
+
+if TYPE_CHECKING:
+    from postroom.app.resources import Resources
+    from postroom.app.runner import Runner
+    from postroom.desk import Desk  # noqa: F401 - in a string
+    from postroom.observe.health import Health  # noqa: F401 - the same
 
 applications: WeakSet[Any] = WeakSet()
 """Each `Postroom` and `Outboxes`, so that a command can find the application of a consumer."""
@@ -81,7 +86,7 @@ class Postroom(DeclaresTasks):
     settings = _Resource[Settings]()
     name = _Resource[str | None]()
     """The name of its outbox, if it has one."""
-    health = _Resource[Health]()
+    health = _Resource["Health"]()
     """The health of the relays and consumers that this object runs."""
     observers = _Resource[tuple[Observer, ...]]()
     routes = _Resource[Routes]()
@@ -90,7 +95,7 @@ class Postroom(DeclaresTasks):
     brokers = _Resource[Mapping[str, Broker]]()
     outbox = _Resource[Outbox]()
     sync_outbox = _Resource[SyncOutbox]()
-    desk = _Resource[Desk]()
+    desk = _Resource["Desk"]()
 
     def __init__(
         self,
@@ -128,6 +133,9 @@ class Postroom(DeclaresTasks):
             actor=actor,
             patient=patient,
         )
+        from postroom.app.resources import Resources
+        from postroom.observe.logs import LogObserver
+
         resources = Resources(
             settings or Settings(),
             store=store,
@@ -140,11 +148,16 @@ class Postroom(DeclaresTasks):
         self._declare_on(resources)
         applications.add(self)
 
-    def _declare_on(self, resources: Resources) -> None:
+    def _declare_on(self, resources: "Resources") -> None:
         self._resources = resources
-        self._runner = Runner(resources)
         self._consumers: list[Consumer] = []
         self._middleware: list[Middleware] = []
+
+    @cached_property
+    def _runner(self) -> "Runner":
+        from postroom.app.runner import Runner
+
+        return Runner(self._resources)
 
     @classmethod
     def from_engine(
@@ -164,11 +177,13 @@ class Postroom(DeclaresTasks):
         `postroom.toml` and the environment by default. Postroom's own connections use the engine's
         URL and `connect_args`, with `store_options` such as `schema`; `store` replaces all that.
         """
+        from postroom.app.resources import driver_url, importing_sqlalchemy
+
         with importing_sqlalchemy():
             # This adds its listeners now, before other threads use sessions.
-            import postroom.sessions.app_outbox  # noqa: F401, PLC0415
-            from postroom.sessions.database import Database  # noqa: PLC0415
-            from postroom.sessions.store_url import store_url  # noqa: PLC0415
+            import postroom.sessions.app_outbox  # noqa: F401
+            from postroom.sessions.database import Database
+            from postroom.sessions.store_url import store_url
         database = Database(engine)
         if store is None:
             url = store_url(database.engine, store_options or {})
@@ -207,8 +222,10 @@ class Postroom(DeclaresTasks):
         **options: Unpack[SettingsArguments],
     ) -> Self:
         """Create a SQLAlchemy engine for `from_engine`; it is async if the URL's client is."""
+        from postroom.app.resources import importing_sqlalchemy
+
         with importing_sqlalchemy():
-            from postroom.sessions.database import engine_for  # noqa: PLC0415
+            from postroom.sessions.database import engine_for
         engine, store_options = engine_for(url_text(url))
         return cls.from_engine(
             engine,
@@ -337,6 +354,7 @@ class Postroom(DeclaresTasks):
 
     async def __aenter__(self) -> Self:
         """Open the store and the brokers, and take ownership of them."""
+        _ = self._runner  # its imports would later block the event loop while leases run
         await self._resources.open()
         return self
 
@@ -353,7 +371,7 @@ class Postroom(DeclaresTasks):
         """Add an observer during the block, also to relays and consumers that already run."""
         return self._resources.subscribers.added(observer)
 
-    def relay(self, *, name: str | None = None) -> Relay:
+    def relay(self, *, name: str | None = None) -> "relays.Relay":
         """Return a relay for all routes, with the options of the settings.
 
         A random suffix is added to `name`, because two relays with one name would share a lease.
@@ -361,7 +379,7 @@ class Postroom(DeclaresTasks):
         return self._runner.new_relay(name, self.consumers, self.implicit_broker())
 
     async def run_relay(
-        self, stop: asyncio.Event | None = None, *, relay: Relay | None = None
+        self, stop: asyncio.Event | None = None, *, relay: "relays.Relay | None" = None
     ) -> None:
         """Run a relay until `stop` is set, or forever; it gives up its lanes at the end.
 
@@ -384,8 +402,10 @@ class Postroom(DeclaresTasks):
             self._resources.warn(self.implicit_broker())
         await self._runner.run_consumer(prepared, broker, stop)
 
-    def implicit_broker(self) -> Finding | None:
+    def implicit_broker(self) -> "checks.Finding | None":
         """Return a warning if a database server is paired with the default local broker file."""
+        from postroom.checks.broker import implicit_broker
+
         if self._resources.broker_is_given:
             return None
         return implicit_broker(self.settings, self.store, self.broker)
@@ -428,6 +448,8 @@ class Postroom(DeclaresTasks):
         are cancelled and its error is raised. Raises SettingsError if two consumers of one broker
         have the same name.
         """
+        from postroom.app.runner import run_until_signal
+
         consumers = consumers or tuple(self.consumers)
         require_unique_names(consumers)
         consuming = [partial(self.run_consumer, consumer) for consumer in consumers]
@@ -441,7 +463,7 @@ class Postroom(DeclaresTasks):
         self._resources.emit(Stopping())
 
     @asynccontextmanager
-    async def running_relay(self) -> AsyncIterator[Relay]:
+    async def running_relay(self) -> AsyncIterator["relays.Relay"]:
         """Run a relay in the background during the block, for example in a web app.
 
         The relay stops gracefully when the block ends. If it fails earlier, its error is raised at

@@ -6,34 +6,30 @@ from contextlib import AsyncExitStack, contextmanager
 from copy import copy
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import count
 from typing import TYPE_CHECKING, Self
 
 from postroom._internal.external import unsupported
 from postroom._internal.observers import Observers, Subscribers, naming
 from postroom.broker import Broker, TopicsIntroduced
-from postroom.checks.backlog import Backlogs
-from postroom.checks.consumer import partly_patched
-from postroom.checks.finding import Finding
-from postroom.checks.published import Verifier, VerifyingDesk
-from postroom.checks.store import file_of
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
-from postroom.desk import Desk
-from postroom.drivers import broker_of, store_of
+from postroom.drivers import broker_of, file_of, store_of
 from postroom.errors import SettingsError, StoreUnavailable
 from postroom.events import Event, Observer, Warned
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
-from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox import Outbox, SyncOutbox, put_count
 from postroom.retry import Backoff
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings
 from postroom.store import Store, Writer
 
 if TYPE_CHECKING:
+    from postroom.checks.finding import Finding
+    from postroom.desk import Desk
     from postroom.sessions.database import Database
     from postroom.sessions.outbox import SessionOutbox
 
@@ -100,9 +96,19 @@ class Resources:
 
         self.outbox = Outbox(self.store, routes=self.routes, limits=settings.limits)
         self.sync_outbox = SyncOutbox(self.store, routes=self.routes, limits=settings.limits)
-        self.desk = self.new_desk(actor)
+        self.earlier_puts = put_count(self.name)
+        """The `put_count` before the application existed."""
+        # Bound now, so that the desk keeps these if a test replaces one before its first use.
+        self._create_desk = partial(
+            _desk, self.store, self.routes, self.brokers, self.name, self.observers, actor
+        )
         self._failures = FailureRecorder(self.store, Observers(self.observers).emit)
         self._state = _OpenState([self.store])
+
+    @cached_property
+    def desk(self) -> "Desk":
+        """Created on first use, because most processes need none."""
+        return self._create_desk()
 
     @cached_property
     def session_outbox(self) -> "SessionOutbox":
@@ -120,17 +126,15 @@ class Resources:
             )
         return self.database
 
-    def new_desk(self, actor: str) -> Desk:
+    def new_desk(self, actor: str) -> "Desk":
         """Return a desk that records its changes under this name."""
-        verifier = Verifier(self.store, self.routes, self.brokers, self.name)
-        backlogs = Backlogs(self.store, self.routes, self.brokers)
-        return VerifyingDesk(self.store, verifier, backlogs, actor=actor, observers=self.observers)
+        return _desk(self.store, self.routes, self.brokers, self.name, self.observers, actor)
 
     def emit(self, event: Event) -> None:
         """Pass the event to all observers."""
         Observers(self.observers).emit(event)
 
-    def warn(self, finding: Finding | None) -> None:
+    def warn(self, finding: "Finding | None") -> None:
         """Emit the result of a check, if it found something."""
         if finding is not None:
             fix = finding.rendered().fix
@@ -206,6 +210,8 @@ class Resources:
 
     async def open(self) -> None:
         """Open the store and the brokers; if one fails, close those before it."""
+        from postroom.checks.consumer import partly_patched  # noqa: PLC0415 - only for running
+
         self.warn(partly_patched())
         async with AsyncExitStack() as closing:
             await self._connect(self.store, wait=True)
@@ -276,6 +282,22 @@ def driver_url(driver: Store | Broker) -> str:
     file = file_of(driver)
     path = f"///{file}" if file else ""
     return str(getattr(driver, "url", None) or f"{driver.name}:{path}")
+
+
+def _desk(
+    store: Store,
+    routes: Routes,
+    brokers: Mapping[str, Broker],
+    outbox: str | None,
+    observers: Iterable[Observer],
+    actor: str,
+) -> "Desk":
+    from postroom.checks.backlog import Backlogs  # noqa: PLC0415
+    from postroom.checks.published import Verifier, VerifyingDesk  # noqa: PLC0415
+
+    verifier = Verifier(store, routes, brokers, outbox)
+    backlogs = Backlogs(store, routes, brokers)
+    return VerifyingDesk(store, verifier, backlogs, actor=actor, observers=observers)
 
 
 def _only_store(settings: Settings) -> Store:

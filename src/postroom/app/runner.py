@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from datetime import timedelta
 from functools import partial
 from secrets import token_hex
 
+import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
 from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.app.resources import Resources
@@ -44,7 +45,7 @@ class Runner:
         self.drains = True
         """Whether a stopping relay first sends what this process has put."""
         self._resources = resources
-        self._drained_puts = put_count(resources.name)
+        self._drained_puts = resources.earlier_puts
 
     def new_relay(
         self, name: str | None, consumers: Sequence[Consumer], broker_warning: Finding | None
@@ -206,15 +207,3 @@ async def run_until_signal(runs: Iterable[Run], on_signal: Callable[[], None]) -
         async with task_group() as group:
             for run in runs:
                 group.create_task(run(stop))
-
-
-@asynccontextmanager
-async def in_background(run: Run) -> AsyncIterator[asyncio.Task[None]]:
-    """Run a task during the block, then set its stop event and await it."""
-    stop = asyncio.Event()
-    task = asyncio.create_task(run(stop))
-    try:
-        yield task
-    finally:
-        stop.set()
-        await task

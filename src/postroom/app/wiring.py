@@ -6,11 +6,14 @@ These are functions, because every public member of `Postroom` is a promise to i
 from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from typing import TYPE_CHECKING
 
 from postroom.app.postroom import Postroom
 from postroom.app.resources import Resources
-from postroom.app.runner import Runner
 from postroom.consumer.handlers import Handlers, Middleware
+
+if TYPE_CHECKING:
+    from postroom.app.runner import Runner
 
 
 def resources_of(app: Postroom) -> Resources:
@@ -18,7 +21,7 @@ def resources_of(app: Postroom) -> Resources:
     return app._resources
 
 
-def runner_of(app: Postroom) -> Runner:
+def runner_of(app: Postroom) -> "Runner":
     """Return its current runner."""
     return app._runner
 
@@ -31,7 +34,7 @@ def application_on(resources: Resources) -> Postroom:
 
 
 @contextmanager
-def installed(app: Postroom, resources: Resources, runner: Runner) -> Iterator[None]:
+def installed(app: Postroom, resources: Resources, runner: "Runner") -> Iterator[None]:
     """Use these during the block; the consumers of the application's store move to the new one."""
     before = (app._resources, app._runner, app._consumers)
     if resources.store is not app.store:

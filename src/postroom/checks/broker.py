@@ -16,8 +16,9 @@ from postroom.broker import (
     SizeLimited,
 )
 from postroom.checks.finding import CONSUMER_PATH, Finding
-from postroom.checks.store import duplicate_risk, file_of
+from postroom.checks.store import duplicate_risk
 from postroom.consumer import Consumer
+from postroom.drivers import file_of
 from postroom.errors import BrokerUnavailable, ListingUnavailable
 from postroom.message import Limits, made_at
 from postroom.route import DEFAULT_BROKER, Routes

@@ -3,12 +3,12 @@
 import shutil
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 
 from postroom._internal.clock import span
 from postroom._internal.external import Replicating, ReplicationStatus, is_external
 from postroom.broker import Broker
 from postroom.checks.finding import Finding, from_driver
+from postroom.drivers import file_of
 from postroom.message import State
 from postroom.route import Routes
 from postroom.settings import Retention
@@ -196,9 +196,3 @@ def low_disk(about: str, driver: Store | Broker) -> Finding | None:
         "can be written",
         fix="free space there",
     )
-
-
-def file_of(driver: Store | Broker) -> Path | None:
-    """Return the path of a store's or broker's file, existing or not; None if it uses no file."""
-    path = getattr(driver, "path", None)
-    return path if isinstance(path, Path) else None

@@ -30,7 +30,6 @@ from postroom._internal import signals
 from postroom._internal.tasks import unless_stopped
 from postroom.app import Postroom
 from postroom.app.wiring import application_on, resources_of, runner_of
-from postroom.checks.store import file_of
 from postroom.cli.application import (
     application_of,
     command_settings,
@@ -43,7 +42,7 @@ from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.loader import add_working_directory, load_consumer
 from postroom.cli.outbox_choice import settings_of_one
 from postroom.cli.output import eprint
-from postroom.drivers import MEMORY, scheme_of
+from postroom.drivers import MEMORY, file_of, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
 from postroom.events import Event, Handled, Handling, Observer
 from postroom.observe.logs import LogObserver, handler

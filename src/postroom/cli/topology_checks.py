@@ -4,10 +4,9 @@ from collections.abc import Collection, Mapping, Sequence
 
 from postroom.broker import APPLY, Broker, Builder, Keeper
 from postroom.brokers.partitions import Move
-from postroom.checks.store import file_of
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import eprint
-from postroom.drivers import store_of
+from postroom.drivers import file_of, store_of
 from postroom.errors import PostroomError
 from postroom.message import State
 from postroom.route import Routes

@@ -1,8 +1,10 @@
 """Encode events as JSON messages and decode them, rejecting values that do not round-trip."""
 
+from typing import TYPE_CHECKING
+
+from postroom._internal.lazy import lazy_exports
 from postroom.codecs.decoding import JSON, decode
 from postroom.codecs.encoding import PutOptions, encode, encode_to
-from postroom.codecs.envelope import ENVELOPE, flaw, received
 from postroom.codecs.validation import (
     MAX_CONTENT_TYPE_BYTES,
     MAX_KEY_BYTES,
@@ -12,6 +14,13 @@ from postroom.codecs.validation import (
     check,
     check_moment,
 )
+
+if TYPE_CHECKING:
+    from postroom.codecs.envelope import ENVELOPE, flaw, received
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__, {"ENVELOPE": "envelope", "flaw": "envelope", "received": "envelope"}
+    )
 
 __all__ = [
     "ENVELOPE",

@@ -1,26 +1,53 @@
 """Run statements on the caller's own connection, without committing or connecting."""
 
 from collections.abc import Awaitable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from postroom.connections.aiosqlite import AsyncSqliteConnection, aiosqlite_transactions
-from postroom.connections.asyncpg import AsyncpgConnection, asyncpg_transactions
+from postroom._internal.lazy import lazy_exports
 from postroom.connections.clients import OwnTransaction, async_client, require_database, sync_client
-from postroom.connections.conflicts import persistently, persistently_async
 from postroom.connections.detect import unwrapped
-from postroom.connections.django import DjangoConnection, django_transactions
-from postroom.connections.mssql import PymssqlConnection, PyodbcConnection
-from postroom.connections.mysql import AsyncMysqlConnection, MysqlConnection
-from postroom.connections.mysql_pool import mysql_transactions
-from postroom.connections.outages import conflict, explain, outage
-from postroom.connections.psycopg import (
+from postroom.connections.protocols import (
+    AsyncMysqlConnection,
+    AsyncpgConnection,
     AsyncPsycopgConnection,
+    AsyncSqliteConnection,
+    DjangoConnection,
+    MysqlConnection,
+    Psycopg2Connection,
     PsycopgConnection,
-    psycopg_transactions,
+    PymssqlConnection,
+    PyodbcConnection,
+    SqliteConnection,
 )
-from postroom.connections.psycopg2 import Psycopg2Connection, psycopg2_transactions
-from postroom.connections.sqlite import SqliteConnection, sqlite3_transactions
 from postroom.statement import Statement
+
+if TYPE_CHECKING:
+    from postroom.connections.aiosqlite import aiosqlite_transactions
+    from postroom.connections.asyncpg import asyncpg_transactions
+    from postroom.connections.conflicts import persistently, persistently_async
+    from postroom.connections.django import django_transactions
+    from postroom.connections.mysql_pool import mysql_transactions
+    from postroom.connections.outages import conflict, outage
+    from postroom.connections.psycopg import psycopg_transactions
+    from postroom.connections.psycopg2 import psycopg2_transactions
+    from postroom.connections.sqlite import sqlite3_transactions
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "aiosqlite_transactions": "aiosqlite",
+            "asyncpg_transactions": "asyncpg",
+            "conflict": "outages",
+            "django_transactions": "django",
+            "mysql_transactions": "mysql_pool",
+            "outage": "outages",
+            "persistently": "conflicts",
+            "persistently_async": "conflicts",
+            "psycopg2_transactions": "psycopg2",
+            "psycopg_transactions": "psycopg",
+            "sqlite3_transactions": "sqlite",
+        },
+    )
 
 __all__ = [
     "AsyncConnection",
@@ -155,3 +182,10 @@ def require_transaction_async(connection: AsyncConnection, store: str = "") -> A
     client = async_client(type(connection))
     require_database(client, connection, store)
     return client.require(connection)
+
+
+def explain(error: Exception, statement: Statement) -> None:
+    """Call `outages.explain`, whose error codes of all databases only a failed statement needs."""
+    from postroom.connections.outages import explain as explain_error
+
+    explain_error(error, statement)

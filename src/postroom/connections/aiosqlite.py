@@ -1,37 +1,21 @@
 """Run statements and open transactions on aiosqlite connections."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from postroom._internal.forks import Forkable, check
-from postroom.connections.sqlite import BATCH, BEGIN, CLOSED, NOT_BEGUN, Cursor
+from postroom.connections.protocols import AsyncSqliteConnection
+from postroom.connections.sqlite import BATCH, BEGIN, CLOSED, NOT_BEGUN
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
 if TYPE_CHECKING:
     import aiosqlite
-
-
-class AsyncSqliteConnection(Protocol):
-    """An open `aiosqlite.Connection`."""
-
-    @property
-    def in_transaction(self) -> bool:
-        """Whether a transaction is open."""
-        ...
-
-    def execute(self, sql: str, parameters: Any = ...) -> Awaitable[Cursor]:
-        """Run a statement."""
-        ...
-
-    def executemany(self, sql: str, parameters: Any) -> Awaitable[Cursor]:
-        """Run a statement once for each set of parameters."""
-        ...
 
 
 async def run(connection: AsyncSqliteConnection, statement: Statement) -> int:

@@ -9,6 +9,7 @@ from weakref import WeakKeyDictionary
 
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
+from postroom.connections.protocols import AsyncpgConnection
 from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 from postroom.statement import Statement
@@ -25,22 +26,6 @@ _ISOLATION_LEVELS = ("read_uncommitted", "read_committed", "repeatable_read", "s
 _ACQUIRE_TIMEOUT = timedelta(seconds=30)
 _CLOSE_TIMEOUT = 5.0
 """Timeout in seconds for a rollback or release, after which the connection counts as lost."""
-
-
-class AsyncpgConnection(Protocol):
-    """An open `asyncpg.Connection`, including one from `pool.acquire()`."""
-
-    def is_in_transaction(self) -> bool:
-        """Whether a transaction is open."""
-        ...
-
-    def is_closed(self) -> bool:
-        """Whether the connection was closed or lost."""
-        ...
-
-    def execute(self, query: str, *args: Any) -> Awaitable[str]:
-        """Run a statement; returns its command tag."""
-        ...
 
 
 _CHECKED: set[int] = set()

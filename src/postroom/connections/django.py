@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from postroom.connections import mysql, mysql_errors, psycopg, psycopg2
 from postroom.connections.at_once import at_once
@@ -61,20 +61,6 @@ _PSYCOPG2_BEGUN = 2
 """`psycopg2.extensions.STATUS_BEGIN`."""
 _PSYCOPG2_LOST = 2
 """psycopg2's `closed` for a connection that was lost rather than closed."""
-
-
-class DjangoConnection(Protocol):
-    """`django.db.connection`, or an item of `django.db.connections`."""
-
-    @property
-    def alias(self) -> str:
-        """Its name in DATABASES."""
-        ...
-
-    @property
-    def in_atomic_block(self) -> bool:
-        """Whether it is inside `transaction.atomic()`."""
-        ...
 
 
 def run(connection: Any, statement: Statement) -> int:

@@ -2,7 +2,7 @@
 
 from contextlib import AbstractContextManager, closing
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from postroom.connections.at_once import AtOnce, at_once
 from postroom.connections.outages import FAILED, FailedTransaction
@@ -32,23 +32,6 @@ _NOT_BEGUN = (
     "autocommit=False, and call rollback() after an error that ended the transaction"
 )
 _OPENING = "connect with autocommit=False"
-
-
-class PymssqlConnection(Protocol):
-    """An open `pymssql.Connection`."""
-
-    @property
-    def autocommit_state(self) -> bool:
-        """Whether autocommit is on."""
-        ...
-
-
-class PyodbcConnection(Protocol):
-    """An open `pyodbc.Connection` to SQL Server."""
-
-    def getinfo(self, infotype: int, /) -> Any:
-        """Return information about the driver or the data source."""
-        ...
 
 
 def run(connection: Any, statement: Statement) -> int:

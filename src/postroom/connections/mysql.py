@@ -4,7 +4,7 @@ import sys
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
-from typing import Any, Protocol
+from typing import Any
 
 from postroom.connections import mysql_errors
 from postroom.connections.at_once import at_once
@@ -28,30 +28,6 @@ _UNREAD = (
     "an unbuffered cursor of the connection has unread rows, which another statement would "
     "discard; read them or close the cursor first"
 )
-
-
-class MysqlConnection(Protocol):
-    """An open connection of PyMySQL or mysqlclient, with any cursor class."""
-
-    def get_autocommit(self) -> bool:
-        """Return whether autocommit is on."""
-        ...
-
-    def commit(self) -> None:
-        """Commit. The return type distinguishes this protocol from the async one."""
-        ...
-
-
-class AsyncMysqlConnection(Protocol):
-    """An open connection of asyncmy or aiomysql, with any cursor class."""
-
-    def get_autocommit(self) -> bool:
-        """Return whether autocommit is on."""
-        ...
-
-    def commit(self) -> Awaitable[None]:
-        """Commit. The return type distinguishes this protocol from the sync one."""
-        ...
 
 
 def run(connection: Any, statement: Statement) -> int:

@@ -16,9 +16,9 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast, overload
 from postroom.connections import mysql
 from postroom.connections.at_once import AtOnce
 from postroom.connections.detect import unwrapped
-from postroom.connections.mysql import AsyncMysqlConnection, MysqlConnection
 from postroom.connections.mysql_errors import connection_lost
 from postroom.connections.outages import mysql_number, wrong_server
+from postroom.connections.protocols import AsyncMysqlConnection, MysqlConnection
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
 
 C = TypeVar("C", bound=MysqlConnection)

@@ -1,6 +1,6 @@
 """Run statements and open transactions on psycopg 3 connections, sync and async."""
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar, cast, overload
 
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
+from postroom.connections.protocols import AsyncPsycopgConnection, PsycopgConnection
 from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
@@ -26,40 +27,6 @@ _NOT_BEGUN = (
     "write the business data first, so that the message joins its transaction"
 )
 _LOST = "the connection to the database was lost"
-
-
-class PsycopgConnection(Protocol):
-    """An open `psycopg.Connection`, with any row factory."""
-
-    @property
-    def pgconn(self) -> Any:
-        """The underlying libpq connection."""
-        ...
-
-    def pipeline(self) -> AbstractContextManager[Any]:
-        """Enter pipeline mode, which sends statements without waiting for results."""
-        ...
-
-    def commit(self) -> None:
-        """Commit. The return type distinguishes this protocol from the async one."""
-        ...
-
-
-class AsyncPsycopgConnection(Protocol):
-    """An open `psycopg.AsyncConnection`, with any row factory."""
-
-    @property
-    def pgconn(self) -> Any:
-        """The underlying libpq connection."""
-        ...
-
-    def pipeline(self) -> AbstractAsyncContextManager[Any]:
-        """Enter pipeline mode, which sends statements without waiting for results."""
-        ...
-
-    def commit(self) -> Awaitable[None]:
-        """Commit. The return type distinguishes this protocol from the sync one."""
-        ...
 
 
 C = TypeVar("C", bound=PsycopgConnection)

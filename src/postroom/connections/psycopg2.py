@@ -22,23 +22,6 @@ _AUTOCOMMIT = (
 )
 
 
-class Psycopg2Connection(Protocol):
-    """An open `psycopg2.extensions.connection`."""
-
-    @property
-    def closed(self) -> int:
-        """0 while it is open."""
-        ...
-
-    def get_transaction_status(self) -> int:
-        """Return libpq's transaction status."""
-        ...
-
-    def commit(self) -> None:
-        """Commit."""
-        ...
-
-
 class Psycopg2Pool(Protocol):
     """A `psycopg2.pool.ThreadedConnectionPool`."""
 

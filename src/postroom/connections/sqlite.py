@@ -9,10 +9,11 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from os import PathLike
-from typing import Any, Protocol
+from typing import Any
 
 from postroom._internal.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
 from postroom.connections.detect import unwrapped
+from postroom.connections.protocols import SqliteConnection
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
@@ -29,32 +30,6 @@ DEFAULT_TIMEOUT = 5.0
 """The default lock timeout of `sqlite3.connect`, in seconds."""
 _PAUSE = 0.001
 CLOSED = "the connection is closed; put the message before closing it"
-
-
-class Cursor(Protocol):
-    """The result of executing a statement."""
-
-    @property
-    def rowcount(self) -> int:
-        """How many rows were affected."""
-        ...
-
-
-class SqliteConnection(Protocol):
-    """An open `sqlite3.Connection`."""
-
-    @property
-    def in_transaction(self) -> bool:
-        """Whether a transaction is open."""
-        ...
-
-    def execute(self, sql: str, parameters: Any = ..., /) -> Cursor:
-        """Run a statement."""
-        ...
-
-    def executemany(self, sql: str, parameters: Any, /) -> Cursor:
-        """Run a statement once for each set of parameters."""
-        ...
 
 
 def run(connection: SqliteConnection, statement: Statement) -> int:

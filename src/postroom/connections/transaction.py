@@ -4,10 +4,9 @@ from contextlib import AbstractAsyncContextManager
 from functools import cache
 from typing import Any, NamedTuple
 
-from postroom.connections import AsyncConnection, SyncConnection
+from postroom.connections import AsyncConnection, SyncConnection, explain
 from postroom.connections.clients import AsyncClient, async_client, require_database, sync_client
 from postroom.connections.detect import unwrapped
-from postroom.connections.outages import explain
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 

@@ -13,7 +13,9 @@ from postroom._internal.redact import without_credentials
 from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import caused_by_setup
+from postroom.connections.protocols import BEGIN_HINT
 from postroom.connections.redaction import error_text, has_hidden_text, hide_text
+from postroom.consumer.result import Action
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
     HandlerNeverEnded,
@@ -93,21 +95,6 @@ class OutageClassifier:
         return times < _MAX_UNCOUNTED or now - since < _MIN_SECONDS
 
 
-Action = Literal["retry", "dead", "ignore", "pause"]
-"""What to do about a handler's error.
-
-- `retry`: retry with backoff, and dead-letter the message after the last attempt.
-- `dead`: dead-letter the message immediately.
-- `ignore`: record the message as handled, without an effect.
-- `pause`: treat the error as an outage; the consumer pauses and then retries.
-"""
-
-BEGIN_HINT = (
-    "`begin` must be a function that opens one in the database of `store`; pass it without "
-    "calling it, for example engine.begin, sessionmaker(engine).begin or "
-    "sqlite3_transactions(path)"
-)
-"""Describes a valid `begin`, for error messages."""
 _UNKNOWN_TYPE_DELAY = timedelta(seconds=30)
 """The longest delay between retries of an unknown type, which a newer worker may handle."""
 _DATABASE_IS_UP = " (raised in the handler, although the consumer's database is reachable)"

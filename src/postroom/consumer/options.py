@@ -4,20 +4,20 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import DerivedIds
 from postroom._internal.durations import Duration, convert_durations
+from postroom.connections.protocols import BEGIN_HINT
 from postroom.consumer.decorators import (
     BatchDecorator,
     BatchOptions,
     HandlerDecorator,
     HandlerOptions,
 )
-from postroom.consumer.failures import BEGIN_HINT, Action, FailurePolicy
 from postroom.consumer.handlers import (
     SHORTEST_TIMEOUT,
     BatchHandler,
@@ -27,6 +27,7 @@ from postroom.consumer.handlers import (
 )
 from postroom.consumer.middleware import as_middleware
 from postroom.consumer.rate_limit import RateLimit
+from postroom.consumer.result import Action
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
@@ -35,6 +36,9 @@ from postroom.message import Limits, Message
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import HandlerChecks, TokenBuckets, Writer
+
+if TYPE_CHECKING:
+    from postroom.consumer.failures import FailurePolicy
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -339,8 +343,10 @@ class ConsumerOptions:
         return self.handlers.topics(self.routes or Routes())
 
     @property
-    def failures(self) -> FailurePolicy:
+    def failures(self) -> "FailurePolicy":
         """Its failure handling policy."""
+        from postroom.consumer.failures import FailurePolicy  # noqa: PLC0415 - only for running
+
         return FailurePolicy(retry=self.retry, errors=self.errors, on_dead=self.on_dead)
 
     @overload

@@ -7,6 +7,15 @@ from typing import Literal, TypeVar
 
 T = TypeVar("T")
 
+Action = Literal["retry", "dead", "ignore", "pause"]
+"""What to do about a handler's error.
+
+- `retry`: retry with backoff, and dead-letter the message after the last attempt.
+- `dead`: dead-letter the message immediately.
+- `ignore`: record the message as handled, without an effect.
+- `pause`: treat the error as an outage; the consumer pauses and then retries.
+"""
+
 
 class Result(StrEnum):
     """How a delivery ended."""

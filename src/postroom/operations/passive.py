@@ -1,7 +1,7 @@
 """What each broker driver can tell without changing anything."""
 
 from postroom.broker import Broker, Keeper, PassivePing
-from postroom.checks.store import file_of
+from postroom.drivers import file_of
 from postroom.operations.notices import Notice, broker_title, counted
 
 

@@ -11,10 +11,9 @@ from postroom.app import Postroom, applications
 from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import Broker
 from postroom.checks.finding import Finding
-from postroom.checks.store import file_of
 from postroom.connections.sqlstates import is_transient
 from postroom.consumer import Consumer
-from postroom.drivers import MEMORY, open_store, store_of
+from postroom.drivers import MEMORY, file_of, open_store, store_of
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import State
 from postroom.observe.health import Report

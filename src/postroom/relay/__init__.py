@@ -1,8 +1,24 @@
 """The relay: leases lanes, reads the outbox, publishes to the broker and settles the rows."""
 
+from typing import TYPE_CHECKING
+
+from postroom._internal.lazy import lazy_exports
 from postroom.relay.options import RelayOptions
-from postroom.relay.publisher import Answer, Carrier, RelayBroker
-from postroom.relay.relay import Relay
-from postroom.relay.results import Step
+
+if TYPE_CHECKING:
+    from postroom.relay.publisher import Answer, Carrier, RelayBroker
+    from postroom.relay.relay import Relay
+    from postroom.relay.results import Step
+else:
+    __getattr__, __dir__ = lazy_exports(
+        __name__,
+        {
+            "Answer": "publisher",
+            "Carrier": "publisher",
+            "Relay": "relay",
+            "RelayBroker": "publisher",
+            "Step": "results",
+        },
+    )
 
 __all__ = ["Answer", "Carrier", "Relay", "RelayBroker", "RelayOptions", "Step"]
