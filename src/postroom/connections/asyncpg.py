@@ -21,7 +21,6 @@ _NOT_BEGUN = (
     "the asyncpg connection is not in a transaction, so the message would be committed alone; "
     "use `async with connection.transaction():`"
 )
-_IN_FAILED_TRANSACTION = "25P02"
 _ISOLATION_LEVELS = ("read_uncommitted", "read_committed", "repeatable_read", "serializable")
 _ACQUIRE_TIMEOUT = timedelta(seconds=30)
 _CLOSE_TIMEOUT = 5.0
@@ -188,7 +187,7 @@ class PooledTransaction:
             await _released(self._pool, self._connection)
 
     async def _commit(self) -> None:
-        """Raise FailedTransaction if the server rolls back instead, which asyncpg ignores."""
+        """Raise if the server would roll back instead, which asyncpg ignores."""
         bare = _bare(self._connection)
         # Check the class too: a proxy can expose an attribute that it cannot set.
         if hasattr(type(bare), "_top_xact") and bare._top_xact is self._transaction:  # noqa: SLF001
@@ -196,15 +195,9 @@ class PooledTransaction:
             bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
             if await bare.execute("COMMIT") != "COMMIT":
                 raise FailedTransaction(FAILED)
-            return
-        try:
-            await self._connection.execute("select 1")
-        except Exception as error:
-            if getattr(error, "sqlstate", None) != _IN_FAILED_TRANSACTION:
-                raise
-            await _rolled_back(self._connection, self._transaction)
-            raise FailedTransaction(FAILED) from error
-        await self._transaction.commit()
+        else:
+            await self._connection.execute("select 1")  # raises in a failed transaction
+            await self._transaction.commit()
 
     async def _roll_back(self, error: BaseException) -> None:
         from asyncpg import InterfaceError, InternalClientError
