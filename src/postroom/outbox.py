@@ -1,7 +1,6 @@
 """The outbox: write messages as rows in the caller's transaction."""
 
 import logging
-import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import AbstractContextManager
@@ -9,7 +8,6 @@ from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from typing import Any, NamedTuple, Protocol, Self, Unpack
-from weakref import WeakKeyDictionary
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.derived_ids import RowCheck, current_ids, is_derived, warn_if_random
@@ -46,28 +44,6 @@ _ELSEWHERE = (
     "a message was put into a different database than the store's, %s, whose relays never see it: "
     "point the store (`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
 )
-
-
-class Capture(Protocol):
-    """Takes a store's puts during a test; see `postroom.testing.harness`."""
-
-    def encoded(self, events: tuple[object, ...], messages: tuple[Message, ...]) -> None:
-        """Record the event of each message."""
-        ...
-
-    def received(self, message: Message) -> None:
-        """Record a webhook, whose id other tests may use too."""
-        ...
-
-    def redirect(self, rows: list[Addressed]) -> list[Addressed]:
-        """Return the rows to write in place of these."""
-        ...
-
-
-captures: dict[int, Capture] = {}
-"""By the `id` of the store, to reach outboxes that were created on it outside the application."""
-_salts: WeakKeyDictionary[Capture, bytes] = WeakKeyDictionary()
-"""Keep the claims of a test apart from all others in its database."""
 
 
 class PreparedPut(NamedTuple):
@@ -479,7 +455,7 @@ class _Encoder:
         Run it after the insert, whose own error is more informative.
         """
         local, self._local = self._local, None
-        return None if local is None or id(self.store) in captures else local.here()
+        return None if local is None else local.here()
 
     def warn_if_elsewhere(self, affected: int) -> None:
         """Warn if the messages went to a database that this store's relays do not read."""
@@ -489,14 +465,11 @@ class _Encoder:
     def rows(self, messages: tuple[Message, ...]) -> list[Addressed]:
         """Return a row for each destination of each message."""
         destination_of = self._destination_of
-        rows = [
+        return [
             Addressed(place, each)
             for each in messages
             for place in destination_of(each.type).places
         ]
-        if captures and (capture := captures.get(id(self.store))):
-            rows = capture.redirect(rows)
-        return rows
 
     def repeat_checks(self, rows: list[Addressed]) -> list[tuple[Addressed, Statement]]:
         """Return the rows with derived ids, each with a statement that counts 1 if it exists."""
@@ -527,8 +500,6 @@ class _Encoder:
             self._check_external(messages)
         if len(messages) > 1 and len({each.id for each in messages}) < len(messages):
             raise InvalidMessage("two messages of one call have the same id; put each once")
-        if captures and (capture := captures.get(id(self.store))):
-            capture.encoded(events, messages)
         return tracing.put(messages, self._limits.max_headers_bytes)
 
     def require_claims(self) -> UniqueClaims:
@@ -542,9 +513,7 @@ class _Encoder:
 
     def digest(self, message: Message, unique: Unique) -> bytes:
         """Return the key of the message's claim."""
-        if (capture := captures.get(id(self.store))) is None:
-            return unique.digest(message.type)
-        return unique.digest(message.type, _salts.setdefault(capture, secrets.token_bytes(16)))
+        return unique.digest(message.type)
 
     def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
         """Return the distinct ids, grouped into the statements that cancel or move them.

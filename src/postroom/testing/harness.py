@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 from unittest.mock import patch
 
+from postroom._internal.captures import captures
 from postroom.app import Postroom
 from postroom.app.runner import IdleRunner
 from postroom.app.wiring import installed, resources_of
@@ -23,10 +24,10 @@ from postroom.drivers import store_of
 from postroom.errors import SettingsError, StoreError
 from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed
 from postroom.message import Entry, Message, State
-from postroom.outbox import captures
 from postroom.route import DEFAULT_BROKER
 from postroom.store import Addressed, Query, Store, inbox_route
 from postroom.testing.assertions import PutAssertions, Record, snapshot
+from postroom.testing.capturing import intercept_puts
 from postroom.testing.delivering import ImmediateConsumer, deliver
 from postroom.testing.handler_check import Effects, HandlerCheck
 
@@ -123,6 +124,7 @@ class Harness(PutAssertions):
             other = Postroom.from_engine(self._engine, settings=app.settings, broker="memory:")
             resources = resources.with_database_of(resources_of(other))
         undo.enter_context(installed(app, resources, IdleRunner(resources)))
+        intercept_puts()
         # An outer harness may also capture the store that its `engine` replaced.
         outer = [key for key, puts in captures.items() if puts is captures.get(id(original))]
         stores = (id(original), id(app.store), *outer)

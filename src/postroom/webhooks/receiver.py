@@ -8,6 +8,7 @@ from functools import cached_property, partial
 from typing import Any, Unpack
 from uuid import uuid4
 
+from postroom._internal.captures import captures
 from postroom._internal.host import Host, bound_consumer
 from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
@@ -20,7 +21,6 @@ from postroom.consumer.handlers import is_async
 from postroom.consumer.options import ConsumerArguments
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message
-from postroom.outbox import captures
 from postroom.store import Addressed, Kept, consumer_of, driver_of, inbox_route
 from postroom.webhooks import views
 from postroom.webhooks.errors import WebhookRefused
