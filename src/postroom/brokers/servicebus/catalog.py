@@ -53,7 +53,7 @@ class Known:
 
 
 @dataclass(frozen=True, slots=True)
-class Backlog:
+class SourceCounts:
     """An existing queue or subscription, and its counts."""
 
     source: Source
@@ -95,7 +95,7 @@ class Catalog:
         self._known = known
         self._scans: dict[str, _Scan] = {}
 
-    async def backlogs(self) -> list[Backlog]:
+    async def backlogs(self) -> list[SourceCounts]:
         """Return all queues and subscriptions of Postroom, by group and topic."""
         found = await for_each(await self.topics(), self._subscriptions)
         found += await for_each(self._known.names.queues, self._queue)
@@ -140,13 +140,13 @@ class Catalog:
         await self._management.delete(source, lambda sdk: sdk.delete_subscription(topic, name))
         return 0 if counts is None else counts.total_message_count or 0
 
-    async def _of_group(self, group: str | None) -> list[Backlog]:
+    async def _of_group(self, group: str | None) -> list[SourceCounts]:
         if group is None:
             return await self.backlogs()
         self._known.add_groups([group])
         return [one for one in await self.backlogs() if one.source.group.lower() == group.lower()]
 
-    async def _queue(self, name: str) -> list[Backlog]:
+    async def _queue(self, name: str) -> list[SourceCounts]:
         """Return a queue under its consumer's group or, if that is unknown, under its own name."""
         entity = await self._management.entity(name, is_queue=True)
         if entity is None or not entity.is_queue:
@@ -159,7 +159,7 @@ class Catalog:
         source = next(iter(self._known.sources(topic=name)), source)
         return [] if counts is None else [_backlog(source, counts, certain=True)]
 
-    async def _subscriptions(self, topic: Any) -> list[Backlog]:
+    async def _subscriptions(self, topic: Any) -> list[SourceCounts]:
         name, now = topic.name.lower(), asyncio.get_running_loop().time()
         mark = mark_of(topic)
         spelled = self._known.topics.get(name) or (mark and mark.topic)
@@ -201,6 +201,6 @@ class Catalog:
         return None
 
 
-def _backlog(source: Source, counts: Any, *, certain: bool) -> Backlog:
+def _backlog(source: Source, counts: Any, *, certain: bool) -> SourceCounts:
     active, dead = counts.active_message_count, counts.dead_letter_message_count
-    return Backlog(source, active or 0, dead or 0, certain)
+    return SourceCounts(source, active or 0, dead or 0, certain)

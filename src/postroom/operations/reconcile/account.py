@@ -20,7 +20,7 @@ from postroom.operations.notices import Notice, counted
 from postroom.operations.passive import can_browse
 from postroom.operations.positions import OriginalOrder, Ranked, unknown_order
 from postroom.operations.reconcile.candidates import Candidates
-from postroom.operations.reconcile.in_flight import Backlog, watch_backlog
+from postroom.operations.reconcile.in_flight import InFlight, watch_backlog
 from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
@@ -215,7 +215,7 @@ class Account:
         return Notice(code="overtakes_sensitive", message=text, level=level)
 
     async def _explain(self, *, include_in_flight: bool) -> None:
-        broker, backlog = self._sources.postroom.broker_of(self._consumer), Backlog(0)
+        broker, backlog = self._sources.postroom.broker_of(self._consumer), InFlight(0)
         problem = None
         await self._recheck()
         if self.candidates and broker is not None:
@@ -243,7 +243,7 @@ class Account:
         if problem is not None:
             self._give_up(problem)
 
-    async def _ask_broker(self, broker: Broker, *, include_in_flight: bool) -> Backlog:
+    async def _ask_broker(self, broker: Broker, *, include_in_flight: bool) -> InFlight:
         consumer, candidates = self._consumer, self.candidates
         backlog = await watch_backlog(broker, consumer, self._home.store, candidates, self._recheck)
         can_read = not self._sources.passive or can_browse(broker)

@@ -25,7 +25,7 @@ _SKEW = timedelta(minutes=1)
 
 
 @dataclass(slots=True)
-class Backlog:
+class InFlight:
     """The most that a consumer's broker can still have of the candidates."""
 
     size: int
@@ -41,12 +41,12 @@ async def watch_backlog(
     inbox: Store,
     candidates: Candidates,
     recheck: Callable[[], Awaitable[None]],
-) -> Backlog:
+) -> InFlight:
     """Read the queues and recheck the candidates in turn, until no more of them arrive.
 
     All candidates were sent before the first reading, so the smallest reading bounds them.
     """
-    backlog = Backlog(len(candidates))
+    backlog = InFlight(len(candidates))
     began = arrived_at = time.monotonic()
     while True:
         queues, before = await _queues(broker, consumer), len(candidates)

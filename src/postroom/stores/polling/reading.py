@@ -22,7 +22,7 @@ _ROUTE, _KEY, _BEHIND = 2, 13, 20
 _KEYS_AT_ONCE = 100
 
 _Key = tuple[str, str | bytes]
-Backlog = dict[LaneId, int]
+FirstSeqs = dict[LaneId, int]
 """The lanes that had more rows than their last read took, each with the first seq that it saw."""
 
 
@@ -43,9 +43,9 @@ class _Queue:
 async def read(
     tx: Transaction,
     lanes: Sequence[Lane],
-    backlog: Backlog,
+    backlog: FirstSeqs,
     *,
-    firsts: Backlog | None,
+    firsts: FirstSeqs | None,
     limit: int,
     per_lane: int,
     max_bytes: int,
@@ -76,9 +76,9 @@ async def read(
     return sorted(entries, key=lambda entry: entry.seq)
 
 
-async def choose_lanes(tx: Transaction, lanes: Sequence[Lane], backlog: Backlog) -> Backlog:
+async def choose_lanes(tx: Transaction, lanes: Sequence[Lane], backlog: FirstSeqs) -> FirstSeqs:
     """Return the lanes that may have ready rows; those with a backlog are not checked again."""
-    firsts: Backlog = {}
+    firsts: FirstSeqs = {}
     for route, owned in by_route(lanes).items():
         unknown = []
         for lane in owned:

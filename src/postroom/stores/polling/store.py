@@ -76,7 +76,7 @@ class PollingStore(ServerStore):
             server, sql, size=connections, timeouts=timeouts, now=self._now, check=self._check
         )
         self._dialect = PollingDialect(self._pool, server.location)
-        self._backlog: reading.Backlog = {}
+        self._backlog: reading.FirstSeqs = {}
         self._progress = sweeping.Progress()
         self._poll_interval = poll_interval
         self._poller: Poller | None = None
