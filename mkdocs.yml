@@ -133,4 +133,5 @@ nav:
       - contributing/testing.md
       - contributing/lab.md
       - contributing/benchmarks.md
+      - contributing/private-names.md
       - decisions/index.md

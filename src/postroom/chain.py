@@ -2,14 +2,17 @@
 
 import re
 import sys
-from collections.abc import Mapping
-from contextlib import ContextDecorator
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
+from functools import wraps
+from typing import ParamSpec, TypeVar
 
 from postroom._internal.derived_ids import REPROCESS, DerivedIds, current_ids
 from postroom.errors import printable
 from postroom.message import REPLAY, Message
 
+_P = ParamSpec("_P")
+_R = TypeVar("_R")
 CAUSATION, CORRELATION = "causation-id", "correlation-id"
 TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
 
@@ -39,15 +42,22 @@ def caused_by(message: Message, ids: DerivedIds | None = None) -> "_Cause":
     return _Cause(message, ids)
 
 
-class _Cause(ContextDecorator):
+class _Cause:
     """A class, because a generator costs three times as much, for each message."""
 
     def __init__(self, message: Message, ids: DerivedIds | None) -> None:
         self._message = message
         self._ids = ids
 
-    def _recreate_cm(self) -> "_Cause":
-        return _Cause(self._message, self._ids)
+    def __call__(self, function: Callable[_P, _R]) -> Callable[_P, _R]:
+        """Decorate a function; each call has its own block, because calls may overlap."""
+
+        @wraps(function)
+        def with_cause(*args: _P.args, **kwargs: _P.kwargs) -> _R:
+            with _Cause(self._message, self._ids):
+                return function(*args, **kwargs)
+
+        return with_cause
 
     def __enter__(self) -> None:
         self._token = _cause.set(self._message)

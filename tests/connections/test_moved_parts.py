@@ -1,6 +1,11 @@
 """Client libraries whose inner parts, which nobody promised, have moved."""
 
+import asyncio
+import concurrent.futures.thread
+import threading
 from collections.abc import Callable
+from contextlib import ExitStack
+from io import BytesIO
 from types import SimpleNamespace
 from typing import Any
 
@@ -9,9 +14,22 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
+from postroom.abilities import OtherServerError
 from postroom.connections import asyncpg as ours
-from postroom.connections import asyncpg_transactions, sqlalchemy
+from postroom.connections import (
+    asyncpg_transactions,
+    await_check,
+    interrupts,
+    mysql,
+    sqlalchemy,
+    tenants,
+)
+from postroom.connections import django as on_django
 from postroom.errors import PutRefused
+from postroom.sessions.workers import current_worker, has_finished
+from postroom.stores.mysql import connection as mysql_store
+from postroom.testing.effects import clients, recorder
+from postroom.webhooks import views
 from tests.connections.conftest import SERVERS
 
 
@@ -58,3 +76,167 @@ async def test_sqlalchemy_that_does_not_say_whether_asyncpg_has_begun(url: str) 
 async def test_aiosqlite_that_does_not_say_how_it_commits() -> None:
     with pytest.raises(PutRefused, match="aiosqlite does not expose"):
         await sqlalchemy._read_autocommit(object())
+
+
+class PublicOnly:
+    """An object without its private attributes."""
+
+    def __init__(self, target):
+        self.target = target
+
+    def __getattr__(self, name):
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return getattr(self.target, name)
+
+
+class PublicPool(PublicOnly):
+    def __await__(self):
+        return self.target.__await__()
+
+    async def acquire(self):
+        return PublicOnly(await self.target.acquire())
+
+    async def release(self, connection, **options):
+        await self.target.release(connection.target, **options)
+
+
+def connection_of(module, **members):
+    """Return a connection of this client that has only these members."""
+    connection = type("Connection", (), {"__module__": module})()
+    vars(connection).update(members)
+    return connection
+
+
+async def test_asyncpg_without_private_names_opens_commits_and_rolls_back(url):
+    pool = asyncpg.create_pool(url, min_size=1, max_size=1)
+    begin = asyncpg_transactions(PublicPool(pool))
+
+    try:
+        async with begin() as connection:
+            await ours.require(connection)
+            await connection.execute("create temporary table kept (id integer)")
+        with pytest.raises(asyncpg.DivisionByZeroError):
+            async with begin() as connection:
+                await connection.execute("insert into kept values (1); select 1 / 0")
+
+        assert await pool.fetchval("select count(*) from kept") == 0
+    finally:
+        pool.terminate()
+
+
+@pytest.mark.parametrize("client", ["asyncpg", "aiomysql", "asyncmy"])
+def test_a_connection_that_hides_its_database_belongs_to_no_tenant(client):
+    assert tenants._database(connection_of(client), client) is None
+
+
+@pytest.mark.parametrize("client", ["asyncpg", "psycopg"])
+async def test_a_connection_that_hides_its_pool_stays_open_after_a_failover(client):
+    closed = []
+    pgconn = SimpleNamespace(finish=lambda: closed.append(client))
+    connection = connection_of(client, terminate=pgconn.finish, pgconn=pgconn)
+
+    await interrupts.discard_if_wrong_server(connection, OtherServerError("replaced"))
+
+    assert closed == []
+
+
+def test_aiosqlite_that_hides_its_connection_has_an_unknown_mode():
+    assert sqlalchemy._peek_autocommit(object()) is None
+
+
+async def test_mysql_without_its_last_result_asks_the_server():
+    statements = []
+
+    async def execute(sql, _values):
+        statements.append(sql)
+
+    driver = connection_of("pymysql", open=True, server_status=1, get_autocommit=lambda: True)
+
+    assert await mysql.in_transaction(driver, execute)
+    assert statements == ["DO 0"]
+
+
+def test_a_handler_starts_on_pymysql_that_hides_its_socket(monkeypatch):
+    driver = connection_of("pymysql", thread_id=lambda: 7)
+    monkeypatch.setattr(interrupts.Interruption, "_drivers", lambda _: [driver])
+    assert mysql.is_driver(driver)
+
+    interruption = interrupts.Interruption(driver, on_mysql=True)
+
+    assert interruption._sockets == {}
+
+
+async def test_asyncmy_that_hides_its_transport_still_closes(monkeypatch):
+    class Connection:
+        is_closed = False
+
+        async def connect(self):
+            pass
+
+        def close(self):
+            self.is_closed = True
+
+    monkeypatch.setattr(mysql_store, "Connection", Connection)
+    driver = await mysql_store.log_in()
+
+    driver.close()
+
+    assert driver.is_closed
+
+
+def test_a_django_block_without_the_mark_of_a_test_case_is_a_transaction():
+    assert on_django._in_block(SimpleNamespace(atomic_blocks=[object()]))
+
+
+def test_a_django_request_with_another_cache_gives_its_body():
+    assert views._read_django(SimpleNamespace(read=BytesIO(b"paid").read), 100) == b"paid"
+
+
+def test_django_settings_that_hide_their_origin_count_as_overridden(monkeypatch):
+    from postroom.integrations.django import isolation  # noqa: PLC0415
+
+    settings = SimpleNamespace(POSTROOM={"broker": "memory:"})
+    monkeypatch.setattr(isolation, "django_settings", settings)
+
+    assert isolation._overridden() == {"POSTROOM_BROKER"}
+
+
+async def test_the_job_of_a_thread_pool_is_known_to_have_finished():
+    assert has_finished(await asyncio.to_thread(current_worker, None))
+
+
+@pytest.mark.parametrize("moved", ["module", "future"])
+async def test_a_thread_pool_that_hides_its_job_counts_as_a_running_thread(monkeypatch, moved):
+    if moved == "module":
+        monkeypatch.setattr(concurrent.futures.thread, "__name__", "elsewhere")
+    else:
+        monkeypatch.setattr("postroom.sessions.workers.Future", type("Other", (), {}))
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        worker = pool.submit(current_worker, None).result()
+
+        assert isinstance(worker, threading.Thread)
+        assert not has_finished(worker)
+    assert has_finished(worker)
+
+
+async def test_a_task_that_hides_whether_its_error_was_read_counts_as_handled():
+    check = await_check.AwaitCheck()
+    task = SimpleNamespace(result=pytest.fail)
+    check.failures.append(await_check._Failure(object(), ValueError(), task))
+
+    await check.finish(object())
+
+
+def test_an_http_client_with_other_inner_parts_still_runs_in_the_testing_tools(monkeypatch):
+    urls = []
+    monkeypatch.setattr(clients, "_http", lambda _method, url, _headers: urls.append(url))
+    request = SimpleNamespace(method="POST", url="/orders", headers={})
+
+    with ExitStack() as undo, clients._http_client(object()):
+        recorder.surround(undo, "httpx:Client._renamed", pytest.fail)
+    clients._httpx(object(), request)
+    clients._aiohttp(SimpleNamespace(headers={}), "POST", "/orders")
+
+    assert urls == ["/orders", "/orders"]

@@ -32,7 +32,7 @@ def intercept_puts() -> None:
 
 
 def database_check(encoder: _Encoder) -> Statement | None:
-    """Skip the check, because a test may put into another database on purpose."""
+    """Skip the check, because the `engine` of a harness may replace the database."""
     statement = _plain_database_check(encoder)
     return None if id(encoder.store) in captures else statement
 

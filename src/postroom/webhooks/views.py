@@ -86,10 +86,11 @@ async def _read_asgi(receive: Any, limit: int) -> bytes | None:
 def _read_django(request: Any, limit: int) -> bytes:
     """Fill the cache of `request.body`, which itself would apply Django's limit and not ours."""
     request = getattr(request, "_request", request)  # inside that of Django REST framework
-    if not hasattr(request, "_body"):
-        body = _read(request, limit)
-        vars(request).update(_body=body, _stream=BytesIO(body))
-    return bytes(request.body)
+    if hasattr(request, "_body"):
+        return bytes(request.body)
+    body = _read(request, limit)
+    vars(request).update(_body=body, _stream=BytesIO(body))
+    return body
 
 
 def _read_flask(request: Any, limit: int) -> bytes:
