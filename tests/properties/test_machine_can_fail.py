@@ -29,10 +29,9 @@ from postroom.relay.results import ResultClassifier, Step
 from postroom.stores.memory import leases as memory_lanes
 from postroom.stores.memory import store as memory_store
 from postroom.stores.memory.tables import Tables, applied
+from postroom.stores.polling import settling
 from postroom.stores.postgresql.names import Names, queries
 from postroom.stores.sqlite import reading as sqlite_reading
-from postroom.stores.sqlite import settling as sqlite_settling
-from postroom.stores.sqlite.session import Session
 from tests.properties.test_machine import MemoryMachine, OutboxMachine, SqliteMachine
 from tests.properties.test_machine_postgresql import machine_on, run
 from tests.support.servers import Server, needed, postgresql_servers
@@ -50,10 +49,10 @@ def settle_without_a_fence(patch: pytest.MonkeyPatch) -> None:
 
 
 def settle_without_a_fence_on_sqlite(patch: pytest.MonkeyPatch) -> None:
-    def owned(_work: Session, lanes: Iterable[Lane]) -> set[tuple[str, int]]:
+    async def fence(_tx: settling.Transaction, lanes: Iterable[Lane]) -> set[tuple[str, int]]:
         return {(lane.route, lane.number) for lane in lanes}
 
-    patch.setattr(sqlite_settling, "owned", owned)
+    patch.setattr(settling, "fence", fence)
 
 
 def read_that_never_sets_behind(patch: pytest.MonkeyPatch) -> None:

@@ -46,7 +46,6 @@ VALUES = {
     **dict.fromkeys(("seqs", "numbers"), [1, 2]),  # noqa: RUF024
     **dict.fromkeys(("pairs", "lanes"), [(1, 2)]),  # noqa: RUF024
     "found": [(1, b"billing", bytes(32))],
-    "message_keys": [bytes(32)],
     "version": -(2**63),
 }
 """Any other parameter is a number."""

@@ -8,8 +8,9 @@ import pytest
 from postroom.message import Message, State
 from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.store import Query
-from postroom.stores.sqlite import SqliteStore, sweeping
-from postroom.stores.sqlite.settling import CHUNK
+from postroom.stores.polling import sweeping
+from postroom.stores.polling.settling import CHUNK
+from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 
 Put = Callable[..., None]

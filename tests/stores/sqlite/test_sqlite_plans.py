@@ -28,6 +28,7 @@ BY_SEQ = "entry USING INTEGER PRIMARY KEY (rowid=?)"
 THE_ROW = "postroom_outbox USING INTEGER PRIMARY KEY (rowid=?)"
 STORED = "INDEX postroom_outbox_stored (route=? AND key=? AND <expr>=?)"
 BY_ID = "postroom_outbox USING INDEX sqlite_autoindex_postroom_outbox_1 (id=?)"
+OF_KEY = "COVERING INDEX postroom_outbox_blockers (route=? AND key=?)"
 PLANS = {
     "cancel": [BY_ID],
     "move": [BY_ID],
@@ -59,40 +60,31 @@ PLANS = {
     "unmark": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "started": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "delete-start": ["PRIMARY KEY (consumer=? AND message_key=?)"],
-    "owned": ["postroom_lane USING PRIMARY KEY (route=? AND number=?)"],
+    "fence": ["lane USING PRIMARY KEY (route=? AND number=?)"],
     "ready-seqs": ["COVERING INDEX postroom_outbox_ready (route=? AND lane=? AND seq>?)"],
     "ready-rows": [BY_SEQ, "COVERING INDEX postroom_outbox_blockers (route=? AND key=? AND seq<?)"],
-    "still-ready": [BY_SEQ],
+    "still-ready": [BY_SEQ, OF_KEY],
     "delete": [THE_ROW],
-    "discard": [THE_ROW],
     "sent": [THE_ROW],
     "retry": [THE_ROW],
     "dead": [THE_ROW],
     "dead-page": ["INDEX postroom_outbox_dead (seq>?)"],
     "delete-dead": [THE_ROW],
-    "handled": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "hold": [THE_ROW],
     "ready": [THE_ROW],
     "renumber": [THE_ROW],
     "unblock": [THE_ROW],
-    "some-blocker": ["COVERING INDEX postroom_outbox_blockers (route=? AND key>?)"],
-    "blocked-among": ["COVERING INDEX postroom_outbox_blockers (route=? AND key=?)"],
-    "first-blocker": ["INDEX postroom_outbox_blockers (route=? AND key=?)"],
-    "blockers": [
-        "COVERING INDEX postroom_outbox_blockers (route=? AND key=?)",
-        THE_ROW,
-    ],
-    "ready-among": [
-        "INDEX postroom_outbox_ready (route=? AND lane=? AND seq>? AND seq<?)",
-        THE_ROW,
-    ],
-    "state-of": [THE_ROW],
-    "earliest-due": ["COVERING INDEX postroom_outbox_due (route=? AND lane=?"],
+    "blockers": [OF_KEY, OF_KEY],
+    "follows-ready": ["INDEX postroom_outbox_ready (route=? AND lane=? AND seq<?)", OF_KEY],
+    "look": ["postroom_outbox_due", "postroom_outbox_blockers", "postroom_outbox_dead"],
+    "lock-due": [BY_SEQ],
+    "first-due": ["COVERING INDEX postroom_outbox_due (route=? AND lane=?"],
     "due-rows": ["COVERING INDEX postroom_outbox_due (route=? AND lane=? AND due_at>?"],
     "expired-parked": ["INDEX postroom_outbox_parked (route=? AND lane=? AND expires_at>?"],
     "blocked-keys": [
         *["COVERING INDEX postroom_outbox_blockers (route=? AND key>?)"] * 2,
-        "COVERING INDEX postroom_outbox_blockers (route=? AND key=?)",
+        BY_SEQ,
+        OF_KEY,
     ],
     "count-rows": [
         "COVERING INDEX postroom_outbox_ready",
@@ -212,7 +204,11 @@ def plan(connection: sqlite3.Connection, sql: str) -> list[str]:
     named = dict.fromkeys(re.findall(r":(\w+)", sql), "1")
     values = named or ("1",) * sql.count("?")
     steps = [row[3] for row in connection.execute(f"explain query plan {sql}", values)]
-    return [step for step in steps if re.match(r"(SCAN|SEARCH) (postroom_|entry|earl|later)", step)]
+    return [
+        step
+        for step in steps
+        if re.match(r"(SCAN|SEARCH) (postroom_|entry|earl|lane|blocker)", step)
+    ]
 
 
 @pytest.mark.parametrize("name", PLANS)
@@ -222,7 +218,7 @@ def test_the_relays_queries_use_their_indexes(connection: sqlite3.Connection, na
     assert len(steps) == len(PLANS[name])
     for step, expected in zip(steps, PLANS[name], strict=True):
         assert expected in step
-        assert name.startswith("count-") or name in AGES or step.startswith("SEARCH")
+        assert name.startswith("count-") or name in {*AGES, "look"} or step.startswith("SEARCH")
 
 
 def test_no_query_of_the_relay_is_left_out() -> None:
@@ -271,7 +267,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("activity-sent", "activity-handled", "activity-failed", "divided-by", "start-of-error"),
         *("dead-time", "dead-seqs", "dead-times", "dead-in-range", "dead-rows", "dead-columns"),
         *("due-places", "dead-places", "first-waiting", "first-parked", "first-scheduled"),
-        *("held-behind", "blockers-of-entry"),
+        *("held-behind", "blockers-of-entry", "blockers-of-route", "given-key", "chosen"),
     }
     fragments = {name for name in SQL if name.startswith(("where-", "index-", "catalog-"))}
 

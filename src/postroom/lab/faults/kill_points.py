@@ -1,17 +1,16 @@
 """Make a lab process kill or freeze itself at an exact point."""
 
 import signal
-from collections.abc import Iterable
+from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
 from postroom._internal import forks
 from postroom.events import Event
-from postroom.lane import Lane
-from postroom.stores.balancing import LaneId
+from postroom.outcome import Settled
+from postroom.stores.sql.dialect import Transaction
 from postroom.stores.sqlite import SqliteStore
-from postroom.stores.sqlite.session import Session
 
 WRITE_LOCKED = "write-locked"
 """The point inside a relay's settle transaction, while it holds SQLite's write lock."""
@@ -65,10 +64,11 @@ class TriggeringSqliteStore(SqliteStore):
         super().__init__(path)
         self._trigger = trigger
 
-    def _owned(self, session: Session, lanes: Iterable[Lane]) -> set[LaneId]:
-        owned = super()._owned(session, lanes)
+    async def _keep_hooks(
+        self, tx: Transaction, settled: Sequence[Settled], done: Collection[int]
+    ) -> None:
+        await super()._keep_hooks(tx, settled, done)  # the last step before a settle commits
         self._trigger.reach(WRITE_LOCKED)
-        return owned
 
 
 def _messages(event: Event) -> tuple[str, ...]:

@@ -434,18 +434,13 @@ from (
     select top (:limit) [key], route, min(seq) as seq from postroom_outbox with (index(by_blocker))
     where blocks = 1 and [key] >= :after group by [key], route order by [key], route
 ) as head
-join postroom_outbox as entry on entry.seq = head.seq;
+join postroom_outbox as entry on entry.seq = head.seq
+order by head.[key];
 
 -- name: dead-page
 select top (:limit) seq, lane, [key], id from {dead-of-route}
     and (blocks = 0 or expires_at is null) and seq > :after
 order by seq;
-
--- name: handled-among
-select message_key from postroom_inbox
-where consumer = :consumer and message_key in (
-    select convert(binary(32), hex, 2) from openjson(:message_keys) with (hex varchar(64) '$')
-);
 
 -- name: delete-dead
 delete from postroom_outbox where seq = :seq and state = 'dead';

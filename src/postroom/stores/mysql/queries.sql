@@ -454,16 +454,13 @@ from (
     where key_state = 'blocking' and `key` >= :after
     group by key_state, `key`, route order by key_state, `key`, route limit :limit
 ) as head
-straight_join postroom_outbox as entry force index (by_seq) on entry.seq = head.seq;
+straight_join postroom_outbox as entry force index (by_seq) on entry.seq = head.seq
+order by head.key;
 
 -- name: dead-page
 select seq, lane, `key`, id from postroom_outbox force index (by_unblock)
 where unblock_at = 9223372036854775807 and route = :route and seq > :after
 order by seq limit :limit;
-
--- name: handled-among
-select message_key from postroom_inbox force index (primary)
-where consumer = :consumer and message_key in :message_keys;
 
 -- name: delete-dead
 delete from postroom_outbox where seq = :seq and state = 'dead';

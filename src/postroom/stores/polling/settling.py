@@ -1,16 +1,20 @@
-"""Record a batch's outcomes, and make held rows ready once their head stops blocking."""
+"""Record a batch's outcomes, and make held rows ready once their head stops blocking.
 
-from collections.abc import Collection, Iterable, Sequence
+A row changes only under its lane's lock and epoch; otherwise a relay that has lost the lane could
+overwrite its successor's work. MySQL, SQL Server and SQLite run this code.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import takewhile
-from typing import NamedTuple, assert_never
+from typing import Any, NamedTuple, Protocol, assert_never
 
 from postroom._internal.clock import span_micros
 from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.balancing import LaneId
-from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import by_route, marked_error, storable, text_of
+from postroom.stores.sql import dialect
 from postroom.stores.sql.servers import require_commits
 
 CHUNK = 500
@@ -21,12 +25,34 @@ _IN_LIST = 500
 """The most rows that one statement settles; MariaDB turns an IN list of 1,000 into a subquery."""
 
 
+Key = str | bytes
+"""An ordering key as the database returned it; it need not be valid text."""
+
+
+class Transaction(dialect.Transaction, Protocol):
+    """What settling and sweeping need in addition to the shared procedures."""
+
+    async def raw(self, query: str, **values: object) -> Sequence[Any]:
+        """Return the rows of the named query; text may be bytes, and is never escaped."""
+        ...
+
+    async def union(
+        self, query: str, parts: Sequence[Mapping[str, object]], **common: object
+    ) -> Sequence[Any]:
+        """Run the named query for each set of values; return all raw rows."""
+        ...
+
+    async def new_seqs(self, count: int) -> Sequence[int]:
+        """Reserve seqs at the end of the order, ascending."""
+        ...
+
+
 class Blocked(NamedTuple):
     """A key that may have held rows."""
 
     route: str
     lane: int
-    key: bytes
+    key: Key
 
 
 class RowsChanged(Exception):
@@ -94,18 +120,20 @@ async def release(tx: Transaction, blocked: Iterable[Blocked], *, room: int) -> 
     that chunk failed, all these rows would have to be held again.
     """
     freed = 0
-    for route, _, key in dict.fromkeys(blocked):
+    for route, lane, key in dict.fromkeys(blocked):
         if freed >= room:
             break
         head = await _leading_held(tx, route, key, 1)
-        if not head or await tx.value("follows-ready", route=route, key=key, before=head[0]):
+        if not head or await tx.value(
+            "follows-ready", route=route, lane=lane, key=key, before=head[0]
+        ):
             continue
         seqs = await _leading_held(tx, route, key, min(CHUNK, room - freed))
         freed += await tx.change("ready", seqs=seqs)
     return freed
 
 
-async def _leading_held(tx: Transaction, route: str, key: bytes, limit: int) -> list[int]:
+async def _leading_held(tx: Transaction, route: str, key: Key, limit: int) -> list[int]:
     rows = await tx.rows("blockers", route=route, key=key, limit=limit)
     return [seq for seq, _ in takewhile(lambda row: row[1] == State.HELD, rows)]
 

@@ -9,16 +9,16 @@ from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept, consumer_of
 from postroom.stores.balancing import LaneId
-from postroom.stores.polling.settling import Blocked, fence, release
-from postroom.stores.polling.transaction import Transaction
-from postroom.stores.rows import by_route, digest, text_of
+from postroom.stores.polling.settling import Blocked, Key, Transaction, fence, release
+from postroom.stores.rows import by_route, text_of
+from postroom.stores.sql.reconciling import unmarked
 
 KEYS = 1_000
 """The most blocked keys that one sweep checks; the next sweep continues after them."""
 DEAD_ROWS = 500
 """Dead rows that one sweep compares with the inbox."""
 
-_DeadRow = tuple[int, LaneId, bytes | None]
+_DeadRow = tuple[int, LaneId, Key | None]
 """A dead row's seq, lane and key."""
 
 
@@ -26,7 +26,7 @@ _DeadRow = tuple[int, LaneId, bytes | None]
 class Progress:
     """Where each route's searches continue."""
 
-    key_after: dict[str, bytes] = field(default_factory=dict)
+    key_after: dict[str, Key] = field(default_factory=dict)
     dead_after: dict[str, int] = field(default_factory=dict)
 
 
@@ -138,23 +138,22 @@ async def _resolved(
     if len(rows) == DEAD_ROWS:
         progress.dead_after[route] = rows[-1][0]
     dead = {
-        digest(text_of(message_id)): (seq, (route, lane), key)
+        text_of(message_id): (seq, (route, lane), key)
         for seq, lane, key, message_id in rows
         if lane in numbers
     }
-    if not dead:
-        return []
-    handled = await tx.raw("handled-among", consumer=consumer, message_keys=list(dead))
-    return [dead[message_key] for (message_key,) in handled]
+    unhandled = await unmarked(tx, consumer, list(dead))
+    return [row for message_id, row in dead.items() if message_id not in unhandled]
 
 
 async def _orphans(
     tx: Transaction, route: str, numbers: Collection[int], progress: Progress
 ) -> list[Blocked]:
     """Return the keys of these lanes whose first blocking row is itself held."""
-    rows = await tx.raw("blocked-keys", after=progress.key_after.pop(route, b""), limit=KEYS)
+    after = progress.key_after.pop(route, b"")
+    rows = await tx.raw("blocked-keys", route=route, after=after, limit=KEYS)
     if len(rows) == KEYS:
-        progress.key_after[route] = max(key for key, *_ in rows)
+        progress.key_after[route] = rows[-1][0]
     return [
         Blocked(route, lane, key)
         for key, of_route, lane, state in rows

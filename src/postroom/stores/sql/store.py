@@ -76,7 +76,7 @@ class SqlStore(SqlWriter):
 
     - `open`, `close`, `schema` and `now`;
     - `insert` and `_statement`, which bind the statements for a caller's transaction;
-    - `read`, `settle`, `hold`, `sweep` and `wait`, whose algorithms differ between databases;
+    - `read` and `wait`; and `settle`, `hold` and `sweep`, which can use `stores/polling/`;
     - `here` or `located` (see `postroom.store`), or a consumer's wrong database goes undetected;
     - `diagnose`, so that `doctor` reports schema drift.
     """

@@ -1,7 +1,7 @@
 """Run the shared SQL procedures on the SQLite worker thread."""
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeVar, cast
 
@@ -13,7 +13,6 @@ from postroom.stores.sql.dialect import Match, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
-from postroom.stores.sqlite.sweeping import new_seqs
 
 T = TypeVar("T")
 
@@ -34,12 +33,31 @@ class SqliteTransaction:
         """Return the rows of the named query; text that is not UTF-8 is escaped."""
         return [tuple(map(text_of, row)) for row in await self.fetch(self.sql[query], values)]
 
+    async def raw(self, query: str, **values: object) -> Sequence[Any]:
+        """Return the rows of the named query; text that is not UTF-8 is returned as bytes."""
+        return await self.fetch(self.sql[query], values)
+
+    async def union(
+        self, query: str, parts: Sequence[Mapping[str, object]], **common: object
+    ) -> Sequence[Any]:
+        """Run the named query for each set of values; return all raw rows."""
+        return [row for part in parts for row in await self.raw(query, **part, **common)]
+
     async def value(self, query: str, **values: object) -> Any:
         """Return the first column of the first row of the named query, or None."""
         return self.session.value(query, **self._bound(values))
 
-    async def change(self, query: str, **values: object) -> int:
-        """Run the named statement; return how many rows it affected."""
+    async def change(self, query: str, **values: Any) -> int:
+        """Run the named statement; return how many rows it affected.
+
+        A statement for one `:seq` runs for each of `seqs`, or of `pairs` of a seq and a new one.
+        Given a list instead, SQLite may scan the table if its statistics are old.
+        """
+        if "seqs" in values and ":seqs" not in self.sql[query]:
+            return await self.change_many(query, [{"seq": seq} for seq in values["seqs"]])
+        if "pairs" in values and ":pairs" not in self.sql[query]:
+            rows = [{"seq": seq, "new_seq": new_seq} for seq, new_seq in values["pairs"]]
+            return await self.change_many(query, rows)
         return self.session.change(query, **self._bound(values))
 
     async def change_many(self, query: str, rows: Sequence[Mapping[str, object]]) -> int:
@@ -59,9 +77,20 @@ class SqliteTransaction:
         """Run several statements without parameters."""
         self.session.script(sql)
 
+    async def new_seqs(self, count: int) -> Sequence[int]:
+        """Reserve seqs at the end of the order, ascending; needs the write lock."""
+        if not await self.change("reserve-seqs", count=count):  # sqlite_sequence was emptied
+            await self.change("restore-sequence")
+            await self.change("reserve-seqs", count=count)
+        last = int(await self.value("last-seq"))
+        return range(last - count + 1, last + 1)
+
     def _bound(self, values: Mapping[str, object]) -> dict[str, object]:
         lists = {name: json.dumps(one) for name, one in values.items() if isinstance(one, list)}
         return {"now": self.session.now(), **values, **lists}
+
+
+SqliteProcedure = Callable[[SqliteTransaction], Awaitable[T]]
 
 
 class SqliteDialect:
@@ -87,7 +116,7 @@ class SqliteDialect:
         return await self._file.run(job, checked=checked)
 
     async def write(
-        self, procedure: Procedure[T], *, admin: bool = False, checked: bool = True
+        self, procedure: SqliteProcedure[T], *, admin: bool = False, checked: bool = True
     ) -> T:
         """Run the procedure under the write lock, and commit.
 
@@ -122,10 +151,10 @@ class SqliteDialect:
         """Make these rows ready, and delete their inbox rows and start counts."""
         await stored_rows.unmark(tx, [match.seq for match in matches])
         kept = {one.seq for one in matches if one.blocks or one.state == State.WAITING}
-        await tx.change_many("replay-in-place", [{"seq": seq} for seq in kept])
+        await tx.change("replay-in-place", seqs=list(kept))
         if moved := [one.seq for one in matches if one.seq not in kept]:
-            session = cast("SqliteTransaction", tx).session
-            await tx.change_many("replay-at-end", new_seqs(session, moved))
+            new_seqs = await cast("SqliteTransaction", tx).new_seqs(len(moved))
+            await tx.change("replay-at-end", pairs=list(zip(moved, new_seqs, strict=True)))
         return len(matches)
 
     async def discard(
@@ -137,7 +166,7 @@ class SqliteDialect:
         """Delete these rows, and mark stored messages in their consumer's inbox."""
         seqs = [one.seq for one in matches]
         await tx.change_many("mark", [row.mark for row in await stored_rows.lock(tx, seqs)])
-        return await tx.change("discard", seqs=seqs)
+        return await tx.change("delete", seqs=seqs)
 
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object
@@ -150,7 +179,7 @@ class SqliteDialect:
         return await tx.change(query, after=after, **values), after
 
 
-def run(session: Session, procedure: Procedure[T]) -> T:
+def run(session: Session, procedure: SqliteProcedure[T]) -> T:
     """Run a shared procedure in the session's current transaction."""
 
     async def call() -> T:

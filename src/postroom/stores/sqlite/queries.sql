@@ -7,6 +7,11 @@
 -- name: blocks
 blocks = 1;
 
+-- name: chosen
+json_each(:seqs) as chosen
+-- With old statistics, SQLite may otherwise scan a partial index for each seq.
+cross join postroom_outbox as entry not indexed on entry.seq = chosen.value;
+
 -- name: insert
 insert into postroom_outbox
     (id, route, lane, state, version, due_at, deliver_at, expires_at, created_at,
@@ -156,9 +161,11 @@ where route = :route and number = :number and epoch = :epoch and owner is not nu
 -- name: leave-lanes
 update postroom_lane set owner = null, epoch = epoch + 1 where owner = :owner;
 
--- name: owned
-select 1 from postroom_lane
-where route = ? and number = ? and epoch = ? and owner is not null;
+-- name: fence
+-- The transaction holds the write lock, so no lane changes owner before the commit.
+select lane.number from json_each(:lanes) as ours cross join postroom_lane as lane
+where lane.route = :route and lane.number = json_extract(ours.value, '$[0]')
+    and lane.epoch = json_extract(ours.value, '$[1]') and lane.owner is not null;
 
 -- name: ready-seqs
 select seq from postroom_outbox
@@ -172,89 +179,99 @@ select {columns},
             and earlier.route = entry.route and earlier.key = entry.key
             and earlier.seq < entry.seq
     ) as behind
-from json_each(:seqs) as chosen cross join postroom_outbox as entry on entry.seq = chosen.value
+from {chosen}
 where entry.state = 'ready';
 
 -- name: still-ready
-select entry.seq, entry.id, entry.route, entry.lane
-from json_each(:seqs) as chosen cross join postroom_outbox as entry on entry.seq = chosen.value
+select entry.seq, entry.id, entry.route, entry.lane, (select blocker.key from {blockers-of-entry})
+from {chosen}
 where entry.state = 'ready';
 
 -- name: delete
-delete from postroom_outbox where seq = ?;
+delete from postroom_outbox where seq = :seq;
 
 -- name: sent
-update postroom_outbox set state = 'sent', settled_at = ?, error = null where seq = ?;
+update postroom_outbox set state = 'sent', settled_at = :now, error = null where seq = :seq;
 
 -- name: retry
 update postroom_outbox
 set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
-    due_at = case when expires_at < :due_at then expires_at else :due_at end
+    due_at = case when expires_at < :now + :delay then expires_at else :now + :delay end
 where seq = :seq;
 
 -- name: dead
 update postroom_outbox
 set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, error = :error,
-    settled_at = :settled_at
+    settled_at = :now
 where seq = :seq;
 
 -- name: hold
 update postroom_outbox set state = 'held', blocks = 1
-where seq = ? and state = 'ready' and key is not null;
+where seq = :seq and state = 'ready' and key is not null;
 
 -- name: ready
-update postroom_outbox set state = 'ready', blocks = 0, due_at = null where seq = ?;
+update postroom_outbox set state = 'ready', blocks = 0, due_at = null where seq = :seq;
 
 -- name: renumber
 update postroom_outbox
 set seq = :new_seq, state = 'ready', blocks = 0, due_at = null
 where seq = :seq;
 
--- name: some-blocker
-select 1 from postroom_outbox
-where blocks = 1 and key is not null and route = ? limit 1;
+-- name: blockers-of-route
+postroom_outbox indexed by postroom_outbox_blockers where blocks = 1 and route = :route;
 
--- name: blocked-among
-select chosen.value from json_each(:keys) as chosen
-where exists (
-    select 1 from postroom_outbox
-    where blocks = 1 and key is not null and route = :route and key = chosen.value
-);
-
--- name: first-blocker
-select seq, state, lane from postroom_outbox
-where blocks = 1 and key is not null and route = ? and key = ? order by seq limit 1;
+-- name: given-key
+-- Another program may store a key as a blob or as invalid text. Both are bound as a blob.
+case when typeof(:key) = 'blob' and exists (select 1 from {blockers-of-route} and key = :key)
+    then :key else cast(:key as text) end;
 
 -- name: blockers
--- The key is read from row :one, because a key that is not valid text cannot be bound.
-select seq, state from postroom_outbox
-where blocks = 1 and key is not null and route = :route
-    and key = (select key from postroom_outbox where seq = :one)
-order by seq limit :limit;
+select seq, state from {blockers-of-route} and key = {given-key} order by seq limit :limit;
 
--- name: ready-among
+-- name: follows-ready
+-- No index has the ready rows by key, so only the nearest ones of the lane are checked.
 select 1 from (
-    select key from postroom_outbox
-    where state = 'ready' and route = :route and lane = :lane and seq > :after and seq < :before
-    order by seq limit :look
+    select key from postroom_outbox indexed by postroom_outbox_ready
+    where state = 'ready' and route = :route and lane = :lane and seq < :before
+    order by seq desc limit 200
 ) as ready
-where ready.key = (select key from postroom_outbox where seq = :one) limit 1;
+where ready.key = {given-key} limit 1;
 
--- name: earliest-due
-select chosen.value,
-    (select due_at from postroom_outbox
-     where due_at is not null and route = :route and lane = chosen.value
-     order by due_at limit 1) as due_at
-from json_each(:lanes) as chosen;
+-- name: look
+select :now,
+    exists (select 1 from postroom_outbox indexed by postroom_outbox_due where due_at is not null),
+    exists (
+        select 1 from postroom_outbox indexed by postroom_outbox_blockers
+        where blocks = 1 and key is not null
+    ),
+    exists (select 1 from postroom_outbox indexed by postroom_outbox_dead where state = 'dead');
+
+-- name: first-due
+-- The index mixes waiting and scheduled rows, and the first of one state may follow all rows of the
+-- other. So the earliest time stands for both. A time that is no number sorts last, and is left out.
+-- The offset keeps SQLite from repeating the search for each column.
+select number, due_at, due_at from (
+    select chosen.value as number,
+        (select due_at from postroom_outbox indexed by postroom_outbox_due
+         where due_at is not null and route = :route and lane = chosen.value and due_at < ''
+         order by due_at limit 1) as due_at
+    from json_each(:numbers) as chosen limit -1 offset 0
+);
 
 -- name: due-rows
-select due_at, seq from postroom_outbox
-where due_at is not null and route = ? and lane = ? and due_at <= ? and state = ?
-order by due_at, seq limit ?;
+select due_at, seq, lane from postroom_outbox indexed by postroom_outbox_due
+where due_at is not null and route = :route and lane = :lane and due_at <= :now and state = :state
+order by due_at, seq limit :limit;
+
+-- name: lock-due
+select entry.due_at, entry.seq
+from {chosen}
+where entry.state = :state and entry.due_at <= :now;
 
 -- name: expired-parked
-select entry.seq, entry.lane
-from json_each(:lanes) as chosen cross join postroom_outbox as entry
+select entry.seq, entry.lane, entry.key
+from json_each(:numbers) as chosen
+cross join postroom_outbox as entry indexed by postroom_outbox_parked
 where entry.state = 'dead' and entry.blocks = 1 and entry.expires_at is not null
     and entry.route = :route and entry.lane = chosen.value and entry.expires_at <= :now
 limit :limit;
@@ -263,25 +280,18 @@ limit :limit;
 update postroom_outbox set blocks = 0 where seq = :seq and state = 'dead';
 
 -- name: blocked-keys
+-- The comparisons imply the index's `key is not null`. If that is spelled out, old statistics can
+-- make SQLite start each search there, at the route's first key.
 with recursive blocked (key, number) as (
-    select min(key), 1 from postroom_outbox
-    where blocks = 1 and key is not null and route = :route and key >= cast(:after as text)
+    select min(key), 1 from {blockers-of-route} and key >= cast(:after as text)
     union all
-    select
-        (select min(later.key) from postroom_outbox as later
-         where later.blocks = 1 and later.key is not null
-            and later.route = :route and later.key > blocked.key),
-        number + 1
+    select (select min(key) from {blockers-of-route} and key > blocked.key), number + 1
     from blocked where blocked.key is not null and number < :limit
 )
-select blocked.key,
-    (select seq from postroom_outbox
-     where blocks = 1 and key is not null and route = :route and key = blocked.key
-     order by seq limit 1)
-from blocked where blocked.key is not null;
-
--- name: state-of
-select state, lane from postroom_outbox where seq = ?;
+select blocked.key, entry.route, entry.lane, entry.state
+from blocked cross join postroom_outbox as entry
+    on entry.seq = (select min(seq) from {blockers-of-route} and key = blocked.key)
+order by blocked.number;
 
 -- name: reserve-seqs
 update sqlite_sequence
@@ -292,14 +302,11 @@ where name = 'postroom_outbox';
 insert into sqlite_sequence (name, seq) values ('postroom_outbox', 0);
 
 -- name: dead-page
-select seq, lane, id from postroom_outbox
+select seq, lane, key, id from postroom_outbox indexed by postroom_outbox_dead
 where state = 'dead' and seq > :after and route = :route order by seq limit :limit;
 
--- name: handled
-select 1 from postroom_inbox where consumer = :consumer and message_key = :message_key;
-
 -- name: delete-dead
-delete from postroom_outbox where seq = ? and state = 'dead';
+delete from postroom_outbox where seq = :seq and state = 'dead';
 
 -- name: last-seq
 select seq from sqlite_sequence where name = 'postroom_outbox';
@@ -420,11 +427,8 @@ delete from postroom_failure where number in (
 
 -- name: lock-stored
 select entry.route, entry.id, entry.state, entry.key, entry.version
-from json_each(:seqs) as chosen cross join postroom_outbox as entry on entry.seq = chosen.value
+from {chosen}
 where substr(entry.route, 1, 6) = 'inbox:';
-
--- name: discard
-delete from postroom_outbox where seq in (select value from json_each(:seqs));
 
 -- name: delete-start
 delete from postroom_start where consumer = :consumer and message_key = :message_key;

@@ -39,9 +39,7 @@ class Session:
         """Run the named statement; return how many rows it affected."""
         return self.connection.execute(self.sql[query], values).rowcount
 
-    def change_many(
-        self, query: str, values: Iterable[Sequence[object] | Mapping[str, object]]
-    ) -> int:
+    def change_many(self, query: str, values: Iterable[Mapping[str, object]]) -> int:
         """Run the named statement for each set of values; return the total of affected rows."""
         return max(self.connection.executemany(self.sql[query], values).rowcount, 0)
 

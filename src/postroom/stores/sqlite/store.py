@@ -3,10 +3,11 @@
 import asyncio
 import os
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from pathlib import Path
-from typing import TypeVar
 from urllib.parse import quote
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
@@ -18,15 +19,15 @@ from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
 from postroom.store import Addressed, StoreFeatures, Swept
-from postroom.stores.balancing import LaneId
+from postroom.stores.polling import settling, sweeping
 from postroom.stores.rows import new_row, used_lanes
 from postroom.stores.sql import leases, migrations
 from postroom.stores.sql.dialect import Procedure, Transaction
 from postroom.stores.sql.queries import check_prefix, load_migrations, load_queries
 from postroom.stores.sql.statements import Values
 from postroom.stores.sql.store import SqlStore
-from postroom.stores.sqlite import reading, settling, sweeping
-from postroom.stores.sqlite.dialect import SqliteDialect, run
+from postroom.stores.sqlite import reading
+from postroom.stores.sqlite.dialect import SqliteDialect, SqliteTransaction, run
 from postroom.stores.sqlite.drift import find_drift
 from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
@@ -34,8 +35,6 @@ from postroom.stores.sqlite.setup import keep_wal, require_library, use_wal
 
 _PACKAGE = "postroom.stores.sqlite"
 _NOW = "cast(strftime('%s', 'now') as integer) * 1000000"
-
-T = TypeVar("T")
 
 
 class SqliteStore(SqlStore):
@@ -47,6 +46,7 @@ class SqliteStore(SqlStore):
     """
 
     name = "sqlite"
+    _dialect: SqliteDialect
     _how_to_free_space = (
         "enlarge the disk, or move other files off it, but never the -wal file; then prune "
         "again, and new rows reuse the space"
@@ -182,21 +182,20 @@ class SqliteStore(SqlStore):
             return frozenset()
         used = used_lanes(lanes, (one.entry for one in settled))
 
-        def settle(session: Session) -> frozenset[int]:
-            done = settling.settle(session, self._owned(session, used), settled, keep=keep)
-            run(session, lambda tx: self._keep_hooks(tx, settled, done))
+        async def settle(tx: SqliteTransaction) -> frozenset[int]:
+            current = self._current(used)
+            done = await settling.settle(tx, current, settled, keep=keep, optimistic=False)
+            await self._keep_hooks(tx, settled, done)
             return done
 
-        return await self._write(settle)
+        return await self._dialect.write(settle)
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
         """Hold these ready rows behind their key's head; return how many the relay still owned."""
         if not entries:
             return 0
         used = used_lanes(lanes, entries)
-        return await self._write(
-            lambda session: settling.hold(session, self._owned(session, used), entries)
-        )
+        return await self._dialect.write(lambda tx: settling.hold(tx, self._current(used), entries))
 
     async def now(self) -> datetime:
         """Return the time of the store's clock, by default this machine's."""
@@ -204,16 +203,18 @@ class SqliteStore(SqlStore):
 
     async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
         """Make the due rows of these lanes ready; writes nothing when nothing is due."""
-        return await self._file.run(
-            lambda session: sweeping.sweep(
-                session,
-                self._current(lanes),
-                lambda: self._owned(session, lanes),
-                self._progress,
-                limit=limit,
-                orphans=orphans,
-            )
-        )
+
+        def sweep(session: Session) -> Swept:
+            current = self._current(lanes)
+            look = partial(sweeping.look, lanes=current, progress=self._progress, limit=limit)
+            found = run(session, partial(look, orphans=orphans))
+            if not found.anything:
+                return Swept(next_due=found.next_due)
+            with session.writing(durable=False):
+                swept = run(session, lambda tx: sweeping.sweep(tx, current, found, limit=limit))
+            return replace(swept, next_due=run(session, partial(look, orphans=False)).next_due)
+
+        return await self._file.run(sweep)
 
     async def wait(self, timeout: timedelta) -> None:
         """Wait for the timeout, by the store's clock, or until another connection commits.
@@ -223,25 +224,12 @@ class SqliteStore(SqlStore):
         """
         await self._file.changed(lambda: self._clock.sleep(timeout.total_seconds()))
 
-    def _owned(self, session: Session, lanes: Iterable[Lane]) -> set[LaneId]:
-        """Return the lanes that the relay still owns. This fencing check needs the write lock."""
-        return settling.owned(session, self._current(lanes))
-
     def _current(self, lanes: Iterable[Lane]) -> Sequence[Lane]:
         """Return the lanes, or none if the file was replaced since they were leased.
 
         Epochs from different files are not comparable.
         """
         return list(lanes) if self._leased_in in {None, self._file.number} else []
-
-    async def _write(self, change: Callable[[Session], T]) -> T:
-        """Run a relay's change in one transaction; see `SqliteDialect.write` on durability."""
-
-        def locked(session: Session) -> T:
-            with session.writing(durable=False):
-                return change(session)
-
-        return await self._file.run(locked)
 
     def _session(self, connection: sqlite3.Connection) -> Session:
         return Session(connection, self._sql, self._clock, self._busy_timeout.total_seconds())
