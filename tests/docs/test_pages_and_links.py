@@ -101,7 +101,7 @@ def test_optional_protocols_are_listed_under_their_module(module: str) -> None:
     protocols = set(re.findall(r"(?:\| |`, )`([A-Z]\w+)`", section))
 
     assert protocols
-    assert protocols <= set(vars(import_module(module)))
+    assert all(hasattr(import_module(module), name) for name in protocols)
 
 
 def test_the_architecture_page_names_existing_files() -> None:
