@@ -51,7 +51,7 @@ async def handling(place, handler, url=None, **pool_options):
 
         def attempt():
             message = Message(type="order", payload=b"{}")
-            return attempts.attempt(Attempt(message, 1, Admission()))
+            return attempts.run(Attempt(message, consumer.handlers.find(message), 1, Admission()))
 
         yield attempt, pool
 

@@ -18,7 +18,7 @@ from postroom import Consumer, Message, events
 from postroom.brokers.memory import MemoryBroker
 from postroom.connections import asyncpg_transactions, run
 from postroom.connections import sqlalchemy_sessions as sessions
-from postroom.consumer.attempts.attempt import AttemptRunner
+from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept
 from tests.consumer.test_asyncpg_reset import CHANGE_SESSION, SESSION_STATE
@@ -547,7 +547,7 @@ async def test_a_lost_commit_in_a_group_is_repeated_alone(worker, monkeypatch):
 async def test_no_handler_runs_without_a_slot_after_a_failed_lookup(worker, monkeypatch):
     lookups, losses, beside_second = Lookups(worker, monkeypatch), [], []
     lookups.errors.append(asyncpg.LockNotAvailableError("lock timeout"))
-    failures = record_calls(monkeypatch, AttemptRunner, "_failed")
+    failures = record_calls(monkeypatch, FailureClassifier, "classify")
 
     async def outlast_lookup(_connection, _run):
         if len(worker.runs) == 1:

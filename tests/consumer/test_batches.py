@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -16,7 +17,7 @@ from hypothesis import strategies as st
 from postroom import events
 from postroom.connections import aiosqlite_transactions, run, run_async, sqlite3_transactions
 from postroom.consumer import AsyncBatchContext, BatchContext, Consumer
-from postroom.consumer.attempts.invocations import Call, invocations
+from postroom.consumer.attempts.batches import BatchItem, invocations
 from postroom.consumer.handlers import BatchHandler
 from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
@@ -277,8 +278,9 @@ async def test_a_handler_of_many_may_be_a_coroutine_function(simple: Billing) ->
 def test_handlers_run_in_the_order_of_each_key(made: list[tuple[str | None, str]]) -> None:
     many = {name: BatchHandler(lambda _events, _contexts: None) for name in "xy"}
     alone: dict[str, Any] = {"z": lambda _event, _context: None}
+    handlers = {name: SimpleNamespace(handler=handler) for name, handler in (many | alone).items()}
     calls = [
-        Call((many | alone)[name], n, Message(id=str(n), type="t", payload=b"", key=key), 1)
+        BatchItem(handlers[name], n, Message(id=str(n), type="t", payload=b"", key=key))
         for n, (key, name) in enumerate(made)
     ]
 

@@ -98,4 +98,4 @@ async def test_a_handler_that_behaves_costs_no_question(server: Server) -> None:
 
         await billing.consume(billing.consumer(), until=billing.done(1))
 
-        assert queries[0].startswith("SELECT; COMMIT;")
+        assert queries[0] == "COMMIT"

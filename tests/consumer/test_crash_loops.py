@@ -1,7 +1,6 @@
 """Messages that a process may have died of: found out, and no burden to the others."""
 
 import asyncio
-import operator
 import sqlite3
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing
@@ -13,8 +12,12 @@ import pytest
 
 from postroom.connections import run
 from postroom.consumer.attempts import turns
+from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.handlers import Handlers
 from postroom.consumer.result import AttemptOutcome, Failed, Result
+from postroom.message import Message
 from postroom.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 
@@ -41,10 +44,21 @@ async def life(tmp_path: Path) -> Any:
             return run(connection, statement)
 
     def begin() -> CrashLoopGuard:
-        declared = SimpleNamespace(name="billing", store=store, starts=3)
+        declared = SimpleNamespace(name="billing", store=store, starts=3, handlers=Handlers())
         return CrashLoopGuard(cast("Any", declared), cast("Any", SimpleNamespace(write=write)))
 
     return begin
+
+
+async def attempt_with(guard, name, work, *, suspect=True):
+    """Take the steps of `Attempts.run` that concern the guard."""
+    attempt = Attempt(Message(id=name, type="t", payload=b""), None, 1, Admission(), suspect)
+    try:
+        outcome = await guard.take_turn(attempt) or await work()
+        await guard.reset(attempt, outcome)
+        return outcome
+    finally:
+        guard.end_turn(attempt)
 
 
 async def done() -> AttemptOutcome:
@@ -59,9 +73,9 @@ async def test_one_that_hangs_stops_no_other(life: Callable[[], CrashLoopGuard])
         await end.wait()
         return Result.DONE
 
-    hanging = asyncio.ensure_future(starts.run("hangs", 1, hang, marked=True))
+    hanging = asyncio.ensure_future(attempt_with(starts, "hangs", hang))
     async with asyncio.timeout(10):
-        others = [await starts.run(str(n), 1, done, marked=True) for n in range(20)]
+        others = [await attempt_with(starts, str(n), done) for n in range(20)]
 
     assert others == [Result.DONE] * 20
     assert not hanging.done()
@@ -82,7 +96,7 @@ async def test_who_takes_long_is_not_given_up_for_a_killer_beside_it(
         async def take_long(starts: CrashLoopGuard = starts) -> AttemptOutcome:
             await asyncio.sleep(0)  # the killer comes
             for name in ("behind", "after that"):
-                await starts.run(name, 1, done, marked=True)
+                await attempt_with(starts, name, done)
             return Result.DONE
 
         async def kill(dead: asyncio.Event = dead) -> AttemptOutcome:
@@ -100,9 +114,8 @@ async def test_who_takes_long_is_not_given_up_for_a_killer_beside_it(
 
 async def test_no_first_delivery_runs_beside_a_message_that_a_crash_ended(life, monkeypatch):
     monkeypatch.setattr(turns, "_MAX_HOLD", 3600)
-    await life().run("crashed", 1, done, marked=True)  # leaves its count
+    await attempt_with(life(), "crashed", done)  # leaves its count
     guard, log = life(), []
-    share = turns.process_turns().share
 
     def work(name):
         async def handle():
@@ -114,9 +127,9 @@ async def test_no_first_delivery_runs_beside_a_message_that_a_crash_ended(life, 
         return handle
 
     await asyncio.gather(
-        share(operator.call, work("before")),
-        guard.run("crashed", 1, work("crashed"), marked=True),
-        share(operator.call, work("after")),
+        attempt_with(guard, "before", work("before"), suspect=False),
+        attempt_with(guard, "crashed", work("crashed")),
+        attempt_with(guard, "after", work("after"), suspect=False),
     )
 
     assert log == ["before", "before", "crashed", "crashed", "after", "after"]
@@ -127,8 +140,7 @@ async def _lived(
 ) -> dict[str, AttemptOutcome]:
     """Try all of them in this order until the process is dead; return what has ended before."""
     tasks = {
-        name: asyncio.ensure_future(starts.run(name, 1, one, marked=True))
-        for name, one in work.items()
+        name: asyncio.ensure_future(attempt_with(starts, name, one)) for name, one in work.items()
     }
     death = asyncio.ensure_future(dead.wait())
     everything = asyncio.gather(*tasks.values())

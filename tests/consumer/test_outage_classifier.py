@@ -1,6 +1,6 @@
 """Which errors of a message are still nobody's fault, and for how many messages that is known."""
 
-from postroom.consumer.failures import OutageClassifier
+from postroom.consumer.attempts.classification import OutageClassifier
 from postroom.testing.clock import ManualClock
 
 

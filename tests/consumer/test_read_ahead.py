@@ -16,7 +16,7 @@ def add(ahead, key, *seqs):
     message = Message(type="t", payload=b"", key=key)
     for seq in seqs:
         entry = Entry(seq=seq, route=LANE.route, lane=3, state=State.READY, message=message)
-        ahead.add(Row(entry, LANE, key))
+        ahead.add([Row(entry, LANE, key)])
 
 
 def take(ahead):

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from postroom import Query
-from postroom.consumer.attempts.deduplication import Deduplicator
+from postroom.consumer.attempts.calls import Calls
 from postroom.consumer.handlers import Handlers
 from postroom.consumer.transactions.shared_steps import SharedStep
 from tests.consumer.conftest import OrderPlaced, billing_on
@@ -21,26 +21,26 @@ from tests.consumer.test_without_inbox import billing  # noqa: F401 - a fixture
 async def test_each_call_is_made_and_recorded_once(billing, monkeypatch, obstacle):  # noqa: F811
     ids, outcomes, recorded = [], [], []
     together = asyncio.Barrier(4)
-    record_calls = Deduplicator.record_calls
+    record_together = Calls._record_together
 
-    async def observed(deduplicator, store, calls):
-        message, claim = calls[-1]
+    async def observed(calls, rows):
+        last = rows[-1]
         if obstacle == "duplicate":
-            await record_calls(deduplicator, store, calls[:1])
+            await record_together(calls, rows[:1])
         elif obstacle == "equal ids":
-            calls = [*calls, (message, claim)]
+            rows = [*rows, last]
         elif obstacle == "lost lane":
-            lost = replace(claim.lane, epoch=claim.lane.epoch - 1)
-            calls = [*calls[:-1], (message, claim._replace(lane=lost))]
-        outcomes.append(await record_calls(deduplicator, store, calls))
-        recorded.append(await store.count_marked(consumer.name, ["unknown", message.id]))
+            rows = [*rows[:-1], replace(last, lane=replace(last.lane, epoch=last.lane.epoch - 1))]
+        outcomes.append(await record_together(calls, rows))
+        asked = ["unknown", last.entry.message.id]
+        recorded.append(await billing.store.count_marked(consumer.name, asked))
         return outcomes[-1]
 
     async def call(_order, context):
         ids.append(context.message.id)
         await together.wait()
 
-    monkeypatch.setattr(Deduplicator, "record_calls", observed)
+    monkeypatch.setattr(Calls, "_record_together", observed)
     consumer = replace(billing.consumer(mode="store-first", concurrency=4), handlers=Handlers())
     consumer.on(OrderPlaced, transaction=False)(call)
     await billing.publish(*orders(4, keys=4))

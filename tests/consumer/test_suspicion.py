@@ -10,6 +10,7 @@ import pytest
 
 from postroom import events
 from postroom.consumer import Mode, failures
+from postroom.consumer.attempts import classification
 from postroom.message import State
 from postroom.store import Query
 from postroom.testing.clock import ManualClock
@@ -122,7 +123,7 @@ async def test_it_never_stops_the_others(
     assert simple.count(events.HandlerFailed) == 0
     assert {entry.attempts for entry in await rows(simple)} <= {0}
 
-    monkeypatch.setattr(failures, "_MIN_SECONDS", 0.0)
+    monkeypatch.setattr(classification, "_MIN_SECONDS", 0.0)
     monkeypatch.setattr(failures, "_UNCOUNTED_RETRY_DELAY", QUICK["poll"])
     waiting = Query(states=(State.WAITING,), route="inbox:billing")
     await simple.store.replay(waiting, limit=1, actor="somebody", dry_run=False)

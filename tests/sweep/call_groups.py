@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import product
 from unittest.mock import patch
 
-from postroom.consumer.attempts.deduplication import Deduplicator
+from postroom.consumer.attempts.calls import Calls
 from tests.sweep.history import Step
 from tests.sweep.regressions import consumer, play, put
 from tests.sweep.run import run_repeatably
@@ -23,14 +23,14 @@ _FAULTS = (
 def _play(fault, *, seed=1, processes=1):
     """Return the journal, and whether each shared commit succeeded."""
     outcomes = []
-    record_calls = Deduplicator.record_calls
+    record_calls = Calls._record_together
 
     async def observed(*arguments):
         outcomes.append(await record_calls(*arguments))
         return outcomes[-1]
 
     steps = [put(6, _COUNT, keys="abcdef", seconds=0.4), fault]
-    with patch.object(Deduplicator, "record_calls", observed):
+    with patch.object(Calls, "_record_together", observed):
         journal = play([replace(consumer(), puts=False)], steps, seed=seed, processes=processes)
     return journal, outcomes
 

@@ -22,7 +22,7 @@ from postroom.integrations.django import periodic, task
 
 @task(transaction=False)
 def send(number: int):
-    print("sent", number)
+    print(f"sent {number}\\n", end="")  # one write, because two threads print
 
 @task
 def place(number: int):

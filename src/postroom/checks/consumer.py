@@ -23,7 +23,7 @@ from postroom.consumer.transactions.checks import (
     uses_other_database,
 )
 from postroom.consumer.transactions.commit_check import CommitCheck
-from postroom.consumer.transactions.executor import executor_for
+from postroom.consumer.transactions.executor import Executor
 from postroom.diagnostics import SubscriptionChecker
 from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
 from postroom.settings import Retention
@@ -171,7 +171,7 @@ async def missing_commit(consumer: Consumer) -> Finding | None:
     if not any(True for _ in consumer.handlers):
         return None
     about = f"consumer {consumer.name}"
-    with closing(executor_for(consumer)) as executor:
+    with closing(Executor(consumer)) as executor:
         try:
             problem = await CommitCheck(consumer, executor).problem(wait_for_store=True)
         except Exception as error:  # noqa: BLE001 - any error of the user's `begin`

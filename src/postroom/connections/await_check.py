@@ -13,7 +13,7 @@ from contextlib import suppress
 from contextvars import ContextVar, Token
 from functools import update_wrapper
 from types import FunctionType, MethodType
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, Self, TypeVar, cast
 
 from postroom.connections.detect import unwrapped
 
@@ -84,9 +84,10 @@ class AwaitCheck:
         self.token: Token[AwaitCheck | None] | None = None
         """None outside the block: a task that outlives the handler still sees this object."""
 
-    def __enter__(self) -> None:
+    def __enter__(self) -> Self:
         """Start collecting."""
         self.token = _current.set(self)
+        return self
 
     def __exit__(self, *_: object) -> None:
         """Stop collecting."""

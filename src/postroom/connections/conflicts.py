@@ -19,9 +19,11 @@ _BACKOFF = Backoff(
 )
 
 
-def _pause(error: Exception, tries: int, seconds: float) -> float | None:
+def conflict_delay(error: BaseException, tries: int, seconds: float) -> float | None:
     """Return the seconds to wait after so many tries and so long; None for no further try."""
-    if seconds >= _TIME_LIMIT.total_seconds() or tries >= _MAX_TRIES or not conflict(error):
+    if not isinstance(error, Exception) or not conflict(error):
+        return None
+    if seconds >= _TIME_LIMIT.total_seconds() or tries >= _MAX_TRIES:
         return None
     return _BACKOFF.delay(tries).total_seconds()
 
@@ -39,7 +41,7 @@ async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> 
             return await work()
         except Exception as error:
             tries += 1
-            pause = _pause(error, tries, clock.elapsed() - began)
+            pause = conflict_delay(error, tries, clock.elapsed() - began)
             if pause is None:
                 raise
         await clock.sleep(pause)
@@ -54,7 +56,7 @@ def persistently(work: Callable[[], R], sleep: Callable[[float], object] = time.
             return work()
         except Exception as error:
             tries += 1
-            pause = _pause(error, tries, clock.elapsed() - began)
+            pause = conflict_delay(error, tries, clock.elapsed() - began)
             if pause is None:
                 raise
         sleep(pause)

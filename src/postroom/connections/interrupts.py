@@ -31,7 +31,7 @@ async def discard_if_wrong_server(connection: Any, error: BaseException) -> None
     """
     if not wrong_server(error):
         return
-    connection = _resolved(connection)
+    connection = resolved(connection)
     client, closing = _client_of(connection), None
     with suppress(Exception):
         if client.startswith("sqlalchemy"):
@@ -49,7 +49,7 @@ class Interruption:
 
     def __init__(self, connection: Any, *, on_mysql: bool = False) -> None:
         """Call it in the connection's own thread, where a scoped session can be resolved."""
-        self._connection = _resolved(connection)
+        self._connection = resolved(connection)
         self._write_protected: list[sqlite3.Connection] = []
         self._sockets: dict[int, socket.socket] = {}
         """By MySQL session; mysqlclient does not tell another thread while a statement runs."""
@@ -153,7 +153,7 @@ def _interrupting_if_blocked(driver: sqlite3.Connection) -> Iterator[threading.E
         thread.join()
 
 
-def _resolved(connection: Any) -> Any:
+def resolved(connection: Any) -> Any:
     """Return the connection behind proxies, or the current session of a scoped session."""
     connection = unwrapped(connection)
     scoped = callable(connection) and _client_of(connection).startswith("sqlalchemy")

@@ -7,8 +7,6 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Literal
 
-from postroom._internal.cache import BoundedCache
-from postroom._internal.clock import Clock
 from postroom._internal.redact import without_credentials
 from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
@@ -34,8 +32,6 @@ from postroom.message import Message, is_sensitive
 from postroom.outcome import Dead, Retry
 from postroom.retry import RetryAfter, RetryPolicy
 
-_MAX_UNCOUNTED = 5
-_MIN_SECONDS = 10.0
 _UNCOUNTED_RETRY_DELAY = timedelta(seconds=2)
 """The delay before an uncounted retry."""
 
@@ -49,50 +45,6 @@ class LeaseLostError(RetryAfter):
 
     def __init__(self) -> None:
         super().__init__(0.01, "the process lost its lease during the call", count_attempt=False)
-
-
-class OutageClassifier:
-    """Distinguishes database outages from handler errors. Outages do not count as attempts.
-
-    An error such as "database is locked" usually means an outage, which affects every message. But
-    a handler can cause the same error: through a second database, a lock of its own, or a pause
-    longer than the server's idle-in-transaction timeout. These rules separate the two cases:
-
-    - If a probe of the database fails after the error, it is an outage, however long it lasts.
-    - A message's first such error is treated as an outage without a probe.
-    - From the second one on, only that message waits and the others continue. It is retried without
-      counting until it has failed more than `_MAX_UNCOUNTED` times over at least `_MIN_SECONDS`,
-      with a successful probe after each failure. After that, the error counts like any other.
-
-    The same rules apply when a handler's put or the commit fails, unless its data was rejected. The
-    probe then repeats the failed statement.
-
-    So sessions that are terminated repeatedly for a few seconds cost no message an attempt.
-    """
-
-    def __init__(self, clock: Clock) -> None:
-        """Start with no recorded errors."""
-        self._clock = clock
-        self._history = BoundedCache[str, tuple[int, float]]()
-        """By message id: how many errors resembled an outage, and when the first occurred."""
-
-    def forget(self, message_id: str) -> None:
-        """Reset a message's record: it succeeded, was dead-lettered, or hit a real outage."""
-        self._history.pop(message_id, None)
-
-    def is_first(self, message_id: str) -> bool:
-        """Record the error and return True if it is the message's first; otherwise return False."""
-        if message_id in self._history:
-            return False
-        self._history[message_id] = (1, self._clock.elapsed())
-        return True
-
-    def is_uncounted(self, message_id: str) -> bool:
-        """Record an error that occurred with the database up; return whether it goes uncounted."""
-        now = self._clock.elapsed()
-        times, since = self._history.get(message_id, (0, now))
-        self._history[message_id] = (times + 1, since)
-        return times < _MAX_UNCOUNTED or now - since < _MIN_SECONDS
 
 
 _UNKNOWN_TYPE_DELAY = timedelta(seconds=30)

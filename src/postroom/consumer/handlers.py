@@ -202,13 +202,22 @@ if sys.version_info >= (3, 14):
 
 
 @dataclass(frozen=True, slots=True)
-class _Registration:
+class Registration:
+    """A handler and its options."""
+
     handler: Handler
     into: type | None
     name: str
     timeout: timedelta | None
     transaction: bool
     inbox: bool
+    is_async: bool
+
+    def decode(self, message: Message, max_bytes: int) -> object:
+        """Return the event that the handler takes; raises like `Handlers.of`."""
+        if self.into is None:
+            return private_copy(message)
+        return decode(message, self.into, max_bytes=max_bytes)
 
 
 class KeyedType(NamedTuple):
@@ -225,9 +234,9 @@ class Handlers:
 
     def __init__(self) -> None:
         """Start with no handlers."""
-        self._table: dict[str, _Registration] = {}
+        self._table: dict[str, Registration] = {}
         self._topics: list[tuple[str | None, tuple[str, ...]]] = []
-        self._untyped: dict[str, _Registration | None] = {}
+        self._untyped: dict[str, Registration | None] = {}
         """By topic: the handler for untyped messages; None if the topic has several types."""
         self._keyed: list[tuple[str, str, str | None]] = []
         self._prefix = ""
@@ -256,14 +265,9 @@ class Handlers:
         """Iterate over the handlers that run in a transaction."""
         return (entry.handler for entry in self._table.values() if entry.transaction)
 
-    def is_call(self, message: Message) -> bool:
-        """Return whether the message's handler runs without a transaction."""
-        registration = self._find(message) if self.has_calls else None
-        return registration is not None and not registration.transaction
-
     def uses_inbox(self, message: Message) -> bool:
         """Return whether the message gets an inbox row."""
-        registration = self._find(message) if self.skips_inbox else None
+        registration = self.find(message) if self.skips_inbox else None
         return registration is None or registration.inbox or self._needs_inbox(message)
 
     def with_inbox_for(self, needs_inbox: Callable[[Message], bool]) -> "Handlers":
@@ -367,7 +371,7 @@ class Handlers:
                 self._keyed.append((declared.name, declared.key, topic))
         function = getattr(handler, "func", handler)  # a partial has no name of its own
         label = getattr(function, "__name__", type(function).__name__)
-        registration = _Registration(call, into, label, timeout, transaction, inbox)
+        registration = Registration(call, into, label, timeout, transaction, inbox, is_async(call))
         for name in names:
             if name in self._table:
                 raise SettingsError(
@@ -387,21 +391,22 @@ class Handlers:
         Raises UnknownType for a type or revision that a newer deployment may handle, and
         Undecodable for a payload that none can read.
         """
-        registration = self._find(message)
-        if registration is None:
-            kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
-            fix = "; import its module where the worker's application is" if self.tasks else ""
-            raise UnknownType(f"no handler takes {kind}{fix}")
-        if registration.into is None:
-            return registration.handler, private_copy(message)
-        return registration.handler, decode(message, registration.into, max_bytes=max_bytes)
+        registration = self.find(message) or self.refuse(message)
+        return registration.handler, registration.decode(message, max_bytes)
+
+    def refuse(self, message: Message) -> NoReturn:
+        """Raise UnknownType for a message that no handler takes."""
+        kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
+        fix = "; import its module where the worker's application is" if self.tasks else ""
+        raise UnknownType(f"no handler takes {kind}{fix}")
 
     def name_and_timeout(self, message: Message) -> tuple[str, timedelta | None]:
         """Return the name of the message's handler, and the timeout it was registered with."""
-        registration = self._find(message)
+        registration = self.find(message)
         return ("", None) if registration is None else (registration.name, registration.timeout)
 
-    def _find(self, message: Message) -> _Registration | None:
+    def find(self, message: Message) -> Registration | None:
+        """Return the message's handler and its options; None if no handler takes it."""
         kind = message.type or message.topic
         registration = self._table.get(kind)
         if registration is not None or kind != message.topic:

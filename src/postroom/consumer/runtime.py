@@ -107,7 +107,7 @@ class Runtime:
         finally:
             try:
                 await self._parts.active.wait()
-                await self._parts.attempts.close()
+                await self._parts.attempts.crash_loops.close()
                 # A thread may still be waiting for a connection; do not block the event loop.
                 await asyncio.to_thread(self.close)
             finally:

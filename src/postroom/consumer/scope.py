@@ -27,7 +27,7 @@ class ContextScope:
 
     __slots__ = ("_ids", "_new_ids", "await_check", "ended", "is_committing", "puts", "runner")
 
-    def __init__(self, new_ids: Callable[[Message], DerivedIds | None] = lambda _: None) -> None:
+    def __init__(self, new_ids: Callable[[Message], DerivedIds | None] | None = None) -> None:
         self._new_ids = new_ids
         self._ids: dict[str, DerivedIds | None] = {}
         self.await_check = AwaitCheck()
@@ -42,8 +42,9 @@ class ContextScope:
 
     def caused_by(self, message: Message) -> AbstractContextManager[None]:
         """Make the message the cause of the block's puts; all its blocks share a series of ids."""
-        ids = self._ids.setdefault(message.id, self._new_ids(message))
-        return caused_by(message, ids)
+        if self._new_ids is not None and message.id not in self._ids:
+            self._ids.setdefault(message.id, self._new_ids(message))  # another thread may be first
+        return caused_by(message, self._ids.get(message.id))
 
     def is_over(self) -> bool:
         """Return whether the caller may no longer use the transaction."""

@@ -22,14 +22,11 @@ class Outage:
         """Start with no outage."""
         self._backoff = probe
         self._clock = clock
-        self._failures = 0
-        self._since: float | None = None
-        self._next = 0.0
-
-    @property
-    def active(self) -> bool:
+        self.failures = 0
+        self.active = False
         """Whether an outage is in progress."""
-        return self._since is not None
+        self._since = 0.0
+        self._next = 0.0
 
     @property
     def next_in(self) -> float:
@@ -39,24 +36,25 @@ class Outage:
     def fail(self, *, immediately: bool, at_most: timedelta = timedelta.max) -> timedelta:
         """Record a failure and return the backoff; with `immediately`, the first has none."""
         now = self._clock.elapsed()
-        if self._since is None:
+        if not self.active:
+            self.active = True
             self._since = now
-        self._failures += 1
-        pause = min(self._backoff.delay(self._failures), at_most)
-        if immediately and self._failures == 1:
+        self.failures += 1
+        pause = min(self._backoff.delay(self.failures), at_most)
+        if immediately and self.failures == 1:
             pause = timedelta(0)
         self._next = now + pause.total_seconds()
         return pause
 
     def end(self) -> timedelta:
         """End the outage after a successful probe, and return its duration."""
-        since = self._clock.elapsed() if self._since is None else self._since
-        self._since = None
+        since = self._since if self.active else self._clock.elapsed()
+        self.active = False
         return timedelta(seconds=self._clock.elapsed() - since)
 
     def confirmed(self) -> None:
         """Reset the backoff after a success, such as a confirmed message."""
-        self._failures = 0
+        self.failures = 0
 
 
 class StoreOutageGuard:

@@ -15,7 +15,7 @@ from postroom.codecs import encode
 from postroom.connections.at_once import at_once
 from postroom.consumer import Consumer, IgnoreStale, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.transactions.executor import _Executor
+from postroom.consumer.transactions.executor import Executor
 from postroom.errors import NoTransaction, SettingsError
 from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed, Warned
 from postroom.message import Message
@@ -90,7 +90,7 @@ class _Attempt:
         self.error: BaseException | None = None
 
     async def deliver(self, consumer: Consumer, message: Message) -> list[Effect]:
-        handlers, number, transact = copy.copy(consumer.handlers), self._number, _Executor._transact
+        handlers, number, transact = copy.copy(consumer.handlers), self._number, Executor._transact
         handlers.app_middleware = (self._around_handler, *handlers.app_middleware)
         options = {field.name: getattr(consumer, field.name) for field in fields(ConsumerOptions)}
         # In the mode `broker`, a failure stores no row, so the next delivery is its retry.
@@ -104,16 +104,16 @@ class _Attempt:
             async def step(self, delivery: Delivery) -> Result:
                 return await super().step(cast("Delivery", _Redelivery(delivery, number)))
 
-        async def failing(executor: _Executor, wrap: Any, work: Any, *args: Any) -> Any:
+        async def failing(executor: Executor, work: Any, *args: Any) -> Any:
             async def then_fail(transaction: Any) -> Any:
                 result = await work(transaction)
-                if executor._options.handlers is handlers and self.returned:
-                    await self._before_commit(transaction._connection)
+                if executor.options.handlers is handlers and self.returned:
+                    await self._before_commit(transaction.connection)
                 return result
 
-            return await transact(executor, wrap, then_fail, *args)
+            return await transact(executor, then_fail, *args)
 
-        with record_effects() as effects, patch.object(_Executor, "_transact", failing):
+        with record_effects() as effects, patch.object(Executor, "_transact", failing):
             await deliver(Redelivering(**options), message)
         return effects
 

@@ -1,12 +1,14 @@
 """Run handlers that have no transaction: check the inbox, call the handler, record the result.
 
-The lease of a stored message's lane keeps other processes from calling it at the same time.
+Invariant: a call is recorded only while this process owns its lane. The lease keeps other processes
+from making the same call meanwhile, and the check at the commit keeps a process that was frozen
+from committing puts after its successor has moved on.
 """
 
 import asyncio
 import math
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
@@ -18,16 +20,14 @@ from postroom._internal.observers import Observers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import CallScope, call_sessions_of
-from postroom.consumer.attempts.admission import Claim
-from postroom.consumer.attempts.deduplication import Deduplicator
-from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.deduplication import Deduplicator, Progress
+from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
     AsyncCallContext,
     CallContext,
     CallState,
-    Handler,
-    is_async,
+    Registration,
     private_copy,
     require_run,
 )
@@ -35,11 +35,14 @@ from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
+from postroom.consumer.transactions.database import ConsumerDatabase, checks_of
+from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.shared_steps import SharedStep
-from postroom.consumer.transactions.threads import ThreadPool, Timeout
+from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeout
+from postroom.consumer.versions import VersionTracker
 from postroom.errors import StoreError, StoreUnavailable, printable
 from postroom.message import Message
-from postroom.outbox import PreparedPut, SyncOutbox
+from postroom.outbox import PreparedPut
 from postroom.store import InboxLookup
 from postroom.tracing import ProcessSpan
 
@@ -54,26 +57,36 @@ class CallFailedError(Exception):
     """The handler raised `__cause__`, which says nothing about the consumer's database."""
 
 
-class CallRunner:
+class _MayRun(Exception):
+    """Rolls back the check before a call."""
+
+
+class Calls:
     """Calls each message's handler at least once, and commits its puts once."""
 
     def __init__(
-        self, options: ConsumerOptions, deduplicator: Deduplicator, observers: Observers
+        self,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        versions: VersionTracker,
+        deduplicator: Deduplicator,
+        observers: Observers,
     ) -> None:
         self._options = options
+        self._max_bytes = options.max_payload_bytes
+        self._database = database
+        self._versions = versions
         self._deduplicator = deduplicator
         self._emit = observers.emit
         self._middleware = MiddlewareStack(options.name, options.handlers)
-        self._outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
+        self._outbox = database.executor.sync_outbox
         self._sessions = call_sessions_of(options.begin) or options.handlers.app_sessions
         self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")
         self._inbox = options.store if isinstance(options.store, InboxLookup) else None
         self._lookups = asyncio.Semaphore(2)  # the store must stay free for the lease
         self._groups = options.store if isinstance(options.store, CallGroups) else None
         self._shared_lookup = SharedStep(self._are_new)
-        self._shared_record: SharedStep[tuple[Message, Claim]] | None = None
-        if self._groups is not None:
-            self._shared_record = SharedStep(partial(deduplicator.record_calls, self._groups))
+        self._shared_record = SharedStep(self._record_together)
         self.unrecorded = BoundedCache[tuple[int, str], Puts]()
         """By seq and id: calls that succeeded, so that a database error does not repeat them."""
         self.running: set[object] = set()
@@ -83,50 +96,46 @@ class CallRunner:
         """Stop the threads."""
         self._threads.close()
 
-    async def apply(self, attempt: Attempt) -> Result:
-        """Like `Deduplicator.apply`, but the handler's error is raised as a CallFailedError."""
-        options = self._options
-        result = None
+    async def apply(self, attempt: Attempt, registration: Registration) -> Result:
+        """Call the handler unless its message is a duplicate, and commit its inbox row and puts.
+
+        Raises like `Attempts._commit`, but the handler's error as a CallFailedError.
+        """
         message = attempt.message
-        claim = attempt.claim
-        record = partial(self._deduplicator.record_call, attempt)
-        puts = self.unrecorded.get((claim.seq, message.id)) if claim else None
+        row = attempt.leased and attempt.leased.row
+        puts = self.unrecorded.get((row.entry.seq, message.id)) if row else None
         # Only a transaction of its own checks versions, and waits for a former owner's commit.
-        is_plain = claim is not None and not attempt.suspect and options.versions is None
+        is_plain = row is not None and not attempt.suspect and self._options.versions is None
         # A record that has failed would also make each group fail.
-        shared_record = self._shared_record if is_plain and puts is None else None
+        may_share = is_plain and self._groups is not None and puts is None
         if puts is None:
-            handler, event = options.handlers.of(message, options.max_payload_bytes)
-            if not (is_plain and await self._is_new(message)):
-                check = partial(record, None)
-                checked = await persistently_async(check, options.clock)
-                if checked is not Result.DONE:
-                    return checked
+            event = registration.decode(message, self._max_bytes)
+            look_up = partial(self._are_new, [message.id])
+            if may_share:
+                is_new = await self._shared_lookup.run(message.id, success=True, alone=look_up)
+            else:
+                is_new = is_plain and await look_up()
+            if not is_new and (checked := await self._record(attempt, None)) is not Result.DONE:
+                return checked
             attempt.admission.start()
+        result = None
         try:
             if puts is None:
-                puts = await self._call(handler, event, attempt)
-                if claim is not None:
-                    self.unrecorded[claim.seq, message.id] = puts
-            alone = partial(persistently_async, partial(record, puts), options.clock)
-            if shared_record is None or claim is None or puts:
-                result = await alone()
+                puts = await self._call(attempt, registration, event)
+                if row is not None:
+                    self.unrecorded[row.entry.seq, message.id] = puts
+            record = partial(self._record, attempt, puts)
+            if may_share and row is not None and not puts:
+                result = await self._shared_record.run(row, success=Result.DONE, alone=record)
             else:
-                call = (message, claim)
-                result = await shared_record.run(call, success=Result.DONE, alone=alone)
+                result = await record()
         finally:
             if result is not Result.DONE:
-                self._emit(events.RolledBack(consumer=options.name, message=message))
+                self._emit(events.RolledBack(consumer=self._options.name, message=message))
         return result
 
-    async def _is_new(self, message: Message) -> bool:
-        """Return True if the store sees no inbox row, which is cheaper than a transaction."""
-        alone = partial(self._are_new, [message.id])
-        if self._groups is None:
-            return await alone()
-        return await self._shared_lookup.run(message.id, success=True, alone=alone)
-
     async def _are_new(self, ids: Sequence[str]) -> bool:
+        """Return True if the store sees no inbox row, which is cheaper than a transaction."""
         inbox = self._inbox
         if inbox is None:
             return False
@@ -141,42 +150,114 @@ class CallRunner:
                 self._inbox = None  # its role may not read the inbox
             return False
 
-    async def _call(self, handler: Handler, event: object, attempt: Attempt) -> Puts:
+    def _record(self, attempt: Attempt, puts: Puts | None) -> Awaitable[Result]:
+        """Commit the inbox row and the puts; start again after a deadlock.
+
+        Before the handler, `puts` is None: DONE is then rolled back, and means that it may run.
+        """
+        return persistently_async(partial(self._try_record, attempt, puts), self._options.clock)
+
+    async def _try_record(self, attempt: Attempt, puts: Puts | None) -> Result:
+        progress = Progress()
         message = attempt.message
-        claim = attempt.claim
-        span = attempt.span
-        if claim is not None and claim.remaining() <= 0:
+        is_head = attempt.is_head or puts is not None
+
+        async def work(transaction: Transaction) -> Result:
+            guard = await self._deduplicator.mark(
+                transaction, message, is_head=is_head, may_be_locked=attempt.suspect
+            )
+            if isinstance(guard, Result):
+                return guard
+            if puts is None:
+                self._database.require_running()
+                raise _MayRun
+            if attempt.leased is not None:
+                await self._require_lanes(transaction, [attempt.leased.row])
+            await self._versions.wake_successor(transaction.joined, message)
+            progress.marked = bool(puts)
+            for prepared in puts:
+                await transaction.put(prepared)
+            progress.handled = True
+            return Result.DONE
+
+        try:
+            async with self._database.own_connection:
+                return await self._database.run(
+                    work, message, attempt.span, lambda: [message] if progress.handled else []
+                )
+        except _MayRun:
+            return Result.DONE
+        except Exception as error:
+            raise progress.attribute(error)  # noqa: B904 - `attribute` sets the cause
+
+    async def _record_together(self, rows: Sequence[StoredRow]) -> bool:
+        """Commit the inbox rows of calls without puts, all or none.
+
+        After False, each needs `_record`, which finds and reports the one at fault.
+        """
+        messages = [row.entry.message for row in rows]
+
+        async def work(transaction: Transaction) -> None:
+            await self._deduplicator.mark(transaction, messages, is_head=True, may_be_locked=True)
+            await self._require_lanes(transaction, rows)
+
+        try:
+            async with self._database.own_connection:
+                await self._database.run(work, handled=lambda: messages)
+        except Exception:
+            return False
+        return True
+
+    async def _require_lanes(self, transaction: Transaction, rows: Sequence[StoredRow]) -> None:
+        """Raise LeaseLostError unless this process still owns the rows' lanes.
+
+        The check needs no lock: it follows the inbox rows, for which a new owner waits.
+        """
+        if any(row.is_forgotten for row in rows):
+            raise LeaseLostError
+        lanes = {row.lane for row in rows}
+        if len(rows) > 1 and self._groups is not None:
+            owned = self._groups.owned_many(lanes)
+        else:
+            owned = checks_of(self._options.store).owned(rows[0].lane)
+        if await transaction.joined.run(owned) < len(lanes):
+            raise LeaseLostError
+
+    async def _call(self, attempt: Attempt, registration: Registration, event: object) -> Puts:
+        """Call the handler in a task of its own, and return its puts."""
+        message = attempt.message
+        leased = attempt.leased
+        if leased is not None and leased.seconds_left(leased.row.lane) <= 0:
             raise LeaseLostError
         options = self._options
-        awaited = is_async(handler)
-        name, limit = options.handlers.name_and_timeout(message)
-        limit = limit or options.timeout
-        timeout = Timeout(name, limit.total_seconds() if limit else math.inf)
+        awaited = registration.is_async
         note = partial(self._note, asyncio.get_running_loop(), message)
         state = CallState(self._outbox, note, self._in_thread)
-        scope = ContextScope(options.follow_up_ids)
+        scope = ContextScope(options.follow_up_ids if options.derive_ids else None)
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
             message=private_copy(message),
             attempt=attempt.number,
             _tenant=options.tenant,
-            _span=span,
+            _span=attempt.span,
             _scope=scope,
             _call=state,
         )
-        call = partial(self._middleware.around(handler, awaited=awaited), event, context)
+        handler = self._middleware.around(registration.handler, awaited=awaited)
 
         def blocking() -> None:
-            with self._running(message, span, scope):
-                require_run(call())
-                scope.await_check.require_started()
+            with self._running(message, attempt.span, scope):
+                if (result := handler(event, context)) is not None:
+                    require_run(result)
+                if scope.await_check.unfinished:
+                    scope.await_check.require_started()
 
         async def run() -> BaseException | None:
             try:
                 async with self._sessions(awaited) as state.thread_scope:
                     if awaited:
-                        with self._running(message, span, scope):
-                            require_run(await call())
+                        with self._running(message, attempt.span, scope):
+                            require_run(await handler(event, context))
                             await scope.await_check.finish(context)
                     else:
                         await self._in_thread(blocking, state.thread_scope)
@@ -184,14 +265,15 @@ class CallRunner:
                 return error
             return None
 
+        name = registration.name
         self._emit(events.Handling(consumer=options.name, message=message, handler=name))
-        await self._supervise(asyncio.create_task(run()), state, timeout, claim, awaited=awaited)
+        await self._supervise(asyncio.create_task(run()), state, registration, leased)
         while scope.puts:  # noqa: ASYNC110 - rare: another thread began one in time
             await asyncio.sleep(0.001)
         self._emit(events.Handled(consumer=options.name, message=message))
         return state.puts
 
-    async def _in_thread(self, function: Callable[[], object], sessions: CallScope) -> object:
+    def _in_thread(self, function: Callable[[], object], sessions: CallScope) -> Awaitable[object]:
         def in_scope() -> object:
             self.running.add(function)
             try:
@@ -200,29 +282,36 @@ class CallRunner:
             finally:
                 self.running.discard(function)
 
+        async def work(_job: ThreadJob) -> object:
+            return variables.run(in_scope)
+
         variables = copy_context()
-        return await self._threads.run(lambda _job: variables.run(in_scope))
+        return self._threads.run(ThreadJob(work))
 
     async def _supervise(
-        self,
-        task: CallTask,
-        state: CallState,
-        timeout: Timeout,
-        claim: Claim | None,
-        *,
-        awaited: bool,
+        self, task: CallTask, state: CallState, registration: Registration, leased: LeasedRow | None
     ) -> None:
         """Wait until the handler has ended, even after a timeout: its key must not continue."""
+        limit = registration.timeout or self._options.timeout
+        timeout = Timeout(registration.name, limit.total_seconds() if limit else math.inf)
+        deadline = time.monotonic() + timeout.seconds
         try:
-            state.interruption = await _interruption(task, timeout, claim)
+            while not task.done() and state.interruption is None:
+                leased_for = leased.seconds_left(leased.row.lane) if leased else math.inf
+                allowed = deadline - time.monotonic()
+                if leased_for > 0 and allowed > 0:
+                    await asyncio.wait((task,), timeout=min(leased_for, allowed, _LEASE_CHECK))
+                else:
+                    state.interruption = LeaseLostError() if leased_for <= 0 else timeout.error()
             if state.interruption is not None:
-                if awaited:
+                if registration.is_async:
                     task.cancel()
                 else:
                     problem = f"{state.interruption}, but its thread cannot be stopped"
                     self._emit(warning(self._options.name, problem, _THREAD_FIX))
                 await asyncio.wait((task,))
-            await asyncio.gather(*state.threads, return_exceptions=True)
+            if state.threads:
+                await asyncio.gather(*state.threads, return_exceptions=True)
         except asyncio.CancelledError:
             state.interruption = LeaseLostError()
             for work in (task, *state.threads):
@@ -230,14 +319,15 @@ class CallRunner:
             await asyncio.wait((task,))
             raise
         # A coroutine may have swallowed its cancellation, whereas a thread has done all its work.
-        error = (state.interruption if awaited else None) or task.result()
+        error = (state.interruption if registration.is_async else None) or task.result()
         if error is not None:
             raise CallFailedError from error
 
     @contextmanager
     def _running(self, message: Message, span: ProcessSpan, scope: ContextScope) -> Iterator[None]:
         # Only `context.put` commits with the inbox row; it takes its ids from the scope.
-        ids = self._options.follow_up_ids(message, own_transaction=True)
+        options = self._options
+        ids = options.follow_up_ids(message, own_transaction=True) if options.derive_ids else None
         self.running.add(scope)
         try:
             with caused_by(message, ids), span.current(), scope.await_check:
@@ -249,17 +339,3 @@ class CallRunner:
     def _note(self, loop: asyncio.AbstractEventLoop, message: Message, text: str) -> None:
         event = events.Noted(consumer=self._options.name, message=message, text=printable(text))
         loop.call_soon_threadsafe(self._emit, event)
-
-
-async def _interruption(task: CallTask, timeout: Timeout, claim: Claim | None) -> Exception | None:
-    """Wait for the task; return the reason if it must be stopped first."""
-    deadline = time.monotonic() + timeout.seconds
-    while not task.done():
-        leased = claim.remaining() if claim else math.inf
-        if leased <= 0:
-            return LeaseLostError()
-        allowed = deadline - time.monotonic()
-        if allowed <= 0:
-            return timeout.error()
-        await asyncio.wait((task,), timeout=min(leased, allowed, _LEASE_CHECK))
-    return None

@@ -1,5 +1,8 @@
 """Detect a message that crashes the process, by counting handler starts.
 
+Invariant: a message that kills each process that handles it becomes a dead letter, and the messages
+beside it do not.
+
 No `except` catches a kill by the operating system, such as for running out of memory. So a start is
 committed before the handler of any message that may have been in flight in a dead process. First
 deliveries are not counted.
@@ -15,6 +18,7 @@ from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
 from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.turns import Turn, Turns, process_turns
 from postroom.consumer.failures import pause_reason
 from postroom.consumer.options import ConsumerOptions
@@ -42,10 +46,14 @@ class CrashLoopGuard:
         """Allow each attempt at a message `options.starts` starts that never finish."""
         self._consumer = options.name
         self._store = options.store
+        self._handlers = options.handlers
         self._max_starts = options.starts
         self._database = database
+        self._process_turns = process_turns()
         # With one start, every redelivery takes a turn, which must not stop all other messages.
-        self._turns = Turns() if options.starts == 1 else process_turns()
+        self._turns = Turns() if options.starts == 1 else self._process_turns
+        self._counted: dict[Attempt, Turn] = {}
+        """The running attempts whose start is counted."""
         self._resetting = asyncio.Lock()
         self._ended: set[str] = set()
         """Messages with no running handler, whose count is not yet reset in the database."""
@@ -55,77 +63,82 @@ class CrashLoopGuard:
         One that is evicted is counted again, and therefore tried alone.
         """
 
-    async def run_batch(
-        self,
-        names: Mapping[int, str],
-        work: Callable[[], Awaitable[BatchOutcome]],
-        admission: Admission,
-    ) -> BatchOutcome:
-        """Count the first start of these messages, then run `work` on them as one batch.
+    async def take_turn(self, attempt: Attempt) -> Failed | Unavailable | None:
+        """Wait until the attempt may run, and count a suspect's start; `end_turn` must follow.
 
-        `names` maps their indexes in the batch to their names. If one of them was started before,
-        `work` does not run, because that message must be tried alone.
+        Returns its outcome if it was started too often, or if the start cannot be counted. Raises
+        NotAdmittedError if its admission ends during the wait.
         """
-        first_alone = Split(next(iter(names)))
-        if self._max_starts == 1:
-            # A single crash would dead-letter all of them.
-            return first_alone
-        async with self._turns.hold(Turn.SHARED, admission):
-            if not admission.is_open():
-                return first_alone
-            fresh = {index: name for index, name in names.items() if name not in self._started}
-            starts = (
-                self._store.start(self._consumer, name, _FIRST_ATTEMPT, most=1)
-                for name in fresh.values()
-            )
+        if not attempt.suspect:
+            await self._process_turns.share(attempt)
+            return None
+        name = attempt.name or attempt.message.id
+        for turn, most in self._allowed_turns(attempt.after_crash):
+            await self._turns.take(attempt, turn, attempt.admission)
             try:
-                started = await self._database.write_each(starts) if fresh else 0
-            except Exception:
-                self._ended.update(fresh.values())
-                return first_alone  # the single-message path reports the error
-            self._started.update(dict.fromkeys(list(fresh.values())[:started]))
-            if started < len(fresh):
-                return Split(list(fresh)[started])
-            outcome = await work()
-            if outcome is Result.DONE:
-                for name in names.values():
-                    self._started.pop(name, None)
-            return outcome
-
-    async def run(
-        self,
-        name: str,
-        attempt: int,
-        work: Callable[[], Awaitable[AttemptOutcome]],
-        *,
-        marked: bool,
-        after_crash: bool = False,
-        admission: Admission | None = None,
-    ) -> AttemptOutcome:
-        """Count the message's start and run `work`, unless it was started too often.
-
-        `marked` means that the inbox row is written under `name`; a first count then needs no reset
-        after a success. `after_crash` means that its owner is known to have died, which counts as
-        one start. Raises NotAdmittedError if `admission` ends during the wait for a turn.
-        """
-        for turn, most in self._allowed_turns(after_crash):
-            async with self._turns.hold(turn, admission or Admission()):
-                try:
-                    await self._reset_ended()
-                    allowed = name in self._started or await self._start(name, attempt, most=most)
-                except Exception as error:
-                    self._ended.add(name)  # the start may be committed, and no handler follows
-                    return Unavailable(pause_reason(error))
-                if allowed:
-                    # A crash before the settle must not find a handled message at its limit.
-                    keep_count = marked and turn is Turn.SHARED
-                    return await self._run_and_reset(name, work, keep_count=keep_count)
+                await self._reset_ended()
+                allowed = name in self._started or await self._start(name, attempt.number, most)
+            except Exception as error:
+                self._ended.add(name)  # the start may be committed, and no handler follows
+                return Unavailable(pause_reason(error))
+            if allowed:
+                self._started.pop(name, None)
+                self._counted[attempt] = turn
+                return None
+            self._turns.end(attempt)
         return Failed(
             HandlerNeverEnded(
                 f"started {self._max_starts} times, and each time the process ended before the "
                 "handler did (out of memory, a crash, or killed from outside)"
             )
         )
+
+    async def reset(self, attempt: Attempt, outcome: AttemptOutcome) -> None:
+        """Take back the counted start of an attempt that has ended.
+
+        So also for a duplicate, which is redelivered whenever a process dies before its ack, and
+        for a success in a later turn: a crash before its settle must not find it at its limit.
+        """
+        turn = self._counted.get(attempt)
+        has_inbox_row = attempt.name is None and self._handlers.uses_inbox(attempt.message)
+        if turn is None or (outcome is Result.DONE and has_inbox_row and turn is Turn.SHARED):
+            return
+        name = attempt.name or attempt.message.id
+        try:
+            await self._start(name, _RESET, 1)
+        except Exception:
+            self._ended.add(name)  # retried before the next start
+
+    def end_turn(self, attempt: Attempt) -> None:
+        """Let the next turn begin."""
+        self._counted.pop(attempt, None)
+        (self._turns if attempt.suspect else self._process_turns).end(attempt)
+
+    async def run_batch(
+        self,
+        suspects: Mapping[int, str],
+        work: Callable[[], Awaitable[BatchOutcome]],
+        admission: Admission,
+    ) -> BatchOutcome:
+        """Run `work` in a shared turn, after counting the first start of the batch's suspects.
+
+        `suspects` maps their indexes in the batch to their names. If one of them was started
+        before, `work` does not run, because that message must be tried alone.
+        """
+        if suspects and self._max_starts == 1:
+            return Split(next(iter(suspects)))  # a single crash would dead-letter all of them
+        try:
+            if not suspects:
+                await self._process_turns.share(work)
+                return await work()
+            await self._process_turns.take(work, Turn.SHARED, admission)
+            outcome = await self._count_first_starts(suspects, admission) or await work()
+        finally:
+            self._process_turns.end(work)
+        if outcome is Result.DONE:
+            for name in suspects.values():
+                self._started.pop(name, None)
+        return outcome
 
     async def close(self) -> None:
         """Reset the counts that would make a clean stop look like a crash."""
@@ -148,25 +161,31 @@ class CrashLoopGuard:
             yield Turn.EXCLUSIVE, before_last
         yield Turn.ALONE, before_last + 1
 
-    async def _run_and_reset(
-        self, name: str, work: Callable[[], Awaitable[AttemptOutcome]], *, keep_count: bool
-    ) -> AttemptOutcome:
-        self._started.pop(name, None)
-        outcome = await work()
-        # Reset for duplicates too: one is redelivered whenever a process dies before its ack.
-        if outcome is not Result.DONE or not keep_count:
-            try:
-                await self._start(name, _RESET, most=1)
-            except Exception:
-                self._ended.add(name)  # retried before the next start
-        return outcome
+    async def _count_first_starts(
+        self, suspects: Mapping[int, str], admission: Admission
+    ) -> Split | None:
+        first_alone = Split(next(iter(suspects)))
+        if not admission.is_open():
+            return first_alone
+        fresh = {index: name for index, name in suspects.items() if name not in self._started}
+        starts = (
+            self._store.start(self._consumer, name, _FIRST_ATTEMPT, most=1)
+            for name in fresh.values()
+        )
+        try:
+            started = await self._database.write_each(starts) if fresh else 0
+        except Exception:
+            self._ended.update(fresh.values())
+            return first_alone  # the single-message path reports the error
+        self._started.update(dict.fromkeys(list(fresh.values())[:started]))
+        return Split(list(fresh)[started]) if started < len(fresh) else None
 
     async def _reset_ended(self) -> None:
         async with self._resetting:
             for message_id in tuple(self._ended):
-                await self._start(message_id, _RESET, most=1)
+                await self._start(message_id, _RESET, 1)
                 self._ended.discard(message_id)
 
-    async def _start(self, message_id: str, attempt: int, *, most: int) -> int:
+    async def _start(self, message_id: str, attempt: int, most: int) -> int:
         statement = self._store.start(self._consumer, message_id, attempt, most=most)
         return await self._database.write(statement)

@@ -1,11 +1,34 @@
-"""What the steps of one attempt need to know about its message."""
+"""What the steps of one attempt know about its message."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import NamedTuple, Protocol
 
-from postroom.consumer.attempts.admission import Admission, Claim
+from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.handlers import Registration
+from postroom.consumer.result import AttemptOutcome
 from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
-from postroom.message import Message
+from postroom.lane import Lane
+from postroom.message import Entry, Message
 from postroom.tracing import NO_SPAN, ProcessSpan
+
+
+class StoredRow(Protocol):
+    """The row from which a stored message was read."""
+
+    entry: Entry
+    lane: Lane
+    """Its lane, with the epoch at the time of the read."""
+    is_forgotten: bool
+    """Whether the server from which it was read has been replaced."""
+
+
+class LeasedRow(NamedTuple):
+    """This process's right to call the handler of a stored message."""
+
+    row: StoredRow
+    seconds_left: Callable[[Lane], float]
+    """Returns the time until another process may take a lane over."""
 
 
 @dataclass(slots=True, eq=False)
@@ -13,6 +36,8 @@ class Attempt:
     """One attempt at a delivery or a stored message."""
 
     message: Message
+    registration: Registration | None
+    """None if no handler takes the message."""
     number: int
     admission: Admission
     suspect: bool = False
@@ -23,6 +48,11 @@ class Attempt:
     """Identifies a suspect across processes, if its id does not."""
     is_head: bool = True
     """If false, the inbox may hold an earlier message of its key; it is then stored behind that."""
-    claim: Claim | None = None
+    leased: LeasedRow | None = None
+    """Set for a stored message whose handler has no transaction."""
     backlog: Backlog = NO_BACKLOG
+
+    # Set as the attempt proceeds.
     span: ProcessSpan = NO_SPAN
+    began: float = 0
+    outcome: AttemptOutcome | None = None

@@ -4,7 +4,7 @@ import asyncio
 
 from postroom._internal.observers import Observers
 from postroom.consumer.attempts.active import ActiveTasks
-from postroom.consumer.attempts.attempt import AttemptRunner
+from postroom.consumer.attempts.attempt import Attempts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.versions import VersionTracker
@@ -22,7 +22,7 @@ class SharedParts:
         self.active = ActiveTasks()
         self.versions = VersionTracker(options.store, options.name, options.versions)
         self.database = ConsumerDatabase(options, self.observers, stepping=stepping)
-        self.attempts = AttemptRunner(
+        self.attempts = Attempts(
             options,
             self.database,
             self.versions,

@@ -8,17 +8,12 @@ both. Only a message's last start never runs beside another message that a crash
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
-from postroom.consumer.attempts.admission import Admission
-
-A = TypeVar("A")
-T = TypeVar("T")
+from postroom.consumer.attempts.admission import Admission, NotAdmittedError
 
 _MAX_HOLD = 1.0
 """Seconds after which the next turn starts even if the current one is still running."""
@@ -44,41 +39,37 @@ class Turns:
 
     def __init__(self) -> None:
         self._queue = asyncio.Lock()
-        self._holders: dict[asyncio.Future[None], tuple[Turn, float]] = {}
-        """By the future of its release: each holder's turn, and when it counts as slow."""
+        self._holders: dict[object, tuple[Turn, float, asyncio.Future[None]]] = {}
+        """Each holder's turn, when it counts as slow, and the future of its end."""
         self._uncounted: dict[object, float] = {}
-        """When each running call of `share` began."""
+        """When each holder from `share` began."""
         self._writer_queued = False
         """The queue has at most one writer, so that other messages run between two turns."""
-        self._released = asyncio.Event()
+        self._turn_ended = asyncio.Event()
 
-    async def share(self, work: Callable[[A], Awaitable[T]], argument: A) -> T:
-        """Run the work like a shared holder, but cheaply; no turn waits for it once it is slow."""
+    async def share(self, holder: object) -> None:
+        """Take a shared turn, but cheaply; no other turn waits for it once it is slow."""
         if self._holders or self._queue.locked():
             await self._wait(Turn.SHARED)
-        running = work(argument)
-        self._uncounted[running] = time.monotonic()
-        try:
-            return await running
-        finally:
-            del self._uncounted[running]
+        self._uncounted[holder] = time.monotonic()
 
-    @asynccontextmanager
-    async def hold(self, turn: Turn, admission: Admission) -> AsyncIterator[None]:
-        """Wait for the turn, and hold it during the block; raises NotAdmittedError."""
+    async def take(self, holder: object, turn: Turn, admission: Admission) -> None:
+        """Wait for the turn; raises NotAdmittedError."""
         if turn is Turn.SHARED:
             await self._wait(turn)
         else:
             await self._wait_as_writer(turn, admission)
-        released = asyncio.get_running_loop().create_future()
         seconds = _MAX_HOLD * (_LAST_HOLD_FACTOR if turn is Turn.ALONE else 1)
-        self._holders[released] = turn, time.monotonic() + seconds
-        try:
-            yield
-        finally:
-            del self._holders[released]
-            released.set_result(None)
-            self._released.set()
+        ended = asyncio.get_running_loop().create_future()
+        self._holders[holder] = turn, time.monotonic() + seconds, ended
+
+    def end(self, holder: object) -> None:
+        """End the holder's turn, if it has one."""
+        self._uncounted.pop(holder, None)
+        if holder in self._holders:
+            _, _, ended = self._holders.pop(holder)
+            ended.set_result(None)
+            self._turn_ended.set()
 
     async def _wait_as_writer(self, turn: Turn, admission: Admission) -> None:
         while True:
@@ -86,27 +77,29 @@ class Turns:
                 await admission.wait_without_slot(
                     partial(self._wait_while_blocked, turn, admission)
                 )
-                admission.require_open()
+                if not admission.is_open():
+                    raise NotAdmittedError
             self._writer_queued = True
             try:
                 await self._wait(turn)
             finally:
                 self._writer_queued = False
-            admission.require_open()
+            if not admission.is_open():
+                raise NotAdmittedError
             if turn is Turn.EXCLUSIVE or not self._holders:
                 return
 
     async def _wait_while_blocked(self, turn: Turn, admission: Admission) -> None:
         while self._is_blocked(turn) and admission.is_open():
-            self._released.clear()
+            self._turn_ended.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RECHECK):
-                    await self._released.wait()
+                    await self._turn_ended.wait()
 
     def _is_blocked(self, turn: Turn) -> bool:
         """Return whether a writer would wait in the queue for more than recent readers."""
         now = time.monotonic()
-        for held, slow_at in self._holders.values():
+        for held, slow_at, _ in self._holders.values():
             if held is Turn.ALONE:
                 return True
             if held is Turn.EXCLUSIVE and now < slow_at:
@@ -117,10 +110,10 @@ class Turns:
 
     async def _wait(self, turn: Turn) -> None:
         async with self._queue:
-            for released, (held, slow_at) in tuple(self._holders.items()):
+            for held, slow_at, ended in tuple(self._holders.values()):
                 remaining = slow_at - time.monotonic()
                 if remaining > 0 and not (turn is held is Turn.SHARED):
-                    await asyncio.wait((released,), timeout=remaining)
+                    await asyncio.wait((ended,), timeout=remaining)
             while turn is not Turn.SHARED and self._is_shared():  # noqa: ASYNC110 - rare
                 await asyncio.sleep(_POLL)
 

@@ -88,7 +88,7 @@ class DeliveryProcessor:
                 suspects[index] = delivery.message.id
         with self._acks.subscription.ending_on_error():
             try:
-                outcome = await self._attempts.attempt_batch(
+                outcome = await self._attempts.batches.run(
                     messages, suspects, admission=self._admission, is_head=self._is_head
                 )
             except LockTimeoutError:
@@ -131,6 +131,7 @@ class DeliveryProcessor:
         message = delivery.message
         request = Attempt(
             message,
+            self._options.handlers.find(message),
             attempt,
             admission=self._admission,
             suspect=delivery.redelivered,
@@ -138,7 +139,7 @@ class DeliveryProcessor:
             is_head=self._is_head,
             backlog=backlog,
         )
-        outcome = await self._attempts.attempt(request)
+        outcome = await self._attempts.run(request)
         match outcome:
             case Result():
                 self._failed_attempts.pop(message.id, None)
@@ -227,7 +228,7 @@ class DeliveryProcessor:
             self._failed_attempts.pop(message.id, None)
             # A stored message is retried from the inbox, so keep its error history.
             if result is not Result.STORED:
-                self._attempts.forget(message)
+                self._attempts.failures.forget(message)
         return result
 
     async def _store_in_inbox(
@@ -254,7 +255,7 @@ class DeliveryProcessor:
         if not stored and message.id in self._active.stored:
             # It was stored while it ran, so the inbox worker makes the next attempt at once.
             if isinstance(error, RetryAfter):
-                self._attempts.delayed[message.id] = error
+                self._attempts.failures.delayed[message.id] = error
             outcome = Retry(delay=timedelta(0), error=outcome.error)
         elif not stored:
             if isinstance(error, NoTransaction):

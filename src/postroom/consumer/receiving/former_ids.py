@@ -7,7 +7,7 @@ from postroom.consumer.failures import reason_without_sql
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.identity import IdentifiedDelivery
 from postroom.consumer.transactions.database import ConsumerDatabase
-from postroom.consumer.transactions.executor import HandlerTransaction, run_and_roll_back
+from postroom.consumer.transactions.executor import Transaction
 from postroom.errors import StoreUnavailable
 from postroom.message import Message
 
@@ -30,19 +30,19 @@ async def known_by_former_id(
         return []
 
     # A consumer's store may offer only writes, so the lookup writes and rolls back.
-    async def is_known(transaction: HandlerTransaction, former_id: str) -> bool:
+    async def is_known(transaction: Transaction, former_id: str) -> bool:
         probe = Message(id=former_id, type="postroom.probe", payload=b"{}")
         if options.mode != "broker" and not await database.inbox.keep(transaction.joined, probe):
             return True
         return not await transaction.joined.run(options.store.mark(options.name, former_id))
 
-    async def look_up(transaction: HandlerTransaction) -> set[str]:
+    async def look_up(transaction: Transaction) -> set[str]:
         in_lock_order = sorted(set(former_ids.values()))
         return {former_id for former_id in in_lock_order if await is_known(transaction, former_id)}
 
     try:
         async with database.own_connection:
-            known_ids = await run_and_roll_back(database.executor, look_up)
+            known_ids = await database.executor.dry_run(look_up)
     except Exception as error:
         database.note_failure(error)
         raise StoreUnavailable(f"cannot read the inbox: {reason_without_sql(error)}") from error

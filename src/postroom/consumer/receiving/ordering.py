@@ -151,7 +151,8 @@ class KeyScheduler:
     async def _run_next(self) -> None:
         """Wait for the semaphore, then handle the next batch of deliveries."""
         capacity = Slot(self._capacity)
-        async with capacity:
+        await capacity.acquire()
+        try:
             self._waiting -= 1
             taken = self._take()
             keys = {slot_of(delivery) for delivery in taken}
@@ -171,6 +172,8 @@ class KeyScheduler:
             finally:
                 self._active.jobs.remove(job)
                 self._release(keys)
+        finally:
+            capacity.free()
 
     def _take(self) -> list[Delivery]:
         taken: list[Delivery] = []

@@ -1,10 +1,13 @@
-"""Decide which lanes a process keeps while it handles stored messages."""
+"""Decide which lanes a process keeps, and what their previous owners may have left running."""
 
 from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import datetime
 
+from postroom._internal.cache import BoundedCache
 from postroom._internal.load import Load
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.stored.read_ahead import ReadAhead
+from postroom.consumer.stored.read_ahead import Key, ReadAhead, Row
 from postroom.lane import Lane
 from postroom.relay.leases import LaneLeases
 from postroom.store import inbox_route
@@ -51,9 +54,86 @@ class OccupiedLanes:
         self._leases.vacate(unused)
         self._occupied -= unused
 
-    async def occupy(self, lanes: Sequence[Lane]) -> set[Lane]:
-        """Keep these lanes from moving; return those that had not moved yet."""
+    async def occupy(self, lanes: Sequence[Lane]) -> set[int]:
+        """Keep these lanes from moving; return the numbers of those that had not moved yet."""
         new = [lane for lane in lanes if lane not in self._occupied]
         if new:
             self._occupied |= await self._leases.occupy(new)
-        return self._occupied.intersection(lanes)
+        return {lane.number for lane in self._occupied.intersection(lanes)}
+
+
+@dataclass(slots=True)
+class _Takeover:
+    at: datetime
+    remaining: int
+    """How many more rows may be read before the lane's rows are past its owner's read-ahead."""
+    last_seq: int = 0
+
+
+class Takeovers:
+    """A dead owner can only have started the first ready rows of its lanes."""
+
+    def __init__(self, options: ConsumerOptions, read_ahead: int) -> None:
+        """`read_ahead` is the number of rows that an owner keeps in memory."""
+        self._options = options
+        self._read_ahead = read_ahead
+        self._lanes: dict[Lane, _Takeover] = {}
+        self._applied = BoundedCache[tuple[Lane, Key], int]()
+        """How many suspects of each key this process has applied since it took the lane over."""
+        self._epochs: dict[int, int] = {}
+        """By lane number: the epoch at its last read."""
+
+    def mark_suspects(
+        self,
+        lanes: Sequence[Lane],
+        rows: Sequence[Row],
+        *,
+        abandoned: Collection[Lane],
+        now: datetime,
+    ) -> None:
+        """Set `suspect` on the rows of a read of `lanes`; `now` is the store's time after it."""
+        self._lanes = {
+            lane: self._lanes.get(lane) or _Takeover(now, self._read_ahead) for lane in abandoned
+        }
+        if not self._lanes:
+            return
+        for row in rows:
+            takeover = self._lanes.get(row.lane)
+            if takeover is not None:
+                seq = row.entry.seq
+                created = row.entry.created_at
+                # A time in the future proves nothing: a clock was set back.
+                is_new = created is not None and takeover.at < created <= now
+                if takeover.remaining > 0 and not is_new:
+                    takeover.last_seq = max(takeover.last_seq, seq)
+                row.suspect = seq <= takeover.last_seq
+        for lane in lanes:
+            takeover = self._lanes.get(lane)
+            if takeover is not None:
+                takeover.remaining = takeover.remaining - len(rows) if rows else 0
+
+    def is_suspect(self, row: Row) -> bool:
+        """A dead owner cannot have got further in a key than its first uncommitted transaction."""
+        return row.suspect and self._applied.get((row.lane, row.key), 0) < self._options.batch
+
+    def note_applied(self, row: Row) -> None:
+        """Record that a suspect has taken effect in this process."""
+        # Without an inbox row, a message also runs if the dead owner had finished it.
+        if self._options.handlers.uses_inbox(row.entry.message):
+            self._applied[row.lane, row.key] = self._applied.get((row.lane, row.key), 0) + 1
+
+    def contested_ids(self, lanes: Sequence[Lane], rows: Sequence[Row]) -> list[str]:
+        """Return the messages of a read whose inbox rows a frozen peer may still have locked.
+
+        That takes another delivery, an earlier attempt, or a lane that has just changed its owner.
+        """
+        has_deliveries = self._options.broker is not None
+        ids = [
+            row.entry.message.id
+            for row in rows
+            if has_deliveries
+            or row.entry.error
+            or self._epochs.get(row.lane.number) != row.lane.epoch
+        ]
+        self._epochs.update({lane.number: lane.epoch for lane in lanes})
+        return ids

@@ -18,7 +18,6 @@ from postroom._internal.tasks import task_group
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.catch_up import CatchUp
-from postroom.consumer.stored.attempts import StoredAttempts
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.worker import InboxWorker
 from postroom.errors import (
@@ -57,9 +56,8 @@ class StoredMessages(LaneOwner):
         super().__init__(store, _relay_options(options), listeners, options.clock)
         # Each renewal reads the pauses anyway, so it updates the subscription's too.
         self._leases.pauses[inbox_route(name)] = parts.database.pause
-        attempts = StoredAttempts(parts, self._gaps)
         self._worker = InboxWorker(
-            parts, store, self._leases, attempts, options=self._options, observers=self._observers
+            parts, store, self._leases, self._gaps, options=self._options, observers=self._observers
         )
         self._workers = [self._worker]
         self._calls = parts.attempts.calls if options.handlers.has_calls else None
@@ -82,7 +80,7 @@ class StoredMessages(LaneOwner):
         """Also report the load, so that waiting lanes move to a process with a free slot."""
         worker = self._worker
         if worker.reachable and driver_of(self._store) in LOAD_AWARE_DRIVERS:
-            return {worker.route.name: cast("bool", worker.runners.load)}
+            return {worker.route.name: cast("bool", worker.load)}
         return super()._reachable()
 
     async def _leave(self, *, silently: bool) -> None:

@@ -1,5 +1,8 @@
 """Track stored messages from their read to their settle, in order per key. Does no I/O.
 
+Invariant: a key has one running transaction at most, and no row runs while an earlier one of its
+key is unfinished.
+
 Reads skip the rows that are tracked here. So if a key's rows are dropped while a read is running,
 that read may return their successors. The key therefore refuses rows until the next read begins.
 """
@@ -26,10 +29,22 @@ class Row:
     lane: Lane
     """Its lane, with the epoch at the time of the read."""
     key: Key
+    is_running: bool = False
+    """Whether it was taken, and has neither finished nor been dropped."""
     suspect: bool = False
     """Whether a dead process may have started it."""
     is_forgotten: bool = False
     """Whether its server was replaced while it ran; its outcome is then dropped."""
+
+
+def rows_of(entries: Iterable[Entry], lanes: Iterable[Lane]) -> list[Row]:
+    """Return the rows for entries that were read from these lanes."""
+    by_number = {lane.number: lane for lane in lanes}
+    rows = []
+    for entry in entries:
+        key = entry.seq if entry.message.key is None else entry.message.key
+        rows.append(Row(entry, by_number[entry.lane], key))
+    return rows
 
 
 def stops_key(outcome: Outcome) -> bool:
@@ -60,19 +75,20 @@ class ReadAhead:
         numbers = {lane.number for lane in lanes}
         return {seq for seq, row in self.rows.items() if row.lane.number in numbers}
 
-    def add(self, row: Row) -> None:
-        """Queue the row, unless its key refuses it; a later read then finds it again."""
-        key = row.key
-        if key in self._stopped:
-            return
-        self.rows[row.entry.seq] = row
-        self.queued += 1
-        queue = self._queues.get(key)
-        if queue is None:
-            queue = self._queues[key] = deque()
-            if key not in self.running:
-                self.ready[key] = None
-        queue.append(row)
+    def add(self, rows: Iterable[Row]) -> None:
+        """Queue the rows, except those whose key refuses them; a later read finds those again."""
+        for row in rows:
+            key = row.key
+            if key in self._stopped:
+                continue
+            self.rows[row.entry.seq] = row
+            self.queued += 1
+            queue = self._queues.get(key)
+            if queue is None:
+                queue = self._queues[key] = deque()
+                if key not in self.running:
+                    self.ready[key] = None
+            queue.append(row)
 
     def add_finished(self, row: Row, outcome: Outcome) -> None:
         """Add a row that needs no handler."""
@@ -98,20 +114,17 @@ class ReadAhead:
             del self.ready[key]
             if not queue:
                 del self._queues[key]
+        for row in taken:
+            row.is_running = True
         self.queued -= len(taken)
         return taken
-
-    def is_running(self, row: Row) -> bool:
-        """Return whether a row that was taken has neither finished nor been dropped."""
-        if row.is_forgotten:
-            return row.key in self.running and row in self.running[row.key][1]
-        return self.rows.get(row.entry.seq) is row and row not in self.finished
 
     def finish(self, row: Row, outcome: Outcome) -> None:
         """Record the outcome of a key's first running row, or of one that has expired."""
         key = row.key
         _, rows = self.running[key]
         rows.remove(row)
+        row.is_running = False
         self.finished[row] = outcome
         if stops_key(outcome):
             self.abort(key)
@@ -122,7 +135,10 @@ class ReadAhead:
 
     def abort(self, key: Key) -> None:
         """Drop a running key's unfinished rows, none of which is in a handler."""
-        self.remove(self.running.pop(key)[1])
+        _, rows = self.running.pop(key)
+        for row in rows:
+            row.is_running = False
+        self.remove(rows)
         self.drop_queued(key)
 
     def drop_queued(self, key: Key) -> Sequence[Row]:

@@ -1,26 +1,24 @@
-"""Read stored messages ahead of the handlers, within a limit of memory."""
+"""Decide which stored messages to read ahead of the handlers, within a limit of memory. No I/O."""
 
 import math
 import time
-from collections import Counter, defaultdict
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
 
-from postroom import events
+from postroom._internal.observers import Observers
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.stored.lanes import OccupiedLanes
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
-from postroom.consumer.stored.settling import SETTLE_DELAY, Settler
-from postroom.consumer.stored.takeovers import Takeovers
-from postroom.consumer.transactions.locks import LockWaits
 from postroom.errors import printable
 from postroom.lane import LANES, Lane
 from postroom.message import Entry
+from postroom.relay import RelayOptions
 from postroom.relay.in_flight import assumed_busy
-from postroom.relay.plan import plan
-from postroom.relay.route_worker import RouteWorker
+from postroom.relay.leases import LaneLeases
 
+SETTLE_DELAY = 0.25
+"""Seconds for which successes are collected while other handlers run."""
 _READ_SECONDS = 1.0
 """One read fetches as many rows as the handlers finish in this time."""
 _MAX_READ = 1024
@@ -37,50 +35,42 @@ _SLOW_KEY = "the key of message {} has a large backlog, which is held so that ot
 _SLOW_KEY_FIX = "it continues by itself; set `timeout` on the handler if it can hang"
 
 
-@dataclass(slots=True)
-class _Usage:
-    """What one lane has in memory, or may have."""
+class Read(NamedTuple):
+    """The next read; none is needed without lanes."""
 
-    rows: int = 0
-    bytes: int = 0
+    slow_rows: Sequence[Row]
+    """Rows to hold first, because they hide the other keys of their lanes."""
+    lanes: Sequence[Lane]
+    limit: int
+    per_lane: int
+    max_bytes: int
+    was_low: bool
 
-    def fills(self, share: "_Usage") -> bool:
-        return self.rows >= share.rows or self.bytes >= share.bytes
 
-
-class Reader:
-    """Fills the `ReadAhead`, so that every lane gets a share and no key hides the others."""
+class ReadPlanner:
+    """Sizes the reads, so that every lane gets a share and no key hides the others."""
 
     def __init__(
         self,
-        worker: RouteWorker,
         options: ConsumerOptions,
         ahead: ReadAhead,
-        *,
-        lanes: OccupiedLanes,
-        settler: Settler,
-        locks: LockWaits,
+        leases: LaneLeases,
+        limits: RelayOptions,
+        observers: Observers,
     ) -> None:
-        self.is_outdated = False
-        """Set to discard the result of the running read, after a failover."""
-        self._worker = worker
         self._options = options
         self._ahead = ahead
-        self._lanes = lanes
-        self._settler = settler
-        self._locks = locks
+        self._max_read_bytes = limits.max_batch_bytes
         self._slots = options.concurrency * options.batch
         self._min_size = max(LANES, 2 * self._slots)
         self._size = self._min_size
         self._sized_at = -math.inf
-        self._max_rows = max(_MAX_ROWS, 2 * self._min_size)
-        self._takeovers = Takeovers(self._max_rows)
-        self._slow_keys = _SlowKeys(worker, options, ahead)
-        self._epochs: dict[int, int] = {}
-        """By lane number: the epoch at its last read."""
+        self.max_rows = max(_MAX_ROWS, 2 * self._min_size)
+        self._slow_keys = _SlowKeys(options, ahead, leases, observers)
         self._backlog: set[int] = set()
         """The lanes that had more rows than their last read took."""
-        self._wake_when_low = False
+        self.wakes_when_low = False
+        """Whether the next read waits until the handlers have taken most of the last one."""
 
     @property
     def is_low(self) -> bool:
@@ -89,12 +79,6 @@ class Reader:
         has_few_keys = len(self._ahead.ready) < self._options.concurrency
         return has_few_rows or has_few_keys
 
-    def wake_if_low(self) -> None:
-        """Ask for the next read, once, when the handlers have taken most of the last one."""
-        if self._wake_when_low and self.is_low:
-            self._wake_when_low = False
-            self._worker.wakeup.set()
-
     def adapt_size(self, finished: int) -> None:
         """Size the next reads by the rows that were finished since the last call."""
         now = time.monotonic()
@@ -102,107 +86,56 @@ class Reader:
         self._sized_at = now
         self._size = max(self._min_size, min(int(rate * _READ_SECONDS), _MAX_READ))
 
-    async def read(self, owned: Sequence[Lane], on_queued: Callable[[], None]) -> None:
-        """Read the lanes that have room; if enough rows are queued, only lanes without rows."""
+    def plan(self, owned: Sequence[Lane]) -> Read:
+        """Choose the lanes that have room; if enough rows are queued, only lanes without rows."""
         was_low = self.is_low
-        usage = self._usage_by_lane()
-        shares = max(len(usage), _MIN_SHARES)
-        share = _Usage(rows=self._max_rows // shares if was_low else 1, bytes=_MAX_BYTES // shares)
-        full = {number for number, used in usage.items() if used.fills(share)}
+        rows: Counter[int] = Counter()
+        sizes: Counter[int] = Counter()
+        for row in self._ahead.rows.values():
+            rows[row.lane.number] += 1
+            sizes[row.lane.number] += len(row.entry.message.payload)
+        shares = max(len(rows), _MIN_SHARES)
+        row_share = self.max_rows // shares if was_low else 1
+        byte_share = _MAX_BYTES // shares
+        full = {lane for lane in rows if rows[lane] >= row_share or sizes[lane] >= byte_share}
         self._slow_keys.keep_only(self._backlog)
-        if was_low and full:
-            held = self._slow_keys.take_rows_to_hold(full)
-            await self._hold(sorted({row.lane for row in held}), [row.entry for row in held])
-            full -= {row.lane.number for row in held}
+        slow_rows = self._slow_keys.take_rows_to_hold(full) if was_low and full else []
+        full -= {row.lane.number for row in slow_rows}
 
         lanes = [lane for lane in owned if lane.number not in full]
-        if lanes:
-            limit = self._size if was_low else self._size * len(lanes) // len(owned)
-            free_bytes = _MAX_BYTES - sum(used.bytes for used in usage.values())
-            entries = await self._fetch(lanes, limit, free_bytes)
-            blocked = () if self.is_outdated else self._queue(lanes, entries)
-            on_queued()
-            await self._hold(lanes, blocked)
+        if not lanes:
+            return Read(slow_rows, lanes, 0, 0, 0, was_low)
+        limit = self._size if was_low else self._size * len(lanes) // len(owned)
+        busy_lanes = len({lane.number for lane in lanes} & self._backlog) or assumed_busy(lanes)
+        free_bytes = _MAX_BYTES - sizes.total()
+        max_bytes = max(min(free_bytes, self._max_read_bytes), _MAX_BYTES // LANES)
+        return Read(slow_rows, lanes, limit, max(limit // busy_lanes, 1), max_bytes, was_low)
 
-        self._wake_when_low = not self.is_low
-        has_more = any(lane.number in self._backlog for lane in lanes)
-        if self.is_low and (has_more or not was_low):
-            self._worker.wakeup.set()
+    def note_result(self, read: Read, entries: Sequence[Entry]) -> list[Lane]:
+        """Record which lanes have more rows; return the lanes of the entries."""
+        counts = Counter([entry.lane for entry in entries])
+        size = sum([len(entry.message.payload) for entry in entries])
+        is_at_limit = len(entries) >= read.limit or 2 * size >= read.max_bytes
+        self._backlog -= {lane.number for lane in read.lanes}
+        self._backlog |= {lane for lane in counts if is_at_limit or counts[lane] >= read.per_lane}
+        return [lane for lane in read.lanes if lane.number in counts]
 
-    def _usage_by_lane(self) -> dict[int, _Usage]:
-        usage: dict[int, _Usage] = defaultdict(_Usage)
-        for row in self._ahead.rows.values():
-            used = usage[row.lane.number]
-            used.rows += 1
-            used.bytes += len(row.entry.message.payload)
-        return usage
-
-    async def _fetch(self, lanes: Sequence[Lane], limit: int, free_bytes: int) -> list[Entry]:
-        """Return new rows, of the lanes that are still owned after the read."""
-        numbers = {lane.number for lane in lanes}
-        busy_lanes = len(numbers & self._backlog) or assumed_busy(lanes)
-        per_lane = max(limit // busy_lanes, 1)
-        max_bytes = max(min(free_bytes, self._worker.options.max_batch_bytes), _MAX_BYTES // LANES)
-        skip = self._ahead.begin_read(lanes)
-        self.is_outdated = False
-        entries = await self._worker.store.read(
-            lanes, limit=limit, per_lane=per_lane, max_bytes=max_bytes, skip=skip
-        )
-
-        counts = Counter(entry.lane for entry in entries)
-        size = sum(len(entry.message.payload) for entry in entries)
-        is_at_limit = len(entries) >= limit or 2 * size >= max_bytes
-        self._backlog -= numbers
-        self._backlog |= {number for number in counts if is_at_limit or counts[number] >= per_lane}
-        occupied = await self._lanes.occupy([lane for lane in lanes if lane.number in counts])
-        kept = {lane.number for lane in occupied}
-        return [entry for entry in entries if entry.lane in kept]
-
-    def _queue(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Queue the rows that can run; return those that an earlier row blocks."""
-        worker = self._worker
-        by_number = {lane.number: lane for lane in lanes}
-        now = worker.sweeper.now()
-
-        def row_of(entry: Entry) -> Row:
-            key = entry.message.key
-            return Row(entry, by_number[entry.lane], entry.seq if key is None else key)
-
-        todo = plan(entries, suspects=(), now=now, park=self._options.on_dead == "park")
-        rows = [row_of(entry) for entry in todo.send]
-        # A read of only blocked or expired rows says nothing about how far a dead owner got.
-        if rows or not entries:
-            self._takeovers.mark_suspects(lanes, rows, abandoned=worker.leases.abandoned, now=now)
-        for row in rows:
-            if self._may_run_elsewhere(row):
-                self._locks.contested[row.entry.message.id] = None
-            self._ahead.add(row)
-        self._epochs.update((lane.number, lane.epoch) for lane in lanes)
-        for settled in todo.give_up:
-            self._ahead.add_finished(row_of(settled.entry), settled.outcome)
-            self._settler.request_now()
-        for entry, expected in todo.misplaced:
-            worker.observers.emit(events.LaneMismatch(entry=entry, expected=expected))
-        if entries:
-            worker.sweeper.soon()
-        return todo.hold
-
-    def _may_run_elsewhere(self, row: Row) -> bool:
-        """Return whether a frozen peer may still hold the lock of the message's inbox row."""
-        if self._options.broker is not None or row.entry.error:
-            return True  # there may be another delivery, or an earlier attempt
-        return self._epochs.get(row.lane.number) != row.lane.epoch
-
-    async def _hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
-        if await self._worker.hold(lanes, entries):
-            self._worker.wakeup.set()
+    def needs_another(self, read: Read) -> bool:
+        """Return whether the next read must follow this one at once."""
+        is_low = self.is_low
+        self.wakes_when_low = not is_low
+        has_more = not self._backlog.isdisjoint([lane.number for lane in read.lanes])
+        return is_low and (has_more or not read.was_low)
 
 
 class _SlowKeys:
     """Finds the keys whose backlog fills a lane's share, so that no read reaches its other keys."""
 
-    def __init__(self, worker: RouteWorker, options: ConsumerOptions, ahead: ReadAhead) -> None:
-        self._worker = worker
+    def __init__(
+        self, options: ConsumerOptions, ahead: ReadAhead, leases: LaneLeases, observers: Observers
+    ) -> None:
+        self._leases = leases
+        self._observers = observers
         self._options = options
         self._ahead = ahead
         self._held_at = -math.inf
@@ -239,7 +172,7 @@ class _SlowKeys:
                     self._warn(head, now)
         for number in crowded & {row.lane.number for row in rows}:
             self._full_since[number] = now + _CROWDED_INTERVAL
-        rows = [row for row in rows if self._worker.leases.is_current(row.lane)]
+        rows = [row for row in rows if self._leases.is_current(row.lane)]
         if rows:
             self._held_at = now
         return rows
@@ -248,4 +181,4 @@ class _SlowKeys:
         if self._warned_at + _CROWDED_INTERVAL < now:
             self._warned_at = now
             problem = _SLOW_KEY.format(printable(head.entry.message.id))
-            self._worker.observers.emit(warning(self._options.name, problem, _SLOW_KEY_FIX))
+            self._observers.emit(warning(self._options.name, problem, _SLOW_KEY_FIX))

@@ -1,28 +1,60 @@
 """Handle stored messages continuously: each key in order, and different keys concurrently.
 
+Invariant: a message starts only while its lane is owned, and after the previous message of its key
+has finished. Otherwise two processes, or two tasks, would apply one key in any order.
+
 One loop makes all calls to the store, one at a time: settle, sweep, read and hold. It never waits
-for a handler. The parts exchange their rows through the `ReadAhead`.
+for a handler. Its tasks take rows from the `ReadAhead`, attempt them, and return their outcomes to
+it. A success is settled a little later; after a crash in between, its inbox row makes it a
+duplicate.
 """
 
 import asyncio
-from collections.abc import Sequence
+import math
+import time
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import timedelta
+from functools import partial
 
+from postroom import events
+from postroom._internal.load import Load
 from postroom._internal.observers import Observers
 from postroom.abilities.failover import CommitsLostError, OtherServerError
+from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
+from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
-from postroom.consumer.failures import reason_of
-from postroom.consumer.stored.attempts import StoredAttempts
-from postroom.consumer.stored.lanes import OccupiedLanes
-from postroom.consumer.stored.read_ahead import ReadAhead
-from postroom.consumer.stored.reading import Reader
-from postroom.consumer.stored.runners import Runners
-from postroom.consumer.stored.settling import Settler
+from postroom.consumer.failures import LeaseLostError, reason_of
+from postroom.consumer.rate_limit import RateLimit, RateLimiter
+from postroom.consumer.result import Split, Unavailable
+from postroom.consumer.stored.gaps import GapScheduler
+from postroom.consumer.stored.lanes import OccupiedLanes, Takeovers
+from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
+from postroom.consumer.stored.read_ahead import ReadAhead, Row, rows_of
+from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
+from postroom.consumer.transactions.commit_check import Backlog
 from postroom.lane import Lane
+from postroom.message import Entry
+from postroom.outcome import Outcome, Retry, Sent, Settled
 from postroom.relay import RelayOptions, Step
 from postroom.relay.leases import LaneLeases
-from postroom.relay.route_worker import RouteWorker
+from postroom.relay.plan import EXPIRED, plan
+from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
-from postroom.store import Store, inbox_route
+from postroom.store import Store, TokenBuckets, inbox_route
+
+_EXPIRY_GRACE = timedelta(seconds=1)
+"""How long after its expiry a message that was taken in time may start.
+
+In a backlog, each message that is taken is about to expire, so a strict check would run none.
+"""
+_MAX_CONFIRMING = 32
+"""Additional tasks, because one that waits for the lookup of its commit holds no slot."""
+_RECORD_LEASES = 4
+"""For how many leases a process keeps a lane while it cannot record a call."""
+_MAX_SETTLE_LAG = 1.0
+"""Seconds after which handlers wait for a settle; on SQLite, it needs their write lock."""
 
 
 class InboxWorker(RouteWorker):
@@ -33,7 +65,7 @@ class InboxWorker(RouteWorker):
         parts: SharedParts,
         store: Store,
         leases: LaneLeases,
-        attempts: StoredAttempts,
+        gaps: GapScheduler,
         *,
         options: RelayOptions,
         observers: Observers,
@@ -48,17 +80,31 @@ class InboxWorker(RouteWorker):
         self._consumer = consumer
         self._database = parts.database
         self._database.fence.on_change = self._forget_rows
+        self._attempts = parts.attempts
+        self._active = parts.active
+        self._slots = parts.slots
+        self._limiter: RateLimiter | None = None
+        if isinstance(consumer.rate_limit, RateLimit) and isinstance(store, TokenBuckets):
+            self._limiter = RateLimiter(store, consumer.name, consumer.rate_limit)
+
+        self._ahead = ReadAhead()
+        self._lanes = OccupiedLanes(consumer, leases, self._ahead)
+        self._reads = ReadPlanner(consumer, self._ahead, leases, options, observers)
+        self._takeovers = Takeovers(consumer, self._reads.max_rows)
+        self._outcomes = RowOutcomes(parts, gaps, self._takeovers)
+
         self._store_lock = asyncio.Lock()
         self._is_finishing = False
-        self._ahead = ahead = ReadAhead()
-        self._lanes = lanes = OccupiedLanes(consumer, leases, ahead)
-        self._settler = settler = Settler(self, ahead, parts.database.fence)
-        self._reader = Reader(
-            self, consumer, ahead, lanes=lanes, settler=settler, locks=parts.database.locks
-        )
-        self.runners = Runners(
-            self, parts, ahead, attempts=attempts, reader=self._reader, settler=settler
-        )
+        self._is_read_outdated = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        # The slots are first come, first served, and many deliveries may be waiting for them.
+        competes = consumer.broker is not None and consumer.mode != "store-first"
+        self._max_tasks = consumer.concurrency * (8 if competes else 1)
+        self._settle_at = math.inf
+        self._settle_overdue_at = math.inf
+        self._settle_timer: asyncio.TimerHandle | None = None
+
+    # The loop
 
     @property
     def idle(self) -> bool:
@@ -68,19 +114,31 @@ class InboxWorker(RouteWorker):
     @property
     def wants_commits(self) -> bool:
         """Whether the handlers are about to run out of rows."""
-        return self._reader.is_low
+        return self._reads.is_low
 
     @property
     def reachable(self) -> bool:
         """False also while it stops, so that its idle lanes move while its last calls run."""
         return super().reachable and not self._is_finishing
 
+    @property
+    def load(self) -> Load:
+        """Whether another stored message could start here soon."""
+        if not self._slots.locked():
+            return Load.AVAILABLE
+        starts = [since for since, _ in self._ahead.running.values()]
+        starts += [job.started for job in self._active.jobs if not job.postponed]
+        slow_before = time.monotonic() - self.options.renewal.total_seconds()
+        # A slot without a start waits for a token, as it would in any other process.
+        is_stalled = len(starts) >= self._consumer.concurrency and max(starts) < slow_before
+        return Load.STALLED if is_stalled else Load.BUSY
+
     async def round(self) -> Step:
         """Settle, sweep and read as needed."""
-        await asyncio.sleep(0)  # a store in memory never yields to the runners
+        await asyncio.sleep(0)  # a store in memory never yields to the tasks
         async with self._store_lock:
             self.wakeup.clear()
-            if self._settler.is_due:
+            if time.monotonic() >= self._settle_at:
                 await self._settle_finished()
             lanes = self._keep_lanes()
             if self.outage.active and await self._probe():
@@ -88,9 +146,9 @@ class InboxWorker(RouteWorker):
             if not lanes:
                 return Step()
             await self._database.fence.start()
-            self.runners.start()
+            self._start_tasks()
             ready = await self.sweeper.sweep(lanes)
-            await self._reader.read(lanes, on_queued=self.runners.start)
+            await self._read(lanes)
             return Step(ready=ready)
 
     async def finish_calls(self) -> None:
@@ -98,8 +156,8 @@ class InboxWorker(RouteWorker):
         self._database.stopping = True
         self._is_finishing = True
         self.wakeup.set()
-        if self.runners.tasks:
-            await asyncio.wait(self.runners.tasks)
+        if self._tasks:
+            await asyncio.wait(self._tasks)
 
     async def prepare_stop(self) -> None:
         """Drop the queued rows, and sweep to resolve dead rows that were handled just now."""
@@ -113,39 +171,344 @@ class InboxWorker(RouteWorker):
 
     async def flush(self) -> None:
         """Wait briefly for the running handlers, and settle; the next owner finds the rest."""
-        if self._ahead.running and self.runners.tasks:
-            await asyncio.wait(self.runners.tasks, timeout=self._consumer.stalled_after)
+        if self._ahead.running and self._tasks:
+            await asyncio.wait(self._tasks, timeout=self._consumer.stalled_after)
         async with self._store_lock:
             await self._settle_finished()
 
     def _keep_lanes(self) -> Sequence[Lane]:
-        lanes = () if self.runners.is_paused else self._lanes.choose(self.runners.load)
+        lanes = () if self._is_paused() else self._lanes.choose(self.load)
         self._lanes.keep_only(lanes)
         return lanes
-
-    async def _settle_finished(self) -> None:
-        try:
-            count = await self._settler.settle()
-        except (OtherServerError, CommitsLostError) as error:
-            self._database.fence.note_refusal(error)
-            self._forget_rows()
-            self.pause(error.reason)
-            return
-        if count:
-            self._reader.adapt_size(count)
 
     def _forget_rows(self) -> None:
         """Read everything again: the server may lack these rows, their commits and the lease."""
         self._ahead.forget()
-        self._reader.is_outdated = True
+        self._is_read_outdated = True
         self.leases.invalidate()
         self.sweeper.restart()
         self.wakeup.set()
 
     async def _ping(self) -> str | None:
         try:
-            if self.runners.limiter is not None:
-                await self.runners.limiter.reserve(0)
+            if self._limiter is not None:
+                await self._limiter.reserve(0)
             return await self._database.with_timeout(self._database.probe())
         except Exception as error:
             return reason_of(error)
+
+    # Read
+
+    async def _read(self, owned: Sequence[Lane]) -> None:
+        read = self._reads.plan(owned)
+        slow_lanes = sorted({row.lane for row in read.slow_rows})
+        await self._hold(slow_lanes, [row.entry for row in read.slow_rows])
+        if read.lanes:
+            skip = self._ahead.begin_read(read.lanes)
+            self._is_read_outdated = False
+            entries = await self.store.read(
+                read.lanes,
+                limit=read.limit,
+                per_lane=read.per_lane,
+                max_bytes=read.max_bytes,
+                skip=skip,
+            )
+            # A lane may have moved to a peer during the read.
+            occupied = await self._lanes.occupy(self._reads.note_result(read, entries))
+            entries = [entry for entry in entries if entry.lane in occupied]
+            blocked = () if self._is_read_outdated else self._queue(read.lanes, entries)
+            self._start_tasks()
+            await self._hold(read.lanes, blocked)
+        if self._reads.needs_another(read):
+            self.wakeup.set()
+
+    def _queue(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Sequence[Entry]:
+        """Queue the rows that can run; return those that an earlier row blocks."""
+        now = self.sweeper.now()
+        todo = plan(entries, suspects=(), now=now, park=self._consumer.on_dead == "park")
+        rows = rows_of(todo.send, lanes)
+        # A read of only blocked or expired rows says nothing about how far a dead owner got.
+        if rows or not entries:
+            self._takeovers.mark_suspects(lanes, rows, abandoned=self.leases.abandoned, now=now)
+        for message_id in self._takeovers.contested_ids(lanes, rows):
+            self._database.locks.contested[message_id] = None
+        self._ahead.add(rows)
+        given_up = rows_of([settled.entry for settled in todo.give_up], lanes)
+        for row, settled in zip(given_up, todo.give_up, strict=True):
+            self._ahead.add_finished(row, settled.outcome)
+            self._settle_now()
+        for entry, expected in todo.misplaced:
+            self.observers.emit(events.LaneMismatch(entry=entry, expected=expected))
+        if entries:
+            self.sweeper.soon()
+        return todo.hold
+
+    async def _hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
+        if await self.hold(lanes, entries):
+            self.wakeup.set()
+
+    # Attempt
+
+    def _is_paused(self) -> bool:
+        """Return whether a stop, an outage or an operator keeps handlers from starting."""
+        database = self._database
+        return database.stopping or self.outage.active or database.pause.current is not None
+
+    def _may_take(self) -> bool:
+        return not self._is_paused() and time.monotonic() < self._settle_overdue_at
+
+    def _pause_once(self, reason: str) -> None:
+        # All running handlers meet the same outage, which must lengthen the backoff only once.
+        if not self._is_paused():
+            self.pause(reason)
+
+    def _start_tasks(self) -> None:
+        """Start a task for each key that is ready, up to the limit."""
+        if self._may_take():
+            room = self._max_tasks - len(self._tasks)
+            if self._database.executor.must_confirm:
+                room += _MAX_CONFIRMING
+            for _ in range(min(len(self._ahead.ready), room)):
+                self._tasks.add(self._active.start(self._work()))
+
+    async def _work(self) -> None:
+        """Take the next key whenever a slot is free, until no key is ready."""
+        slot = Slot(self._slots)
+        token = None if self._limiter is None else RateToken(self._limiter, self._take_token)
+        admission = Admission(slots=self._slots, token=token, stand_in=self._extra_task)
+        backlog = Backlog(self._count_waiting, slot.free)
+        try:
+            while self._ahead.ready and self._may_take():
+                await slot.acquire()
+                if not self._may_take() or (token is not None and not await token.take()):
+                    break
+                rows = self._ahead.take(self._consumer.batch, self._may_share_batch)
+                if self._reads.wakes_when_low and self._reads.is_low:
+                    self._reads.wakes_when_low = False
+                    self.wakeup.set()
+                await self._handle(rows, admission, backlog)
+                if token is not None:
+                    token.give_back()
+                slot.free()
+        finally:
+            slot.free()
+            self._tasks.discard(asyncio.current_task())
+
+    async def _handle(self, taken: list[Row], admission: Admission, backlog: Backlog) -> None:
+        """Handle the rows in one transaction; if it fails, split them around the one at fault."""
+        batches = deque([taken])
+        while batches:
+            rows = self._runnable(batches.popleft())
+            if not rows:
+                continue
+            admission.is_open = partial(self._may_still_start, rows)
+            outcome: Outcome | Unavailable | Split
+            try:
+                if len(rows) > 1:
+                    outcome = await self._outcomes.of_batch(rows, admission)
+                else:
+                    row = rows[0]
+                    attempt = self._new_attempt(row, admission, backlog)
+                    result = await self._attempts.run(attempt)
+                    outcome = await self._outcomes.of(row, attempt, result)
+                    if attempt.leased is not None and outcome is not HANDLED:
+                        outcome = await self._record_again(row, outcome, admission, backlog)
+            except Exception as error:
+                outcome = Unavailable(reason_of(error))
+            if isinstance(outcome, Split):
+                batches.extendleft(reversed(outcome.of(rows)))
+            elif isinstance(outcome, Unavailable):
+                self._give_back(rows, outcome)
+            else:
+                self._finish(rows, outcome)
+                if len(taken) > 1:  # many keys may have become ready
+                    self._start_tasks()
+
+    def _runnable(self, rows: list[Row]) -> list[Row]:
+        """Return the rows that may start now; the next read decides about the others."""
+        for row in rows:
+            expiry = row.entry.message.expires_at
+            if self._is_paused() or row.is_forgotten or not self.leases.owns(row.lane):
+                self._abort(row)
+            elif expiry and expiry <= self.sweeper.now():
+                self._finish([row], EXPIRED)
+        rows = [row for row in rows if row.is_running]
+        if self._active.stored and len(rows) == 1 and self._leave_to_delivery(rows[0]):
+            return []
+        return rows
+
+    def _leave_to_delivery(self, row: Row) -> bool:
+        """If the row was stored while its delivery is still handled, wait without a slot."""
+        delivery_task = self._active.stored.get(row.entry.message.id)
+        _, taken = self._ahead.running[row.key]
+        if delivery_task is None or len(taken) > 1:
+            return False
+        delivery_task.add_done_callback(lambda _: self._abort(row))
+        return True
+
+    def _may_still_start(self, rows: Sequence[Row]) -> bool:
+        for row in rows:
+            expiry = row.entry.message.expires_at
+            if expiry and expiry <= self.sweeper.now() - _EXPIRY_GRACE:
+                return False
+            if row.is_forgotten or not self.leases.is_current(row.lane):
+                return False
+        return not self._is_paused()
+
+    def _may_share_batch(self, row: Row) -> bool:
+        entry = row.entry
+        if entry.attempts or entry.error is not None or entry.message.id in self._active.stored:
+            return False
+        return self._attempts.batches.may_include(entry.message)
+
+    def _new_attempt(self, row: Row, admission: Admission, backlog: Backlog) -> Attempt:
+        message = row.entry.message
+        registration = self._consumer.handlers.find(message)
+        is_call = registration is not None and not registration.transaction
+        suspect = row.suspect and self._takeovers.is_suspect(row)
+        return Attempt(
+            message,
+            registration,
+            row.entry.attempts + 1,
+            admission,
+            suspect,
+            after_crash=suspect,
+            leased=LeasedRow(row, self.leases.granted_for) if is_call else None,
+            backlog=backlog,
+        )
+
+    async def _record_again(
+        self, row: Row, outcome: Outcome | Unavailable, admission: Admission, backlog: Backlog
+    ) -> Outcome | Unavailable:
+        """Keep the lane for a while if a call cannot be recorded: a peer would call again."""
+        failed_at = time.monotonic()
+        failures = 0
+        while self._may_record(row, outcome, failed_at):
+            if isinstance(outcome, Unavailable):
+                self._pause_once(outcome.reason)
+            failures += 1
+            delay = self._consumer.probe.delay(failures).total_seconds()
+            await asyncio.sleep(min(delay, self._consumer.stalled_after))
+            attempt = self._new_attempt(row, admission, backlog)
+            outcome = await self._outcomes.of(row, attempt, await self._attempts.run(attempt))
+        return outcome
+
+    def _may_record(self, row: Row, outcome: Outcome | Unavailable, failed_at: float) -> bool:
+        if (row.entry.seq, row.entry.message.id) not in self._attempts.calls.unrecorded:
+            return False
+        if row.is_forgotten or not self.leases.is_current(row.lane):
+            return False
+        if isinstance(outcome, Retry) and outcome.error == LeaseLostError().reason:
+            return False
+        leases = 1 / 3 if self._database.stopping else _RECORD_LEASES
+        return time.monotonic() - failed_at <= leases * self._consumer.lease.total_seconds()
+
+    def _count_waiting(self) -> int:
+        """Return how many messages could start at once, each in a transaction of its own."""
+        return len(self._ahead.ready) if self._limiter is None and self._consumer.batch == 1 else 0
+
+    @contextmanager
+    def _extra_task(self) -> Iterator[None]:
+        self._max_tasks += 1
+        self._start_tasks()
+        try:
+            yield
+        finally:
+            self._max_tasks -= 1
+
+    async def _take_token(self, limiter: RateLimiter, has_message: bool) -> bool:
+        def demand() -> int:
+            if not self._may_take():
+                return 0
+            free_slots = max(self._consumer.concurrency - len(self._ahead.running), 1)
+            return min(len(self._ahead.ready) + has_message, free_slots)
+
+        try:
+            return await limiter.acquire(demand)
+        except Exception as error:
+            self._pause_once(f"cannot apply its rate limit: {reason_of(error)}")
+            return False
+
+    def _give_back(self, rows: Sequence[Row], outcome: Unavailable) -> None:
+        """Leave the rows to a later read, without counting an attempt."""
+        if outcome is not NOT_ADMITTED:
+            self._pause_once(outcome.reason)
+        for row in rows:
+            self._abort(row)
+
+    def _abort(self, row: Row) -> None:
+        if row.is_running:
+            self._ahead.abort(row.key)
+            self._settle_now()
+
+    def _finish(self, rows: Sequence[Row], outcome: Outcome) -> None:
+        for row in rows:
+            if row.is_forgotten:
+                self._abort(row)
+            elif row.is_running:
+                self._ahead.finish(row, outcome)
+        if outcome is HANDLED and self.outage.failures and not self.outage.active:
+            self.outage.confirmed()
+        was_retry = rows[0].entry.error is not None  # its settle frees the held rows of its key
+        more_will_finish = self._ahead.queued or self._ahead.running
+        if outcome is not HANDLED or was_retry or not more_will_finish:
+            self._settle_now()
+        elif self._settle_timer is None:
+            loop = asyncio.get_running_loop()
+            self._settle_timer = loop.call_later(SETTLE_DELAY, self._settle_now)
+
+    # Settle
+
+    def _settle_now(self) -> None:
+        """Settle in the next round, and start that round."""
+        self._settle_at = min(self._settle_at, time.monotonic())
+        self._settle_overdue_at = min(self._settle_overdue_at, self._settle_at + _MAX_SETTLE_LAG)
+        self.wakeup.set()
+
+    async def _settle_finished(self) -> None:
+        """Settle all finished rows; after an error the settle stays due."""
+        if self._settle_timer is not None:
+            self._settle_timer.cancel()
+        self._settle_timer = None
+        self._settle_at = math.inf
+        self._drop_rows_of_lost_lanes()
+        finished = self._ahead.finished.copy()  # handlers add to it during the write
+        try:
+            if finished:
+                await self._write_outcomes(finished)
+        except (OtherServerError, CommitsLostError) as error:
+            self._database.fence.note_refusal(error)
+            self._forget_rows()
+            self.pause(error.reason)
+            return
+        self._settle_overdue_at = self._settle_at + _MAX_SETTLE_LAG
+        if finished:
+            self._reads.adapt_size(len(finished))
+
+    def _drop_rows_of_lost_lanes(self) -> None:
+        """Another owner may have settled them, and an operator may have replayed them since."""
+        lanes = {row.lane for row in self._ahead.finished}
+        lost_lanes = {lane for lane in lanes if not self.leases.is_current(lane)}
+        if lost_lanes:
+            lost = [row for row in self._ahead.finished if row.lane in lost_lanes]
+            self._ahead.remove(lost)
+            entries = tuple(row.entry for row in lost)
+            self.observers.emit(events.SettleRefused(route=self.route.name, entries=entries))
+
+    async def _write_outcomes(self, finished: dict[Row, Outcome]) -> None:
+        lanes = {row.lane.number: row.lane for row in finished}.values()
+        fence = self._database.fence
+        settled = [
+            fence.handled(row.entry) if outcome is HANDLED else Settled(row.entry, outcome)
+            for row, outcome in finished.items()
+        ]
+        try:
+            done = await self.settle(sorted(lanes), settled, keep=self.options.keep_sent)
+        except BaseException:
+            self._ahead.remove(row for row in finished if not may_settle_again(finished[row]))
+            self._settle_now()
+            raise
+        self._ahead.remove(finished)
+        for row, outcome in finished.items():
+            if not isinstance(outcome, Sent) and row.entry.seq in done:
+                self.report_failure(row.entry, outcome)

@@ -10,10 +10,8 @@ from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.failures import inbox_error, reason_of
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.executor import (
-    HandlerExecutor,
-    HandlerTransaction,
-    executor_for,
-    run_and_roll_back,
+    Executor,
+    Transaction,
 )
 from postroom.consumer.transactions.replicas import counts_on_primary
 from postroom.diagnostics import Problem
@@ -22,14 +20,14 @@ from postroom.statement import Statement
 from postroom.store import Local, Located, SnapshotCheck, Store, driver_of
 
 
-async def stale_reads(options: ConsumerOptions, executor: HandlerExecutor) -> Problem | None:
+async def stale_reads(options: ConsumerOptions, executor: Executor) -> Problem | None:
     """Return a problem if a handler that locks a row may read data from before the lock."""
     if not isinstance(options.store, SnapshotCheck):
         return None
     batched = options.batch > 1
     check = options.store.early_snapshot(batched=batched)
     try:
-        if not await run_and_roll_back(executor, lambda tx: tx.joined.run(check)):
+        if not await executor.dry_run(lambda tx: tx.joined.run(check)):
             return None
     except Exception:  # a proxy may not support the check
         return None
@@ -93,9 +91,9 @@ async def uses_other_database(options: ConsumerOptions) -> bool:
     here = await location_query(store)
     if here is None:
         return False
-    executor = executor_for(options)
+    executor = Executor(options)
 
-    async def work(transaction: HandlerTransaction) -> bool:
+    async def work(transaction: Transaction) -> bool:
         await transaction.joined.require(driver_of(store))
         return await is_in_database(options, transaction.joined, here)
 

@@ -24,10 +24,10 @@ from postroom.consumer.transactions.checks import (
     location_query,
 )
 from postroom.consumer.transactions.executor import (
-    HandlerExecutor,
-    HandlerTransaction,
+    Executor,
+    Transaction,
     Work,
-    run_and_roll_back,
+    statement_work,
 )
 from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.diagnostics import Problem
@@ -78,7 +78,7 @@ NO_BACKLOG = Backlog(lambda: 0)
 class CommitCheck:
     """Observes the commits of one consumer's `begin`."""
 
-    def __init__(self, options: ConsumerOptions, executor: HandlerExecutor) -> None:
+    def __init__(self, options: ConsumerOptions, executor: Executor) -> None:
         self._consumer = options.name
         self._store = options.store
         self._executor = executor
@@ -95,7 +95,7 @@ class CommitCheck:
         """
         committed = probe_id()
         undone = probe_id()
-        await self._executor.run(lambda tx: tx.joined.run(self._start(committed)))
+        await self._executor.run(statement_work(self._start(committed)))
         visible = await self._in_store(committed, wait_for_store)
         if visible is False and wait_for_store:
             await asyncio.sleep(_REPLICA_LAG)
@@ -129,7 +129,7 @@ class CommitCheck:
         inbox_ids: list[str] = []
         test_row: Statement | None = None
 
-        async def with_proof(transaction: HandlerTransaction) -> T:
+        async def with_proof(transaction: Transaction) -> T:
             nonlocal test_row
             with checked_commit(transaction.joined.connection):
                 result = await work(transaction)
@@ -183,8 +183,8 @@ class CommitCheck:
             return NO_COMMIT
         with suppress(Exception):  # the store may be closed, or a role may lack the grant
             here = await location_query(self._store)
-            if here is not None and not await run_and_roll_back(
-                self._executor, lambda tx: is_in_database(self._options, tx.joined, here)
+            if here is not None and not await self._executor.dry_run(
+                lambda tx: is_in_database(self._options, tx.joined, here)
             ):
                 return OTHER_DATABASE
         return None
@@ -201,7 +201,7 @@ class CommitCheck:
             return None
 
     async def _dry_run(self, statement: Statement) -> int:
-        return await run_and_roll_back(self._executor, lambda tx: tx.joined.run(statement))
+        return await self._executor.dry_run(statement_work(statement))
 
     def _start(self, row_id: str, number: int = 0) -> Statement:
         """Return a statement that writes the row, and affects nothing if it is written already."""

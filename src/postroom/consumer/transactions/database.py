@@ -11,7 +11,7 @@ from typing import TypeVar, cast
 from postroom._internal.observers import Observers
 from postroom._internal.reserved_rows import probe_id
 from postroom.abilities.failover import OtherServerError
-from postroom.connections import outage
+from postroom.connections import outage, persistently_async
 from postroom.connections.logins import explain_timeout
 from postroom.connections.outages import (
     caused_by_data,
@@ -19,7 +19,13 @@ from postroom.connections.outages import (
     failed_statement,
     wrong_server,
 )
-from postroom.consumer.failures import inbox_error, pause_reason, reason_without_sql, warning
+from postroom.consumer.failures import (
+    inbox_error,
+    pause_reason,
+    reason_of,
+    reason_without_sql,
+    warning,
+)
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
 from postroom.consumer.transactions.checks import stale_reads
@@ -32,21 +38,20 @@ from postroom.consumer.transactions.commit_check import (
     HandledMessages,
 )
 from postroom.consumer.transactions.executor import (
-    HandlerTransaction,
+    Executor,
+    Transaction,
     Work,
-    executor_for,
-    run_and_roll_back,
+    statement_work,
 )
 from postroom.consumer.transactions.locks import LockWaits
 from postroom.consumer.transactions.replicas import ReadFromReplicaError, on_primary
-from postroom.consumer.transactions.retention import record_retention
 from postroom.consumer.transactions.server_fence import ServerFence
 from postroom.errors import SettingsError, StoreError, StoreUnavailable, printable
 from postroom.inbox import Inbox
 from postroom.lane import Lane
 from postroom.message import Message
 from postroom.statement import Statement
-from postroom.store import Addressed, HandlerChecks, Kept, Writer, inbox_route
+from postroom.store import Addressed, HandlerChecks, Kept, Retaining, Writer, inbox_route
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
@@ -109,7 +114,7 @@ class ConsumerDatabase:
         self._options = options
         self._observers = observers or Observers(options.observers)
         self._stepping = stepping
-        self.executor = executor_for(options)
+        self.executor = Executor(options)
         self.inbox = Inbox(options.store, options.name)
         self.locks = LockWaits(options, self._observers)
         self.pause = ConsumerPause(options, self._observers)
@@ -143,6 +148,11 @@ class ConsumerDatabase:
             return self._commits.run_confirmed(work, cause, span, handled, backlog)
         return self.executor.run(work, cause, span)
 
+    def require_running(self) -> None:
+        """Abort before any write if the consumer began to stop while waiting for a connection."""
+        if self.stopping:
+            raise StoreUnavailable("the consumer is stopping")
+
     def note_failure(self, error: BaseException) -> bool:
         """Return whether one of Postroom's statements raised the error; probes then repeat it."""
         name = failed_statement(error)
@@ -153,7 +163,7 @@ class ConsumerDatabase:
 
     async def write(self, statement: Statement) -> int:
         """Run a statement in its own transaction; return the number of affected rows."""
-        return await self._write(lambda transaction: transaction.joined.run(statement))
+        return await self._write(statement_work(statement))
 
     async def write_each(self, statements: Iterable[Statement]) -> int:
         """Run statements in one transaction, stopping at the first that affects no row.
@@ -161,7 +171,7 @@ class ConsumerDatabase:
         Returns the number of statements that affected a row.
         """
 
-        async def work(transaction: HandlerTransaction) -> int:
+        async def work(transaction: Transaction) -> int:
             done = 0
             for statement in statements:
                 if not await transaction.joined.run(statement):
@@ -172,7 +182,7 @@ class ConsumerDatabase:
         return await self._write(work)
 
     async def _write(self, work: Work[int]) -> int:
-        async def fenced(transaction: HandlerTransaction) -> int:
+        async def fenced(transaction: Transaction) -> int:
             count = await self.locks.track(work(transaction))
             await self.fence.require(transaction.joined)
             return count
@@ -235,7 +245,7 @@ class ConsumerDatabase:
                 await self._probe_pool()
                 if not self.is_begin_verified:
                     await self._require_commits()
-                    await record_retention(self._options, self.write)
+                    await self._record_retention()
                     await self._enable_fence()
                     self.is_begin_verified = True
         except SettingsError:
@@ -280,6 +290,22 @@ class ConsumerDatabase:
             raise SettingsError(f"consumer {name} cannot start: {problem.problem}; {problem.fix}")
         self._observers.emit(warning(name, problem.problem, problem.fix))
 
+    async def _record_retention(self) -> None:
+        """Record it where every prune finds it; raise on an outage, and warn about other errors."""
+        options = self._options
+        if options.retention is None or not isinstance(options.store, Retaining):
+            return
+        statement = options.store.retain(options.name, options.retention)
+        try:
+            await persistently_async(lambda: self.write(statement), options.clock)
+        except Exception as error:
+            if outage(error) is not None or caused_by_server(error):
+                raise
+            # A consumer without `versions` works without access to that table.
+            problem = "its retention is not recorded, so a shorter one may apply: "
+            fix = "grant select, insert and update on postroom_version to the role of `begin`"
+            self._observers.emit(warning(options.name, problem + reason_of(error), fix))
+
     async def _enable_fence(self) -> None:
         """Enforce the fence, unless this setup cannot compare the servers."""
         if self._stepping:
@@ -292,9 +318,7 @@ class ConsumerDatabase:
             await self.fence.check()
             if self.fence.server is not None:
                 with suppress(ReadFromReplicaError):  # from now on, `run` writes first
-                    await run_and_roll_back(
-                        self.executor, lambda tx: self.fence.require_server(tx.joined)
-                    )
+                    await self.executor.dry_run(lambda tx: self.fence.require_server(tx.joined))
         except Exception as error:
             is_transient = outage(error) is not None or isinstance(error, TimeoutError)
             if is_store_optional and (isinstance(error, OtherServerError) or not is_transient):
@@ -318,9 +342,7 @@ class ConsumerDatabase:
             try:
                 if self.fence.is_enforced:
                     await self.fence.check()
-                await run_and_roll_back(
-                    self.executor, lambda tx: self._probe_statements(tx, failed)
-                )
+                await self.executor.dry_run(lambda tx: self._probe_statements(tx, failed))
                 break
             except Exception as error:
                 if not (wrong_server(error) and remaining and time.monotonic() < deadline):
@@ -331,7 +353,7 @@ class ConsumerDatabase:
             await self.write(store.start(name, self._probe_id, 0, most=2**31 - 1))
         self._failed = {name: at for name, at in self._failed.items() if at > began}
 
-    async def _probe_statements(self, transaction: HandlerTransaction, failed: set[str]) -> None:
+    async def _probe_statements(self, transaction: Transaction, failed: set[str]) -> None:
         """Do the writes that every message needs, and those that have failed."""
         options = self._options
         guard = await self.inbox.mark(transaction.joined, probe_id())

@@ -1,30 +1,30 @@
 """Open a transaction with the user's `begin`, and run work in it: in a task or in a thread.
 
-The work is written once, as a coroutine that takes a `HandlerTransaction`. With async handlers it
-runs in a task. With sync handlers, `at_once` runs it in one thread, from `begin` to the commit.
+Invariant: `Executor.run` returns only if the work has returned and `begin` has ended without an
+error. If a `begin` that swallows an error counted as a commit, a message would be acknowledged
+without its effect.
+
+The work is written once, as a coroutine that takes a `Transaction`. With sync handlers it never
+suspends, so one thread runs it from `begin` to the commit.
 """
 
 import asyncio
 import time
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from contextlib import (
-    AbstractAsyncContextManager,
-    AbstractContextManager,
-    nullcontext,
-    suppress,
-)
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from contextvars import Context as EmptyContext
 from contextvars import copy_context
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from postroom._internal.derived_ids import without_cause
 from postroom.codecs.unique import options_of
-from postroom.connections.at_once import Awaited, at_once
+from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
 from postroom.connections.commit_errors import raises_commit_errors
+from postroom.connections.commit_guard import CommitGuard
 from postroom.connections.interrupts import (
     closed_sessions,
     discard_if_wrong_server,
@@ -33,11 +33,12 @@ from postroom.connections.interrupts import (
     mysql_connections,
 )
 from postroom.connections.outages import tag_commit_error
-from postroom.connections.transaction import JoinedTransaction, join, join_async
+from postroom.connections.transaction import join, join_async
 from postroom.consumer.handlers import (
     AsyncContext,
     Context,
     Handler,
+    Registration,
     is_async,
     private_copy,
     require_run,
@@ -59,76 +60,39 @@ from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
 
-_NO_CAUSE = nullcontext()
+_NOTHING = nullcontext()
 _KILL_WITHIN = 2.0
 """Seconds to wait for a connection on which to stop an interrupted handler's MySQL statement."""
 
-
-class Interruptible(Protocol):
-    """A block of a transaction that a timeout or a cancellation can end."""
-
-    async def __aenter__(self) -> None:
-        """Start the timeout, if there is one."""
-        ...
-
-    async def __aexit__(self, *_: object) -> None:
-        """Raise the error of an interruption, even if the block has swallowed it."""
-        ...
-
-    def interrupt(self, error: BaseException) -> None:
-        """Make the running block raise the error; call it on the event loop."""
-        ...
-
-    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
-        """Schedule a call on the event loop, from the transaction's task or thread."""
-        ...
-
-
-class HandlerTransaction(Protocol):
-    """An open transaction from the user's `begin`, in which handlers can be called."""
-
-    joined: JoinedTransaction
-    """Runs Postroom's own statements."""
-    scope: ContextScope
-
-    async def put(self, prepared: PreparedPut) -> None:
-        """Write prepared messages to the outbox."""
-        ...
-
-    async def finish_puts(self) -> None:
-        """Wait for puts that other tasks or threads began before the handler returned."""
-        ...
-
-    def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> object:
-        """Return the context that a handler receives with the event."""
-        ...
-
-    def interruptible(self, timeout: Timeout | None) -> Interruptible:
-        """Interrupt the block, and make it raise, at the timeout or on cancellation."""
-        ...
-
-    def call(self, handler: Handler, event: object, context: object) -> Awaitable[None]:
-        """Call the handler."""
-        ...
-
-
-Work = Callable[[HandlerTransaction], Awaitable[T]]
+Work = Callable[["Transaction"], Awaitable[T]]
 """The body of a transaction; it may await only that transaction."""
 
 
-class HandlerExecutor(Protocol):
+class Executor:
     """Runs the transactions of one consumer."""
 
-    @property
-    def must_confirm(self) -> bool:
+    def __init__(self, options: ConsumerOptions) -> None:
+        """Raise SettingsError if the handlers that share `begin` are both sync and async."""
+        kinds = {is_async(handler) for handler in options.handlers.transactional()}
+        if len(kinds) > 1:
+            raise SettingsError(
+                f"consumer {options.name} mixes plain and coroutine functions as handlers; "
+                "make them all sync or all async, because they share one `begin`"
+            )
+        self.options = options
+        self.must_confirm = options.confirm_commits is True
         """Whether `begin` may hide a failed commit; known after the first transaction."""
-        ...
+        self.on_mysql = driver_of(options.store) == "mysql"
+        self.outbox = Outbox(options.store, routes=options.routes, limits=options.limits)
+        self.sync_outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
+        self._is_guess = not kinds and options.handlers.has_calls
+        """Whether no handler runs in `begin`, which may then be of the other kind."""
+        self._is_async = True in kinds if kinds else any(map(is_async, options.handlers))
+        # Spare threads for the consumer's own writes, which must not wait for slow handlers.
+        self._threads = ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
 
     async def run(
-        self,
-        work: Work[T],
-        cause: Message | None = None,
-        span: ProcessSpan = NO_SPAN,
+        self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
     ) -> T:
         """Run `work` in a new transaction and commit; an error or a cancellation rolls it back.
 
@@ -136,117 +100,63 @@ class HandlerExecutor(Protocol):
         is current for as long. Raises SettingsError if `begin` is async and the handlers are not,
         or the reverse.
         """
-        ...
-
-    def close(self) -> None:
-        """Stop the handler threads, if there are any."""
-        ...
-
-
-def executor_for(options: ConsumerOptions) -> HandlerExecutor:
-    """Return the executor for a consumer's handlers; raises SettingsError if they mix kinds."""
-    kinds = {is_async(handler) for handler in options.handlers.transactional()}
-    if not kinds and options.handlers.has_calls:
-        return _AdaptiveExecutor(options)
-    if len(kinds) > 1:
-        raise SettingsError(
-            f"consumer {options.name} mixes plain and coroutine functions as handlers; "
-            "make them all sync or all async, because they share one `begin`"
-        )
-    return _TaskExecutor(options) if True in kinds else _ThreadExecutor(options)
-
-
-class _AdaptiveExecutor:
-    """Follows the kind of `begin`, for a consumer none of whose handlers runs in it.
-
-    The handlers' kind is only the first guess: an async call may have a sync `begin`.
-    """
-
-    def __init__(self, options: ConsumerOptions) -> None:
-        self._threads = _ThreadExecutor(options)
-        tasks = _TaskExecutor(options)
-        has_async_handlers = any(map(is_async, options.handlers))
-        self._guess: HandlerExecutor = tasks if has_async_handlers else self._threads
-        self._other: HandlerExecutor = self._threads if has_async_handlers else tasks
-        self._chosen: HandlerExecutor | None = None
-
-    @property
-    def must_confirm(self) -> bool:
-        return self._guess.must_confirm or self._other.must_confirm
-
-    async def run(
-        self,
-        work: Work[T],
-        cause: Message | None = None,
-        span: ProcessSpan = NO_SPAN,
-    ) -> T:
-        if self._chosen is None:
-            try:
-                result = await self._guess.run(work, cause, span)
-            except SettingsError:  # `begin` is of the other kind
-                self._chosen = self._other
+        was_guess = self._is_guess
+        transact = partial(self._transact, work, cause, span)
+        job = TaskJob(transact) if self._is_async else ThreadJob(transact)
+        try:
+            if isinstance(job, TaskJob):
+                await asyncio.create_task(job.run())
+                if job.error is not None:
+                    raise job.error
             else:
-                self._chosen = self._guess
-                return result
-        return await self._chosen.run(work, cause, span)
+                await self._threads.run(job)
+        except (HandlerTimeout, asyncio.CancelledError):
+            await self._kill_queries(job.disconnected)
+            raise
+        except SettingsError:
+            if not was_guess:
+                raise
+            self._is_async = not isinstance(job, TaskJob)
+            self._is_guess = False
+        else:
+            self._is_guess = False
+            return cast("T", job.value)
+        return await self.run(work, cause, span)
+
+    async def dry_run(self, work: Work[T]) -> T:
+        """Run `work` in a new transaction, roll it back, and return the result."""
+        results: list[T] = []
+
+        async def then_roll_back(transaction: Transaction) -> None:
+            results.append(await work(transaction))
+            raise _RollBack
+
+        with suppress(_RollBack):
+            await self.run(then_roll_back)
+        return results[0]
 
     def close(self) -> None:
+        """Stop the handler threads."""
         self._threads.close()
 
-
-class _RollBack(Exception):
-    """Raised to roll back a successful probe."""
-
-
-async def run_and_roll_back(executor: HandlerExecutor, work: Work[T]) -> T:
-    """Run `work` in a new transaction, roll it back, and return the result."""
-    results: list[T] = []
-
-    async def then_roll_back(transaction: HandlerTransaction) -> None:
-        results.append(await work(transaction))
-        raise _RollBack
-
-    with suppress(_RollBack):
-        await executor.run(then_roll_back)
-    return results[0]
-
-
-class _Executor:
-    """The part that the sync and async executors share."""
-
-    def __init__(self, options: ConsumerOptions) -> None:
-        self._options = options
-        self.must_confirm = options.confirm_commits is True
-
-    def _new_block(self) -> Any:
-        block = self._options.begin()
-        if self._options.confirm_commits is None and not raises_commit_errors(block):
-            self.must_confirm = True
-        return block
-
-    def _begin(self) -> AbstractAsyncContextManager[Any]:
-        raise NotImplementedError
-
     async def _transact(
-        self,
-        wrap: Callable[[Any, ContextScope], HandlerTransaction],
-        work: Work[T],
-        cause: Message | None,
-        span: ProcessSpan,
+        self, work: Work[T], cause: Message | None, span: ProcessSpan, job: "Job"
     ) -> T:
-        scope = ContextScope(self._options.follow_up_ids)
-        as_cause: AbstractContextManager[None] = _NO_CAUSE
+        """Begin, work and commit, in the job's task or thread."""
+        options = self.options
+        scope = ContextScope(options.follow_up_ids if options.derive_ids else None)
+        as_cause: AbstractContextManager[None] = _NOTHING
         if cause is not None:
             as_cause = scope.caused_by(cause)
-        elif self._options.derive_ids:
-            as_cause = without_cause(self._options.name)
+        elif options.derive_ids:
+            as_cause = without_cause(options.name)
         scope.runner = running_task_or_thread()
         hook_check = HookAwaitCheck(scope.runner)
         try:
             with as_cause, span.current(), hook_check:
-                async with self._begin() as connection:
+                async with self._begin(job) as connection:
                     try:
-                        transaction = wrap(connection, scope)
+                        transaction = Transaction(self, job, connection, scope)
                         hook_check.connection = connection
                         connections_in_use.add(id(connection))
                         try:
@@ -274,138 +184,183 @@ class _Executor:
         self.must_confirm = True
         raise failure
 
+    def _begin(self, job: "Job") -> AbstractAsyncContextManager[Any]:
+        block: Any = self.options.begin()
+        may_be_trusted = self.options.confirm_commits is None and not self.must_confirm
+        if may_be_trusted and not raises_commit_errors(block):
+            self.must_confirm = True
+        if isinstance(job, TaskJob):
+            if hasattr(block, "__aenter__"):
+                return cast("AbstractAsyncContextManager[Any]", block)
+            problem = "`async with` cannot use; make the handlers plain functions, or use an async"
+        else:
+            if hasattr(block, "__enter__"):
+                return Awaited(block)
+            problem = (
+                "`with` cannot use; make the handlers coroutine functions (async def), or use a "
+                "sync"
+            )
+        raise SettingsError(
+            f"begin() of consumer {self.options.name} returns a {type(block).__name__}, which "
+            f"{problem} `begin` or engine"
+        )
 
-async def _kill_queries(executor: HandlerExecutor, sessions: list[int]) -> None:
-    """Stop the statements of disconnected MySQL sessions, which would keep their locks."""
-    for session in sessions:
-        with suppress(Exception):  # the session has usually ended already
-            async with asyncio.timeout(_KILL_WITHIN):
-                await executor.run(partial(_run_statement, kill_query(session)))
+    async def _kill_queries(self, sessions: list[int]) -> None:
+        """Stop the statements of disconnected MySQL sessions, which would keep their locks."""
+        for session in sessions:
+            with suppress(Exception):  # the session has usually ended already
+                async with asyncio.timeout(_KILL_WITHIN):
+                    await self.run(statement_work(kill_query(session)))
 
 
-async def _run_statement(statement: Statement, transaction: HandlerTransaction) -> None:
-    await transaction.joined.run(statement)
+class _RollBack(Exception):
+    """Raised to roll back a successful probe."""
 
 
-# Async handlers
+def statement_work(statement: Statement) -> Work[int]:
+    """Return the work that runs one statement."""
+    return lambda transaction: transaction.joined.run(statement)
 
 
-class _TaskExecutor(_Executor):
-    """Runs each transaction in its own task.
+class Transaction:
+    """An open transaction from the user's `begin`, in which handlers can be called."""
+
+    __slots__ = ("_executor", "_job", "_outbox", "connection", "joined", "scope")
+
+    def __init__(
+        self, executor: Executor, job: "Job", connection: Any, scope: ContextScope
+    ) -> None:
+        self._executor = executor
+        self._job = job
+        self.connection = connection
+        self.scope = scope
+        self._outbox: ScopedOutbox | ScopedSyncOutbox
+        if isinstance(job, TaskJob):
+            self.joined = join_async(connection)
+            """Runs Postroom's own statements."""
+            self._outbox = ScopedOutbox(executor.outbox, connection, scope)
+        else:
+            self.joined = join(connection)
+            self._outbox = ScopedSyncOutbox(executor.sync_outbox, connection, scope)
+
+    def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> object:
+        """Return the context that a handler receives with the event."""
+        options = self._executor.options
+        kind: Any = AsyncContext if isinstance(self._job, TaskJob) else Context
+        return kind(
+            consumer=options.name,
+            _tenant=options.tenant,
+            message=private_copy(message),
+            attempt=attempt,
+            connection=self.connection,
+            outbox=self._outbox,
+            _span=span,
+            _scope=self.scope,
+        )
+
+    def interruptible(self, registration: Registration | None = None) -> "Interruptible":
+        """Return a block that raises on cancellation, or after this handler's timeout."""
+        timeout = None
+        if registration and (limit := registration.timeout or self._executor.options.timeout):
+            timeout = Timeout(registration.name, limit.total_seconds())
+        job = self._job
+        if isinstance(job, ThreadJob):
+            return ThreadBlock(job, self.joined.connection, timeout, self._executor.on_mysql)
+        if self._executor.on_mysql:
+            job.mysql_connections = mysql_connections(self.joined)
+        task = cast("asyncio.Task[Any]", self.scope.runner)
+        return TaskBlock(self.connection, job.parent, task, timeout)
+
+    async def call(
+        self, handler: Handler, event: object, context: object, guard: CommitGuard | None
+    ) -> None:
+        """Call the handler; raise if it leaves a put unawaited."""
+        # The handlers of a batch each get a copy of the context variables. A single handler shares
+        # the transaction's own copy with the commit hooks.
+        is_isolated = self._executor.options.batch > 1
+        try:
+            with guard or _NOTHING:
+                if isinstance(self._job, TaskJob):
+                    steps = self._await_handler(handler, event, context)
+                    await (_in_copied_context(steps) if is_isolated else steps)
+                    return
+                with self.scope.await_check as await_check:
+                    try:
+                        if is_isolated:
+                            result = copy_context().run(handler, event, context)
+                        else:
+                            result = handler(event, context)
+                    except StopIteration as error:
+                        # Python would report "coroutine raised StopIteration".
+                        raise RuntimeError("the handler raised StopIteration") from error
+                    if result is not None:
+                        require_run(result)
+                    if await_check.unfinished:
+                        await_check.require_started()
+        except Exception as error:
+            if guard is not None:
+                await guard.note_failure(error)
+            raise
+
+    async def _await_handler(self, handler: Handler, event: object, context: object) -> None:
+        with self.scope.await_check as await_check:
+            result = await handler(event, context)
+            if result is not None:
+                require_run(result)
+            if await_check.unfinished or await_check.failures:
+                await await_check.finish(self.connection)
+
+    async def put(self, prepared: PreparedPut) -> None:
+        """Write prepared messages to the outbox."""
+        options = options_of(prepared.unique)
+        if isinstance(self._outbox, ScopedOutbox):
+            await self._outbox.put(self.connection, *prepared.messages, **options)
+        else:
+            self._outbox.put(self.connection, *prepared.messages, **options)
+
+    async def finish_puts(self) -> None:
+        """Wait for puts that other tasks or threads began before the handler returned."""
+        while self.scope.puts:  # rare, and an event would slow every put
+            if isinstance(self._job, TaskJob):
+                await asyncio.sleep(0.001)
+            else:
+                time.sleep(0.001)  # noqa: ASYNC251 - in the handler's thread
+
+
+class TaskJob:
+    """One transaction in a task of its own.
 
     `begin`, the handler and the commit share the task, because `async_scoped_session` and similar
     registries find the connection by the current task. It is not the consumer's own task: before
     Python 3.13, a failed `asyncio.TaskGroup` can leave the task that it ran in marked as cancelled.
     """
 
-    def __init__(self, options: ConsumerOptions) -> None:
-        super().__init__(options)
-        self._outbox = Outbox(options.store, routes=options.routes, limits=options.limits)
+    __slots__ = ("_work", "error", "mysql_connections", "parent", "value")
 
-    async def run(
-        self,
-        work: Work[T],
-        cause: Message | None = None,
-        span: ProcessSpan = NO_SPAN,
-    ) -> T:
-        parent = asyncio.current_task()
-        drivers: list[Any] = []
+    def __init__(self, work: "Callable[[TaskJob], Awaitable[Any]]") -> None:
+        self._work = work
+        self.parent = asyncio.current_task()
+        self.value: Any = None
+        self.error: BaseException | None = None
+        self.mysql_connections: list[Any] = []
+        """Those of the running handler, collected before a cancellation closes them."""
 
-        def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
-            return _TaskTransaction(
-                connection, self._options, self._outbox, parent, drivers, scope=scope
-            )
+    async def run(self) -> None:
+        """Do the work, and keep its result or error."""
+        try:
+            self.value = await self._work(self)
+        except BaseException as error:  # a task that raises SystemExit would stop the loop
+            self.error = error
 
-        async def in_task() -> tuple[T | None, BaseException | None]:
-            try:
-                return await self._transact(wrap, work, cause, span), None
-            except BaseException as error:  # a task that raises SystemExit would stop the loop
-                return None, error
-
-        value, error = await asyncio.create_task(in_task())
-        if error is not None:
-            if isinstance(error, HandlerTimeout | asyncio.CancelledError):
-                await _kill_queries(self, closed_sessions(drivers))
-            raise error
-        return cast("T", value)
-
-    def close(self) -> None:
-        pass
-
-    def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block = self._new_block()
-        if not hasattr(block, "__aenter__"):
-            raise SettingsError(
-                f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
-                "`async with` cannot use; make the handlers plain functions, or use an async "
-                "`begin` or engine"
-            )
-        return cast("AbstractAsyncContextManager[Any]", block)
-
-
-class _TaskTransaction:
-    def __init__(
-        self,
-        connection: Any,
-        options: ConsumerOptions,
-        outbox: Outbox,
-        parent: asyncio.Task[Any] | None,
-        drivers: list[Any],
-        *,
-        scope: ContextScope,
-    ) -> None:
-        """`drivers` receives the MySQL connections of handlers, before a cancellation ends them."""
-        self.joined = join_async(connection)
-        self._drivers = drivers
-        self._connection = connection
-        self._options = options
-        self._outbox = ScopedOutbox(outbox, connection, scope)
-        self._parent = parent
-        self._task = cast("asyncio.Task[Any]", scope.runner)
-        self.scope = scope
-
-    async def put(self, prepared: PreparedPut) -> None:
-        await self._outbox.put(self._connection, *prepared.messages, **options_of(prepared.unique))
-
-    async def finish_puts(self) -> None:
-        while self.scope.puts:  # noqa: ASYNC110 - rare, and an event would slow every put
-            await asyncio.sleep(0.001)
-
-    def context(
-        self, message: Message, attempt: int | None, span: ProcessSpan
-    ) -> AsyncContext[Any]:
-        return AsyncContext(
-            consumer=self._options.name,
-            _tenant=self._options.tenant,
-            message=private_copy(message),
-            attempt=attempt,
-            connection=self._connection,
-            outbox=self._outbox,
-            _span=span,
-            _scope=self.scope,
-        )
-
-    def interruptible(self, timeout: Timeout | None) -> Interruptible:
-        if driver_of(self._options.store) == "mysql":
-            self._drivers[:] = mysql_connections(self.joined)
-        return _TaskBlock(self._connection, self._parent, self._task, timeout)
-
-    def call(self, handler: Handler, event: object, context: object) -> Awaitable[None]:
-        steps = self._call(handler, event, context)
-        # A single message has the task's own copy, which commit hooks share with the handler.
-        return _in_copied_context(steps) if self._options.batch > 1 else steps
-
-    async def _call(self, handler: Handler, event: object, context: object) -> None:
-        await_check = self.scope.await_check
-        with await_check:
-            require_run(await handler(event, context))
-            if await_check.unfinished or await_check.failures:
-                await await_check.finish(self._connection)
+    @property
+    def disconnected(self) -> list[int]:
+        """The MySQL sessions that a cancellation has disconnected."""
+        return closed_sessions(self.mysql_connections)
 
 
 @dataclass(slots=True)
-class _TaskBlock:
-    """The `Interruptible` of a task."""
+class TaskBlock:
+    """A block of a task's transaction that a timeout or a cancellation can end."""
 
     connection: Any
     parent: asyncio.Task[Any] | None
@@ -415,12 +370,14 @@ class _TaskBlock:
     _error: BaseException | None = None
 
     async def __aenter__(self) -> None:
+        """Start the timeout, if there is one."""
         timeout = self.timeout
         if timeout is not None:
             loop = self.task.get_loop()
             self._timer = loop.call_later(timeout.seconds, lambda: self.interrupt(timeout.error()))
 
     async def __aexit__(self, *_: object) -> None:
+        """Raise the error of an interruption, even if the block has swallowed it."""
         if self._timer is not None:
             self._timer.cancel()
         if self.parent is not None and self.parent.cancelling():
@@ -433,12 +390,18 @@ class _TaskBlock:
             raise self._error from None
 
     def interrupt(self, error: BaseException) -> None:
+        """Make the running block raise the error."""
         if self._error is None:
             self._error = error
             self.task.cancel()
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Schedule a call on the event loop."""
         self.task.get_loop().call_later(seconds, callback, context=EmptyContext())
+
+
+Job = TaskJob | ThreadJob
+Interruptible = TaskBlock | ThreadBlock
 
 
 @types.coroutine
@@ -457,111 +420,3 @@ def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, 
         except BaseException as error:
             resume = steps.throw
             value = error
-
-
-# Sync handlers
-
-
-class _ThreadExecutor(_Executor):
-    """Runs each transaction in a thread.
-
-    Python cannot stop a thread. So to interrupt a handler, its statement is cancelled, and if it
-    still does not return, its transaction is rolled back from outside and the thread is abandoned.
-    `ThreadPoolExecutor` would wait for such a thread when the process exits.
-    """
-
-    def __init__(self, options: ConsumerOptions) -> None:
-        super().__init__(options)
-        self._outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
-        # Spare threads for the consumer's own writes, which must not wait for slow handlers.
-        self._pool = ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
-
-    async def run(
-        self,
-        work: Work[T],
-        cause: Message | None = None,
-        span: ProcessSpan = NO_SPAN,
-    ) -> T:
-        jobs: list[ThreadJob] = []
-
-        def in_thread(job: ThreadJob) -> T:
-            jobs.append(job)
-
-            def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
-                return _ThreadTransaction(connection, self._options, self._outbox, job, scope)
-
-            return at_once(self._transact(wrap, work, cause, span))
-
-        try:
-            return await self._pool.run(in_thread)
-        except (HandlerTimeout, asyncio.CancelledError):
-            await _kill_queries(self, [session for job in jobs for session in job.disconnected])
-            raise
-        finally:
-            jobs.clear()  # a reference cycle would keep the session alive until a collection
-
-    def close(self) -> None:
-        self._pool.close()
-
-    def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block = self._new_block()
-        if not hasattr(block, "__enter__"):
-            raise SettingsError(
-                f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
-                "`with` cannot use; make the handlers coroutine functions (async def), or use a "
-                "sync `begin` or engine"
-            )
-        return Awaited(block)
-
-
-class _ThreadTransaction:
-    def __init__(
-        self,
-        connection: Any,
-        options: ConsumerOptions,
-        outbox: SyncOutbox,
-        job: ThreadJob,
-        scope: ContextScope,
-    ) -> None:
-        self.joined = join(connection)
-        self._connection = connection
-        self._options = options
-        self._outbox = ScopedSyncOutbox(outbox, connection, scope)
-        self._job = job
-        self.scope = scope
-
-    async def put(self, prepared: PreparedPut) -> None:
-        self._outbox.put(self._connection, *prepared.messages, **options_of(prepared.unique))
-
-    async def finish_puts(self) -> None:
-        while self.scope.puts:
-            time.sleep(0.001)  # noqa: ASYNC251 - in the handler's thread
-
-    def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> Context[Any]:
-        return Context(
-            consumer=self._options.name,
-            _tenant=self._options.tenant,
-            message=private_copy(message),
-            attempt=attempt,
-            connection=self._connection,
-            outbox=self._outbox,
-            _span=span,
-            _scope=self.scope,
-        )
-
-    def interruptible(self, timeout: Timeout | None) -> Interruptible:
-        on_mysql = driver_of(self._options.store) == "mysql"
-        return ThreadBlock(self._job, self._connection, timeout, on_mysql=on_mysql)
-
-    async def call(self, handler: Handler, event: object, context: object) -> None:
-        await_check = self.scope.await_check
-        try:
-            with await_check:
-                if self._options.batch > 1:
-                    require_run(copy_context().run(handler, event, context))
-                else:  # the transaction has its own copy, which commit hooks share with the handler
-                    require_run(handler(event, context))
-                await_check.require_started()
-        except StopIteration as error:
-            # Python would report "coroutine raised StopIteration", but the handler is sync.
-            raise RuntimeError("the handler raised StopIteration") from error

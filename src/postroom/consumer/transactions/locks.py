@@ -14,7 +14,7 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.transactions.executor import HandlerTransaction, Interruptible
+from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout
 from postroom.message import Message
 from postroom.store import driver_of
@@ -39,7 +39,7 @@ class _LimitedWrite:
 
     block: Interruptible
     message_id: str
-    suspect: bool
+    may_be_locked: bool
     started: float
     running: dict[object, float]
     is_exempt: bool = False
@@ -73,18 +73,18 @@ class LockWaits:
         """Writes that start before this time share the last timer."""
 
     def limited(
-        self, transaction: HandlerTransaction, message: Message, suspect: bool
+        self, transaction: Transaction, message: Message, may_be_locked: bool
     ) -> AbstractAsyncContextManager[None]:
         """Return a block for the write of an inbox row; it raises LockTimeoutError."""
         if not self.has_row_locks:
             return nullcontext()
-        block = transaction.interruptible(None)
+        block = transaction.interruptible()
         now = time.monotonic()
         if now >= self._timer_covers:
             window = _LOCK_TIMEOUT / 10
             self._timer_covers = now + window
             block.call_later(_LOCK_TIMEOUT + window, partial(self._interrupt, now + window))
-        return _LimitedWrite(block, message.id, suspect, now, self._running)
+        return _LimitedWrite(block, message.id, may_be_locked, now, self._running)
 
     def _interrupt(self, started_before: float) -> None:
         writes = [write for write in self._running.copy() if isinstance(write, _LimitedWrite)]
@@ -100,7 +100,7 @@ class LockWaits:
 
     def _is_likely_locked(self, write: _LimitedWrite) -> bool:
         message_id = write.message_id
-        return write.suspect or message_id in self._since or message_id in self.contested
+        return write.may_be_locked or message_id in self._since or message_id in self.contested
 
     def postpone(self, message: Message) -> timedelta:
         """Report that the message's row is locked; return the delay before its next try."""

@@ -10,7 +10,7 @@ from typing import TypeVar
 from postroom._internal.reserved_rows import probe_id
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.transactions.executor import HandlerTransaction, Work
+from postroom.consumer.transactions.executor import Transaction, Work
 from postroom.errors import StoreUnavailable
 from postroom.statement import Statement
 from postroom.store import driver_of
@@ -35,7 +35,7 @@ class _RollBack(Exception):
 def on_primary(options: ConsumerOptions, work: Work[T]) -> Work[T]:
     """Return `work`, preceded by a write that moves its transaction to the primary."""
 
-    async def after_write(transaction: HandlerTransaction) -> T:
+    async def after_write(transaction: Transaction) -> T:
         await _write_and_undo(options, transaction.joined)
         return await work(transaction)
 

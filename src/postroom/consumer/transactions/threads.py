@@ -1,19 +1,23 @@
-"""Run sync handlers in threads, and interrupt their transactions."""
+"""Run sync handlers in threads, and interrupt their transactions.
+
+Invariant: an interrupted handler cannot commit. Python cannot stop a thread, so its statement is
+cancelled, and if it still does not return, its transaction is rolled back from outside and the
+thread is abandoned. `ThreadPoolExecutor` would wait for such a thread when the process exits.
+"""
 
 import asyncio
 import threading
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context, copy_context
 from queue import SimpleQueue
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
-from postroom.connections.interrupts import Interruption
+from postroom.connections.at_once import at_once
+from postroom.connections.interrupts import Interruption, resolved
 from postroom.errors import HandlerTimeout
-
-T = TypeVar("T")
 
 _RETURN_WITHIN = 0.5
 """Seconds that an interrupted sync handler has to return."""
@@ -33,7 +37,8 @@ class Timeout(NamedTuple):
 class ThreadJob:
     """One transaction or call in a thread."""
 
-    def __init__(self, work: "Callable[[ThreadJob], Any]") -> None:
+    def __init__(self, work: "Callable[[ThreadJob], Coroutine[Any, Any, Any]]") -> None:
+        """`work` must never suspend."""
         self._work = work
         self.loop = asyncio.get_running_loop()
         self.woken = self.loop.create_future()
@@ -42,73 +47,41 @@ class ThreadJob:
         self.value: Any = None
         self.error: BaseException | None = None
         self.aborted: BaseException | None = None
-        """Once set, `enter` and `leave` raise it."""
+        """Once set, each `ThreadBlock` raises it."""
         self.disconnected: list[int] = []
         """The MySQL sessions that were disconnected to interrupt the handler."""
-        self._guarded: Interruption | None = None
-        self._state = threading.Lock()
-        self._interrupting = threading.Lock()
+        self.block: ThreadBlock | None = None
+        """The block in which the thread is now."""
+        self.state_lock = threading.Lock()
+        self.interrupting = threading.Lock()
         """Keeps the connection from going back to its pool while it is being interrupted."""
-        self._timer: asyncio.TimerHandle | None = None
+        self.timer: asyncio.TimerHandle | None = None
 
     def run(self) -> None:
         """Do the work in this thread, and wake the event loop."""
         try:
             if self.aborted is None:
-                self.value = copy_context().run(self._work, self)
+                self.value = copy_context().run(at_once, self._work(self))
         except BaseException as error:
             self.error = error
         self.done = True
-        _notify(self.loop, self._wake)
+        self.notify(self.wake)
 
-    def enter(self, guarded: Interruption, timeout: Timeout | None) -> None:
-        """Let a timeout or a cancellation interrupt the work, until `leave`."""
-        with self._state:
-            if self.aborted is not None:
-                guarded.close()
-                raise self.aborted
-            self._guarded = guarded
-            self.disconnected = guarded.disconnected
-        if timeout is not None:
-            _notify(self.loop, lambda: self._start_timer(guarded, timeout))
+    def notify(self, callback: Callable[[], object]) -> None:
+        """Call the function on the event loop."""
+        with suppress(RuntimeError):  # an abandoned thread can outlive the loop
+            self.loop.call_soon_threadsafe(callback)
 
-    def leave(self, guarded: Interruption) -> None:
-        """Raise if the work was interrupted."""
-        with self._interrupting, self._state:
-            self._guarded = None
-            aborted = self.aborted
-        guarded.close()
-        if aborted is not None:
-            guarded.restore()
-            raise aborted from None
-
-    def abort(self, guarded: Interruption, error: BaseException) -> None:
-        """Interrupt the work, unless it has left that block."""
-        with self._state:
-            if self._guarded is guarded and self.aborted is None:
-                self.aborted = error
-                self._wake()
-
-    def _wake(self) -> None:
+    def wake(self) -> None:
+        """Resume the task that awaits the job."""
         if not self.woken.done():
             self.woken.set_result(None)
 
-    def _start_timer(self, guarded: Interruption, timeout: Timeout) -> None:
-        self.stop_timer()
-        self._timer = self.loop.call_later(
-            timeout.seconds, lambda: self.abort(guarded, timeout.error())
-        )
-
-    def stop_timer(self) -> None:
-        """Cancel the timeout."""
-        if self._timer is not None:
-            self._timer.cancel()
-
     def cancel(self) -> bool:
         """Keep handlers from starting or committing; return whether one is running."""
-        with self._state:
+        with self.state_lock:
             self.aborted = self.aborted or asyncio.CancelledError()
-            return self._guarded is not None
+            return self.block is not None
 
     async def roll_back(self) -> None:
         """End the transaction of an aborted handler."""
@@ -123,39 +96,71 @@ class ThreadJob:
                     await self.woken
 
     def _interrupt(self, step: Callable[[Interruption], None]) -> None:
-        with self._interrupting:
-            if self._guarded is not None:
-                step(self._guarded)
+        with self.interrupting:
+            block = self.block
+            if block is not None:
+                block.interruption = block.interruption or Interruption(block.connection)
+                step(block.interruption)
 
 
 class ThreadBlock:
-    """The `Interruptible` of a thread; it never suspends."""
+    """A block of a thread's transaction that a timeout or a cancellation can end."""
 
-    __slots__ = ("_guarded", "_job", "_timeout")
+    __slots__ = ("_job", "_timeout", "connection", "interruption")
 
     def __init__(
-        self, job: ThreadJob, connection: Any, timeout: Timeout | None, *, on_mysql: bool
+        self, job: ThreadJob, connection: Any, timeout: Timeout | None, on_mysql: bool
     ) -> None:
         self._job = job
-        self._guarded = Interruption(connection, on_mysql=on_mysql)
         self._timeout = timeout
+        # Only this thread finds its scoped session, and the socket of a MySQL connection.
+        self.connection = resolved(connection) if callable(connection) else connection
+        self.interruption = Interruption(self.connection, on_mysql=True) if on_mysql else None
 
     async def __aenter__(self) -> None:
         """Start the timeout, if there is one."""
-        self._job.enter(self._guarded, self._timeout)
+        job = self._job
+        with job.state_lock:
+            if job.aborted is not None:
+                if self.interruption is not None:
+                    self.interruption.close()
+                raise job.aborted
+            job.block = self
+            if self.interruption is not None:
+                job.disconnected = self.interruption.disconnected
+        if (timeout := self._timeout) is not None:
+            job.notify(lambda: self._start_timer(timeout))
 
     async def __aexit__(self, *_: object) -> None:
-        """Raise the error of an interruption."""
-        self._job.leave(self._guarded)
+        """Raise the error of an interruption, even if the block has swallowed it."""
+        job = self._job
+        with job.interrupting, job.state_lock:
+            job.block = None
+            aborted = job.aborted
+        if self.interruption is not None:
+            self.interruption.close()
+            self.interruption.restore()
+        if aborted is not None:
+            raise aborted from None
 
     def interrupt(self, error: BaseException) -> None:
-        """Make the running block raise the error."""
-        self._job.abort(self._guarded, error)
+        """Make the block raise the error, unless it has ended; call it on the event loop."""
+        job = self._job
+        with job.state_lock:
+            if job.block is self and job.aborted is None:
+                job.aborted = error
+                job.wake()
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Schedule a call on the event loop."""
         loop = self._job.loop
-        _notify(loop, lambda: loop.call_later(seconds, callback, context=Context()))
+        self._job.notify(lambda: loop.call_later(seconds, callback, context=Context()))
+
+    def _start_timer(self, timeout: Timeout) -> None:
+        job = self._job
+        if job.timer is not None:
+            job.timer.cancel()
+        job.timer = job.loop.call_later(timeout.seconds, lambda: self.interrupt(timeout.error()))
 
 
 class ThreadPool:
@@ -171,9 +176,8 @@ class ThreadPool:
         """Jobs that are no longer awaited, and whether each is stuck in a handler."""
         self._stop = weakref.finalize(self, self._queue.put, None)
 
-    async def run(self, work: Callable[[ThreadJob], T]) -> T:
-        """Run the work in a thread and return its result; cancelling rolls back its handler."""
-        job = ThreadJob(work)
+    async def run(self, job: ThreadJob) -> Any:
+        """Run the job in a thread and return its result; cancelling rolls back its handler."""
         in_handler = True
         self._awaited += 1
         try:
@@ -187,15 +191,15 @@ class ThreadPool:
                 await job.roll_back()
             raise
         finally:
-            job.stop_timer()
+            if job.timer is not None:
+                job.timer.cancel()
             self._awaited -= 1
             if not job.done:
                 self._unfinished[job] = in_handler
         error = job.aborted or job.error
         if error is not None:
             raise error
-        value: T = job.value
-        return value
+        return job.value
 
     def close(self) -> None:
         """Stop the threads; those with unfinished jobs exit when the jobs finish."""
@@ -223,8 +227,3 @@ def _serve(queue: SimpleQueue[ThreadJob | None]) -> None:
         job.run()
         del job  # an idle thread must not keep the consumer alive
     queue.put(None)
-
-
-def _notify(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
-    with suppress(RuntimeError):  # an abandoned thread can outlive the loop
-        loop.call_soon_threadsafe(callback)

@@ -11,7 +11,7 @@ from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary, finalize
 
-from postroom.consumer.attempts.calls import CallRunner
+from postroom.consumer.attempts.calls import Calls
 from postroom.statement import Statement
 from postroom.testing.effects.recorder import (
     Scope,
@@ -117,7 +117,7 @@ def _executed(transactions: list[Transaction], sql: str, parameters: object, cur
 
 
 def _patch_handlers(undo: ExitStack) -> None:
-    running = CallRunner._running
+    running = Calls._running
 
     @contextmanager
     def with_transaction(*_: object, **__: object) -> Iterator[None]:
@@ -133,8 +133,8 @@ def _patch_handlers(undo: ExitStack) -> None:
         with running(*args), scoped(Scope(is_durable=True)):
             yield
 
-    surround(undo, "postroom.consumer.attempts.deduplication:Deduplicator._call", with_transaction)
-    undo.enter_context(patch.object(CallRunner, "_running", without_transaction))
+    surround(undo, "postroom.consumer.transactions.executor:Transaction.call", with_transaction)
+    undo.enter_context(patch.object(Calls, "_running", without_transaction))
 
 
 def _patch_sqlalchemy(undo: ExitStack) -> None:

@@ -1,0 +1,307 @@
+"""Make the first attempt at several messages in one transaction.
+
+Invariant: a batch commits whole, or has no effect and counts as no attempt. It is then split until
+the message at fault is alone, so that one message's error is never charged to another.
+"""
+
+from collections.abc import Awaitable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NamedTuple
+
+from postroom import events
+from postroom._internal.derived_ids import refusing_puts_without_cause
+from postroom._internal.observers import Observers
+from postroom.connections import persistently_async
+from postroom.connections.commit_guard import CommitGuard, commits_blocked
+from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.classification import FailureClassifier
+from postroom.consumer.attempts.crash_loops import CrashLoopGuard
+from postroom.consumer.attempts.deduplication import Deduplicator, Progress, is_cancelled
+from postroom.consumer.failures import hide_if_sensitive, reason_of, requested_retry
+from postroom.consumer.handlers import BatchHandler, Handler, Registration
+from postroom.consumer.middleware import MiddlewareStack
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import BatchOutcome, Result, Split
+from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.transactions.executor import Transaction
+from postroom.consumer.transactions.locks import LockTimeoutError
+from postroom.consumer.versions import VersionTracker
+from postroom.inbox import SeenBefore
+from postroom.message import Message
+from postroom.tracing import NO_SPAN, ProcessSpan, tracer
+
+_NOT_ALL_NEW = "one message is a duplicate, or must wait for a stored message of its key"
+
+
+@dataclass(slots=True)  # not frozen, which would triple the cost of each one
+class BatchItem:
+    """A message of a batch, and the handler that takes its event."""
+
+    registration: Registration
+    event: object
+    message: Message
+
+
+class Invocation(NamedTuple):
+    """One run of a handler, for one message or for several."""
+
+    position: int
+    """The index of the message to take out of the batch if this run fails."""
+    messages: list[Message]
+    handler: Handler
+    event: object
+    context: object
+
+
+@dataclass(slots=True)
+class _Batch:
+    items: Sequence[BatchItem]
+    admission: Admission
+    is_head: bool
+    may_be_locked: bool
+    span: ProcessSpan = NO_SPAN
+    item_spans: Sequence[ProcessSpan] = ()
+    tries: int = 0
+    progress: Progress = field(default_factory=Progress)
+    at_fault: int = 0
+    """The index of the message to take out if the batch fails now."""
+
+
+class _BatchFailedError(Exception):
+    """Carries any error, also a SystemExit, as its `__cause__`."""
+
+
+class Batches:
+    """The batches of one running consumer."""
+
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        versions: VersionTracker,
+        deduplicator: Deduplicator,
+        *,
+        crash_loops: CrashLoopGuard,
+        failures: FailureClassifier,
+        observers: Observers,
+        driver: str,
+    ) -> None:
+        self._options = options
+        self._max_bytes = options.max_payload_bytes
+        self._database = database
+        self._versions = versions
+        self._deduplicator = deduplicator
+        self._crash_loops = crash_loops
+        self._failures = failures
+        self._observers = observers
+        self._driver = driver
+        self._middleware = MiddlewareStack(options.name, options.handlers)
+
+    def may_include(self, message: Message) -> bool:
+        """Return False if the message's version is checked, or its handler has no transaction."""
+        handlers = self._options.handlers
+        registration = handlers.find(message) if handlers.has_calls else None
+        if registration is not None and not registration.transaction:
+            return False
+        return message.version is None or not self._versions.applies_to(message)
+
+    async def run(
+        self,
+        messages: Sequence[Message | None],
+        suspects: Mapping[int, str],
+        *,
+        admission: Admission,
+        is_head: bool,
+    ) -> BatchOutcome:
+        """Apply all the messages in one transaction.
+
+        None in `messages` stands for one that the caller wants attempted alone. `suspects` maps
+        indexes to the ids of messages that may have crashed a process. Raises LockTimeoutError if
+        another transaction has locked one of the inbox rows.
+        """
+        options = self._options
+        began = options.clock.elapsed()
+        items: dict[str, BatchItem] = {}
+        for index, message in enumerate(messages):
+            item = None if message is None else self._item_of(message)
+            if item is None or item.message.id in items:
+                return Split(index)
+            items[item.message.id] = item
+        may_be_locked = bool(suspects) or (is_head and options.mode != "broker")
+        batch = _Batch([*items.values()], admission, is_head, may_be_locked)
+        work = partial(self._commit_or_split, batch)
+        outcome = await self._crash_loops.run_batch(suspects, work, admission)
+        if outcome is Result.DONE:
+            seconds = options.clock.elapsed() - began
+            done = [item.message for item in batch.items]
+            for message in done:
+                self._failures.forget(message)
+            self._observers.emit_each(
+                lambda message: events.Committed(
+                    consumer=options.name, message=message, seconds=seconds
+                ),
+                done,
+            )
+        return outcome
+
+    def _item_of(self, message: Message) -> BatchItem | None:
+        """Return None for a message that is likely to fail the whole batch."""
+        registration = self._options.handlers.find(message)
+        if registration is None or not self.may_include(message):
+            return None
+        if message.id in self._failures.delayed or message.id in self._deduplicator.stopped:
+            return None
+        try:
+            return BatchItem(registration, registration.decode(message, self._max_bytes), message)
+        except Exception:
+            return None
+
+    async def _commit_or_split(self, batch: _Batch) -> BatchOutcome:
+        consumer = self._options.name
+        messages = [item.message for item in batch.items]
+        batch.span, batch.item_spans = tracer().process_batch(messages, consumer, self._driver)
+        ended = "interrupted"
+        try:
+            await persistently_async(partial(self._commit, batch), self._options.clock)
+            ended = Result.DONE.value
+            return Result.DONE  # noqa: TRY300 - `finally` ends the span
+        except SeenBefore:
+            ended = "divided"
+            reason = _NOT_ALL_NEW
+            at_fault = len(messages) // 2
+        except _BatchFailedError as failure:
+            hide_if_sensitive(failure, messages)
+            error = failure.__cause__ or failure
+            batch.span.fail(error)
+            if is_cancelled() or isinstance(error, KeyboardInterrupt | LockTimeoutError):
+                raise error from None
+            ended = "divided"
+            reason = reason_of(error)
+            at_fault = batch.at_fault
+            self._note_delay(batch.progress, error)
+        finally:
+            batch.span.end(ended)
+        divided = events.BatchDivided(consumer=consumer, count=len(messages), error=reason)
+        self._observers.emit(divided)
+        return Split(at_fault)
+
+    def _note_delay(self, progress: Progress, error: BaseException) -> None:
+        """Apply a RetryAfter to the first message of each key in the last handler call."""
+        request = requested_retry(error)
+        if request and progress.started:
+            _, messages = progress.started[-1]
+            heads = {(message.key or message.id): message for message in messages[::-1]}
+            self._failures.delayed.update((head.id, request) for head in heads.values())
+
+    async def _commit(self, batch: _Batch) -> None:
+        """Raises SeenBefore if a handler must be skipped, and otherwise _BatchFailedError."""
+        batch.tries += 1
+        batch.progress = progress = Progress()
+        try:
+            if batch.tries > 1:  # the handlers of the last try may have changed their events
+                for index, item in enumerate(batch.items):
+                    batch.at_fault = index
+                    item.event = item.registration.decode(item.message, self._max_bytes)
+            batch.at_fault = 0
+            work = partial(self._apply, batch, progress)
+            await self._database.run(work, None, batch.span, progress.uncommitted_messages)
+        except BaseException as error:
+            await self._deduplicator.note_rollback(progress, error)
+            if isinstance(error, SeenBefore):
+                raise
+            raise _BatchFailedError from error
+        self._deduplicator.note_commit(progress)
+
+    async def _apply(self, batch: _Batch, progress: Progress, transaction: Transaction) -> None:
+        """Steps 3 to 5 of `Attempts.run`, for each handler of the batch."""
+        self._database.require_running()
+
+        def mark(messages: list[Message]) -> Awaitable[CommitGuard | None]:
+            return self._deduplicator.mark(
+                transaction, messages, is_head=batch.is_head, may_be_locked=batch.may_be_locked
+            )
+
+        async with commits_blocked(transaction.joined) as are_commits_blocked:
+            messages = [item.message for item in batch.items]
+            contexts = [
+                transaction.context(message, 1, span)
+                for message, span in zip(messages, batch.item_spans, strict=True)
+            ]
+            if are_commits_blocked:
+                await mark(messages)
+            for invocation in invocations(batch.items, contexts):
+                # A handler that commits must not commit other messages' inbox rows.
+                guard = None if are_commits_blocked else await mark(invocation.messages)
+                if not progress.started:  # a batch that has begun finishes
+                    batch.admission.start()
+                batch.at_fault = invocation.position
+                await self._invoke(batch, progress, transaction, invocation, guard)
+                # Check now, or the next handler could write outside any transaction.
+                await transaction.joined.require()
+            batch.at_fault = len(messages) // 2
+            consumer = self._options.name
+            self._observers.emit_each(
+                lambda message: events.Handled(consumer=consumer, message=message), messages
+            )
+
+    async def _invoke(
+        self,
+        batch: _Batch,
+        progress: Progress,
+        transaction: Transaction,
+        invocation: Invocation,
+        guard: CommitGuard | None,
+    ) -> None:
+        messages = invocation.messages
+        registration = batch.items[invocation.position].registration
+        # A run for several messages has no cause, and stays in the batch's span.
+        is_single = len(messages) == 1
+        span = batch.item_spans[invocation.position] if is_single else NO_SPAN
+        as_cause = transaction.scope.caused_by(messages[0]) if is_single else nullcontext()
+        handler = self._middleware.around(invocation.handler)
+        with refusing_puts_without_cause(), as_cause, span.current():
+            async with transaction.interruptible(registration):
+                self._deduplicator.note_start(progress, guard, messages, registration.name)
+                await transaction.call(handler, invocation.event, invocation.context, guard)
+                if guard is not None:
+                    await guard.require()
+
+
+def invocations(items: Sequence[BatchItem], contexts: Sequence[object]) -> Iterator[Invocation]:
+    """Yield the handler runs, preserving the order of each key."""
+    for group in _grouped(items):
+        handler = items[group[0]].registration.handler
+        if isinstance(handler, BatchHandler):
+            yield Invocation(
+                group[len(group) // 2],
+                [items[index].message for index in group],
+                handler.call_batch,
+                [items[index].event for index in group],
+                [contexts[index] for index in group],
+            )
+            continue
+        for index in group:
+            item = items[index]
+            yield Invocation(index, [item.message], handler, item.event, contexts[index])
+
+
+def _grouped(items: Sequence[BatchItem]) -> list[list[int]]:
+    """Return the indexes of the items, grouped by handler as far as key order allows.
+
+    A message joins its handler's last group, unless a message of its key is in a later group.
+    """
+    groups: list[list[int]] = []
+    of_key: dict[str | None, int] = {}
+    of_handler: dict[int, int] = {}
+    for index, item in enumerate(items):
+        handler_id = id(item.registration.handler)
+        group = of_handler.get(handler_id, -1)
+        if group < of_key.get(item.message.key, 0):
+            group = of_handler[handler_id] = len(groups)
+            groups.append([])
+        groups[group].append(index)
+        if item.message.key is not None:
+            of_key[item.message.key] = group
+    return groups

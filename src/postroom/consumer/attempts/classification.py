@@ -1,0 +1,199 @@
+"""Decide whether a failed attempt is the fault of its message, or of an outage.
+
+Invariant: an outage counts as no attempt. Otherwise a long one would dead-letter every message, and
+the policy `ignore` would drop their effects.
+"""
+
+from collections.abc import Awaitable
+
+from postroom._internal.cache import BoundedCache
+from postroom._internal.clock import Clock
+from postroom.connections import outage
+from postroom.connections.commit_guard import EndedByHandler
+from postroom.connections.outages import caused_by_data, caused_by_server, conflict
+from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
+from postroom.consumer.attempts.calls import CallFailedError
+from postroom.consumer.attempts.deduplication import Deduplicator, NotBegunError, is_cancelled
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.failures import (
+    AmbiguousError,
+    from_handler,
+    hide_if_sensitive,
+    reason_of,
+    reason_without_sql,
+    requested_retry,
+)
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import AttemptOutcome, Failed, Locked, Unavailable
+from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.transactions.locks import LockTimeoutError
+from postroom.consumer.versions import VersionGapError
+from postroom.errors import SettingsError, printable
+from postroom.message import Message
+from postroom.retry import RetryAfter
+
+_MAX_UNCOUNTED = 5
+_MIN_SECONDS = 10.0
+
+
+class OutageClassifier:
+    """Distinguishes database outages from handler errors. Outages do not count as attempts.
+
+    An error such as "database is locked" usually means an outage, which affects every message. But
+    a handler can cause the same error: through a second database, a lock of its own, or a pause
+    longer than the server's idle-in-transaction timeout. These rules separate the two cases:
+
+    - If a probe of the database fails after the error, it is an outage, however long it lasts.
+    - A message's first such error is treated as an outage without a probe.
+    - From the second one on, only that message waits and the others continue. It is retried without
+      counting until it has failed more than `_MAX_UNCOUNTED` times over at least `_MIN_SECONDS`,
+      with a successful probe after each failure. After that, the error counts like any other.
+
+    The same rules apply when a handler's put or the commit fails, unless its data was rejected. The
+    probe then repeats the failed statement.
+
+    So sessions that are terminated repeatedly for a few seconds cost no message an attempt.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        """Start with no recorded errors."""
+        self._clock = clock
+        self._history = BoundedCache[str, tuple[int, float]]()
+        """By message id: how many errors resembled an outage, and when the first occurred."""
+
+    def forget(self, message_id: str) -> None:
+        """Reset a message's record: it succeeded, was dead-lettered, or hit a real outage."""
+        self._history.pop(message_id, None)
+
+    def is_first(self, message_id: str) -> bool:
+        """Record the error and return True if it is the message's first; otherwise return False."""
+        if message_id in self._history:
+            return False
+        self._history[message_id] = (1, self._clock.elapsed())
+        return True
+
+    def is_uncounted(self, message_id: str) -> bool:
+        """Record an error that occurred with the database up; return whether it goes uncounted."""
+        now = self._clock.elapsed()
+        times, since = self._history.get(message_id, (0, now))
+        self._history[message_id] = (times + 1, since)
+        return times < _MAX_UNCOUNTED or now - since < _MIN_SECONDS
+
+
+class FailureClassifier:
+    """Turns the error of an attempt into its outcome."""
+
+    def __init__(
+        self, options: ConsumerOptions, database: ConsumerDatabase, deduplicator: Deduplicator
+    ) -> None:
+        self._policy = options.failures
+        self._database = database
+        self._deduplicator = deduplicator
+        self._outages = OutageClassifier(options.clock)
+        self.delayed = BoundedCache[str, RetryAfter]()
+        """By message id: a request that the next attempt must apply, without another call."""
+
+    async def classify(self, attempt: Attempt, error: BaseException) -> AttemptOutcome:
+        """Return the outcome; raise a cancellation, and the error of a wrong `begin`."""
+        message = attempt.message
+        if isinstance(error, NotAdmittedError):
+            return NOT_ADMITTED
+        if not isinstance(error, NotBegunError):
+            hide_if_sensitive(error, [message])
+        if isinstance(error, CallFailedError):
+            raised = error.__cause__ or error
+            raised.__traceback__ = from_handler(raised)
+            return self._by_policy(requested_retry(raised) or raised)
+        if is_cancelled() or isinstance(error, KeyboardInterrupt):
+            raise error
+        cause = error.__cause__ if isinstance(error, NotBegunError) else None
+        if isinstance(cause, SettingsError):
+            raise cause from None
+        error.__traceback__ = from_handler(error)
+        if not isinstance(error, VersionGapError):
+            attempt.span.fail(cause or error)
+        reason = await self._check(self._deduplicator.unmark(message))
+        if reason is not None:
+            return Unavailable(reason)
+        return self._refused_retry(message, error) or await self._attribute(message, error)
+
+    async def take_delay(self, message: Message) -> Failed | Unavailable | None:
+        """Return the outcome that the message's handler has already asked for."""
+        request = self.delayed.pop(message.id)
+        reason = await self._check(self._deduplicator.unmark(message))
+        if reason is not None:
+            return Unavailable(reason)
+        return None if message.id in self._deduplicator.stopped else Failed(request)
+
+    def is_ignored(self, error: BaseException) -> bool:
+        """Return whether the message counts as handled despite this error."""
+        return self._policy.action(error) == "ignore"
+
+    def forget(self, message: Message, *, will_be_retried: bool = False) -> None:
+        """Drop the error history of a message that is committed or dead."""
+        self._outages.forget(message.id)
+        if not will_be_retried:
+            self._deduplicator.stopped.pop(message.id, None)
+
+    def _refused_retry(self, message: Message, error: BaseException) -> Failed | None:
+        """Return the final failure of a handler that has committed, unless its error is ignored."""
+        reason = self._deduplicator.stopped.get(message.id)
+        if reason is None or self.is_ignored(error):
+            return None
+        refusal = EndedByHandler(reason).with_traceback(error.__traceback__)
+        refusal.__cause__ = None if isinstance(error, EndedByHandler) else error
+        return Failed(refusal)
+
+    async def _attribute(self, message: Message, error: BaseException) -> AttemptOutcome:
+        request = requested_retry(error)
+        if request:
+            return Failed(request)
+        outage_reason = outage(error)
+        counts_at_once = self._policy.names(error)
+        is_own = self._database.note_failure(error)
+        if isinstance(error, NotBegunError):
+            error = error.__cause__ or error
+            counts_at_once = False
+            if outage_reason is not None or not caused_by_data(error):
+                return await self._before_handler(message, error, is_own)
+            outage_reason = reason_without_sql(error)
+        elif is_own:
+            # Rejected data counts at once, unless a trigger or a limit rejects the probe's too.
+            outage_reason = outage_reason or reason_without_sql(error)
+            counts_at_once = caused_by_data(error)
+        if outage_reason is not None:
+            if not counts_at_once and self._outages.is_first(message.id):
+                return Unavailable(printable(outage_reason))
+            reason = await self._check(self._database.probe())
+            if reason is not None:
+                self._outages.forget(message.id)
+                return Unavailable(reason)
+            if not counts_at_once and self._outages.is_uncounted(message.id):
+                return Failed(AmbiguousError(reason_of(error)))
+        return self._by_policy(error)
+
+    def _by_policy(self, error: BaseException) -> Failed | Unavailable:
+        if self._policy.action(error) == "pause":
+            return Unavailable(reason_of(error))
+        return Failed(error)
+
+    async def _before_handler(
+        self, message: Message, error: BaseException, is_own: bool
+    ) -> Locked | Unavailable:
+        """Classify a database failure before the handler: one locked row, or an outage."""
+        database = self._database
+        timed_out = is_own and (conflict(error) or caused_by_server(error))
+        may_be_lock = timed_out or isinstance(error, LockTimeoutError)
+        if not (database.locks.has_row_locks and may_be_lock):
+            return Unavailable(printable(outage(error) or reason_without_sql(error)))
+        reason = await self._check(database.probe())
+        if reason is not None:
+            return Unavailable(reason)
+        return Locked(database.locks.postpone(message))
+
+    async def _check(self, check: Awaitable[str | None]) -> str | None:
+        """Return why the database cannot be used now, whether the error is transient or not."""
+        try:
+            return await self._database.with_timeout(check)
+        except Exception as error:
+            return reason_of(error)

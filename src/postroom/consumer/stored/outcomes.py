@@ -1,0 +1,100 @@
+"""Decide what the outcome of an attempt means for the row of a stored message."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+
+from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
+from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Split, Unavailable
+from postroom.consumer.stored.gaps import GapScheduler
+from postroom.consumer.stored.lanes import Takeovers
+from postroom.consumer.stored.read_ahead import Row
+from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
+from postroom.consumer.versions import VersionGapError
+from postroom.message import Entry
+from postroom.outcome import Dead, Outcome, Retry, Sent
+
+HANDLED = Sent()
+
+
+class RowOutcomes:
+    """Applies the failure policy to stored messages."""
+
+    def __init__(self, parts: SharedParts, gaps: GapScheduler, takeovers: Takeovers) -> None:
+        self._consumer = parts.options.name
+        self._policy = parts.options.failures
+        self._tasks = parts.options.handlers.tasks
+        self._database = parts.database
+        self._attempts = parts.attempts
+        self._observers = parts.observers
+        self._gaps = gaps
+        self._takeovers = takeovers
+
+    async def of(self, row: Row, attempt: Attempt, result: AttemptOutcome) -> Outcome | Unavailable:
+        """Return the row's outcome after an attempt of its own."""
+        entry = row.entry
+        is_final = isinstance(result, Result) or (
+            isinstance(result, Failed)
+            and not isinstance(result.error, AmbiguousError | LeaseLostError)
+        )
+        if attempt.leased is not None and is_final:
+            self._attempts.calls.unrecorded.pop((entry.seq, entry.message.id), None)
+        if attempt.suspect and result is Result.DONE:
+            self._takeovers.note_applied(row)
+        if isinstance(result, Result):
+            return HANDLED
+        if isinstance(result, Unavailable):
+            return result
+        if isinstance(result, Locked):
+            return Retry(delay=result.delay, error=LOCKED, attempted=False)
+        return await self._of_failure(entry, result.error)
+
+    async def of_batch(
+        self, rows: Sequence[Row], admission: Admission
+    ) -> Outcome | Unavailable | Split:
+        """Attempt the rows together; return their outcome, unless one must be attempted alone."""
+        reason = await self._database.verify_begin()
+        if reason is not None:
+            return Unavailable(reason)
+        messages = [row.entry.message for row in rows]
+        suspects = {
+            index: row.entry.message.id
+            for index, row in enumerate(rows)
+            if row.suspect and self._takeovers.is_suspect(row)
+        }
+        try:
+            outcome = await self._attempts.batches.run(
+                messages, suspects, admission=admission, is_head=True
+            )
+        except LockTimeoutError:
+            # Splitting the batch would cost a lock timeout for each part.
+            delay = self._database.locks.postpone(messages[0])
+            return Retry(delay=delay, error=LOCKED, attempted=False)
+        if isinstance(outcome, Split):
+            return outcome
+        for index in suspects:
+            self._takeovers.note_applied(rows[index])
+        return HANDLED
+
+    async def _of_failure(self, entry: Entry, error: BaseException) -> Outcome | Unavailable:
+        if isinstance(error, VersionGapError):
+            try:
+                return await self._gaps.wait(entry, error)
+            except Exception as failure:
+                return Unavailable(pause_reason(failure))
+        message = entry.message
+        attempt = entry.attempts + 1
+        policy = self._policy
+        task = self._tasks.get(message.type)
+        if task is not None and task.retry is not None:
+            policy = replace(policy, retry=task.retry)
+        outcome = policy.store(error, attempt)
+        if isinstance(outcome, Dead):
+            self._attempts.failures.forget(message)
+            if task is not None:
+                return task.with_hook(outcome, self._consumer, message)
+        elif not isinstance(error, AmbiguousError):
+            self._observers.emit(retry_event(self._consumer, message, attempt, outcome, error))
+        return outcome
