@@ -2,7 +2,7 @@
 
 import asyncio
 import inspect
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from functools import partial
 from unittest.mock import patch
@@ -16,7 +16,7 @@ from postroom.message import message
 from postroom.relay import RelayOptions
 from postroom.retry import Backoff, RetryAfter, RetryPolicy
 from postroom.route import Route
-from tests.sweep.checker import LEASE, NOTICE
+from tests.sweep.checker import LEASE, MAX_ATTEMPTS, NOTICE, PATIENCE, RETRY_AFTER
 from tests.sweep.faults import process
 from tests.sweep.history import CONSUMER_OPTIONS, TASKS
 from tests.sweep.journal import Run
@@ -26,7 +26,8 @@ LEDGER = "ledger"
 """A consumer that never runs, so that its stored messages are the list of effects."""
 _THIRD = timedelta(seconds=LEASE / 3)
 _BACKOFF = Backoff(initial=timedelta(milliseconds=500), maximum=timedelta(seconds=3))
-_VERSIONS = {"ignore-stale": IgnoreStale(), "park-gaps": ParkGaps(patience=timedelta(seconds=10))}
+_VERSIONS = {"ignore-stale": IgnoreStale(), "park-gaps": ParkGaps(patience=PATIENCE)}
+_FAILING = {"fails", "fails-once", "retry-after", "ignored"}
 
 
 @dataclass
@@ -44,6 +45,10 @@ class Effect:
 
 class IgnoredError(Exception):
     pass
+
+
+def second_type(route):
+    return f"{route}.second"
 
 
 def create_service(world, observers):
@@ -102,11 +107,13 @@ def _route(plan, name):
     readers = tuple(consumer.name for consumer in plan.consumers if consumer.route == name)
     return Route(
         name=name,
-        types=(name,),
+        types=(name, second_type(name)),
+        topic=name,
         consumers=() if kind == "broker" else readers,
         publish=kind == "both",
         per_outbox=None not in plan.tenants and kind != "local",
-        retry=RetryPolicy(max_attempts=99, backoff=_BACKOFF),
+        retry=RetryPolicy(max_attempts=plan.publish_attempts, backoff=_BACKOFF),
+        on_dead="continue" if kind == "local" else plan.route_on_dead,
     )
 
 
@@ -122,13 +129,13 @@ def _consumer(world, plan, routes, declare):
     for name in ("on_failover", "derive_ids"):  # the simulation also runs on older releases
         if options[name] == CONSUMER_OPTIONS[name][0]:
             del options[name]
-    if not _may_time_out(world, plan):
+    if not _may_time_out(world, plan.handler["transaction"] or plan.is_mixed):
         options["timeout"] = None
     consumer = declare(
         plan.name,
         broker=None if world.plan.routes[plan.route] == "local" else "default",
         routes=routes,
-        retry=RetryPolicy(max_attempts=4, backoff=_BACKOFF),
+        retry=RetryPolicy(max_attempts=MAX_ATTEMPTS, backoff=_BACKOFF),
         errors={IgnoredError: "ignore"},
         probe=_BACKOFF,
         lease=LEASE,
@@ -136,27 +143,34 @@ def _consumer(world, plan, routes, declare):
         clock=world.clock,
         **options,
     )
-    if plan.name == TASKS:
-        return consumer
+    if plan.name != TASKS:
+        transaction = plan.handler["transaction"] or plan.is_mixed
+        second = replace(plan, handler=plan.handler | {"transaction": transaction})
+        _register(world, plan, consumer, plan.route)
+        _register(world, replace(second, takes_batches=False), consumer, second_type(plan.route))
+    return consumer
+
+
+def _register(world, plan, consumer, message_type):
     handler_options = _handler_options(world, plan)
     handler = _Handler(world, plan)
     handle = handler.handle_batch if plan.takes_batches else handler.handle
     if plan.takes_batches:
         del handler_options["transaction"]
     register = consumer.on_batch if plan.takes_batches else consumer.on
-    register(plan.route, into=Order, **handler_options)(
+    register(message_type, into=Order, **handler_options)(
         handle if world.plan.is_async else _blocking(handle)
     )
-    return consumer
 
 
-def _may_time_out(world, plan):
+def _may_time_out(world, has_transaction):
     """Interrupting other transactions needs a real thread, or closes the shared connection."""
-    return not plan.handler["transaction"] or (world.plan.is_async and world.in_memory)
+    return not has_transaction or (world.plan.is_async and world.in_memory)
 
 
 def _handler_options(world, plan):
-    return plan.handler | ({} if _may_time_out(world, plan) else {"timeout": None})
+    may_time_out = _may_time_out(world, plan.handler["transaction"])
+    return plan.handler | ({} if may_time_out else {"timeout": None})
 
 
 def _tasks(world, plan, app, consumer):
@@ -211,7 +225,6 @@ class _Handler:
     def __init__(self, world, plan):
         self._world = world
         self._plan = plan
-        self._last_transactions = {}
 
     async def handle_batch(self, orders, batch):
         for order, context in zip(orders, batch.each, strict=True):
@@ -221,24 +234,34 @@ class _Handler:
         world = self._world
         tenant = world.tenants[context.tenant]
         run = Run(context.consumer, order.label, process.get(), world.clock.elapsed())
-        if self._plan.handler["transaction"]:
-            run.continues_batch = (
-                self._last_transactions.get(tenant) == tenant.database.transactions
-            )
-            self._last_transactions[tenant] = tenant.database.transactions
+        order.label = "changed by an earlier run"
+        run.attempt = context.attempt
+        run.is_call = not self._plan.handler["transaction"]
+        if not run.is_call:
+            run.continues_batch = tenant.last_handled_in == tenant.database.transactions
+            tenant.last_handled_in = tenant.database.transactions
         tenant.journal.runs.append(run)
         try:
             if self._plan.puts:
                 await self._put_effect(context, run, len(tenant.journal.runs))
-            put = tenant.journal.puts.get(context.message.id)
-            if world.plan.is_async:
-                await self._behave(tenant, put, order)
-            else:
-                await_only(self._behave(tenant, put, order))
-            if not self._plan.puts:
-                tenant.calls.setdefault((context.consumer, context.message.id), order.label)
+            work = self._work(tenant, run, context.message, order.secret)
+            await work if world.plan.is_async else await_only(work)
+        except asyncio.CancelledError:
+            run.outcome = "cancelled"
+            raise
         finally:
             run.ended = min(run.ended, world.clock.elapsed())
+
+    async def _work(self, tenant, run, message, secret):
+        is_watched = self._plan.handler["inbox"] and (run.is_call or not self._plan.puts)
+        if is_watched:
+            run.follows_commit = await tenant.database.has_inbox_row(run.consumer, message.id)
+        await self._world.injector.reach("handler", "before")
+        await self._behave(tenant, run, tenant.journal.puts.get(message.id), secret)
+        await self._world.injector.reach("handler", "after")
+        run.outcome = "returned"
+        if is_watched:
+            tenant.commits.expect(run, message)
 
     async def _put_effect(self, context, run, number):
         async def put(effect, **options):
@@ -254,7 +277,7 @@ class _Handler:
             value = f"{run.consumer}/{context.message.key or run.label}"
             await put(Effect(NOTICE, value), key=f"run-{number}", unique=value)
 
-    async def _behave(self, tenant, put, order):
+    async def _behave(self, tenant, run, put, secret):
         world = self._world
         if put is None or put.consumer != self._plan.name:
             return
@@ -265,11 +288,13 @@ class _Handler:
         # On a database, an open transaction also keeps the leases from being renewed.
         must_be_short = self._plan.handler["transaction"] and not world.in_memory
         await asyncio.sleep(0.01 if must_be_short else seconds)
+        if behaviour in _FAILING:
+            run.outcome = behaviour
         match behaviour:
             case "fails" | "fails-once":
-                raise RuntimeError(f"{put.label} fails with {order.secret!r}")
+                raise RuntimeError(f"{put.label} fails with {secret!r}")
             case "retry-after":
-                raise RetryAfter(4)
+                raise RetryAfter(RETRY_AFTER)
             case "ignored":
                 raise IgnoredError
             case "kills" | "kills-once":

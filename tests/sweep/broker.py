@@ -2,21 +2,26 @@
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 
 from sqlalchemy.util import OrderedSet
 
 from postroom.brokers.memory import MemoryBroker
 from postroom.brokers.memory.group import Group, State
+from postroom.brokers.results import attempt_in_order
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
     DeliveryLost,
     NotAttempted,
     OutcomeUnknown,
+    RefusedForGood,
     RefusedForNow,
 )
 from tests.sweep.faults import process
+from tests.sweep.journal import Publish
+from tests.sweep.lanes import lane_for
 from tests.sweep.loop import ProcessLock
 
 _ERRORS = {kind: partial(BrokerUnavailable, f"injected {kind}") for kind in ("outage", "timeout")}
@@ -70,13 +75,16 @@ class FaultyBroker(MemoryBroker):
         await self._call("broker.ping", super().ping, _ERRORS, lasting_effect=False)
 
     async def publish(self, messages, *, timeout):
-        work = partial(super().publish, messages, timeout=timeout)
+        work = partial(self._accept, messages, timeout)
         try:
             return await self._call("broker.publish", work, _PUBLISH_ERRORS, subject=messages[0].id)
         except RefusedForNow as error:
             return [error, *(NotAttempted("an earlier one was refused") for _ in messages[1:])]
         except BrokerError as error:
             return [error] * len(messages)
+
+    async def _accept(self, messages, timeout):
+        return await super().publish(messages, timeout=timeout)
 
     async def replay_dead(self, *args, **options):
         work = partial(super().replay_dead, *args, **options)
@@ -101,6 +109,65 @@ class FaultyBroker(MemoryBroker):
                 lasting_effect=False,
             )
             yield _Delivery(delivery, self._call)
+
+
+class SimulatedBroker(FaultyBroker):
+    """Also fails single messages, as their puts say, and enters each publish into the journal."""
+
+    def __init__(self, world, groups):
+        super().__init__(world.clock, world.injector, groups, holds_keys=world.plan.holds_keys)
+        self._world = world
+
+    @property
+    def features(self):
+        return replace(super().features, refusal_stops_key=self._world.plan.refusal_stops_key)
+
+    async def publish(self, messages, *, timeout):
+        if process.get() is None:  # a duplicate from the broker itself
+            return await MemoryBroker.publish(self, messages, timeout=timeout)
+        records = list(map(self._record, messages))
+        answers = await super().publish(messages, timeout=timeout)
+        for record, answer in zip(records, answers, strict=True):
+            record.answer = "confirmed" if answer is None else type(answer).__name__
+        return answers
+
+    def _put_of(self, message):
+        tenant = next(t for t in self._world.tenants.values() if message.id in t.journal.puts)
+        return tenant, tenant.journal.puts[message.id]
+
+    def _record(self, message):
+        tenant, put = self._put_of(message)
+        is_leased = tenant.lanes.is_leased(lane_for(put.route, message))
+        record = Publish(put.label, process.get(), self._clock.elapsed(), is_leased)
+        tenant.journal.publishes.append(record)
+        return record
+
+    async def _accept(self, messages, _timeout):
+        is_closed = False
+
+        def attempt(message):
+            nonlocal is_closed
+            tenant, put = self._put_of(message)
+            refusal = None if is_closed or put.label in tenant.accepted else put.refusal
+            if refusal in {"refused-once", "unconfirmed-once"}:
+                tenant.accepted.add(put.label)
+            if refusal in {"refused", "refused-once"}:
+                return RefusedForNow("the queue is full")
+            if refusal == "too-large":
+                return RefusedForGood("the message is too large")
+            is_closed |= refusal == "closes-connection"
+            if not is_closed:
+                self._publish(message)
+            return OutcomeUnknown("the confirm was lost") if refusal else None
+
+        if self._world.plan.refusal_stops_key:
+            answers = attempt_in_order(messages, attempt)
+        else:
+            answers = list(map(attempt, messages))
+        self._wake()
+        return (
+            [OutcomeUnknown("the connection was closed")] * len(answers) if is_closed else answers
+        )
 
 
 class _Delivery:

@@ -1,4 +1,4 @@
-"""Fail each step of calls that share a commit. The handlers of random histories put, so cannot."""
+"""Fail each step of calls that share a commit, in each way."""
 
 from dataclasses import replace
 from itertools import product

@@ -4,6 +4,9 @@ from collections import Counter
 from itertools import groupby
 
 LEASE = 6
+MAX_ATTEMPTS = 4
+RETRY_AFTER = 4
+PATIENCE = 10
 _RECOVERY = 3 * LEASE
 """Seconds after a fault in which work may still be slow."""
 _STANDSTILL = 30
@@ -12,6 +15,14 @@ NOTICE = "notice"
 """Stands for the consumer in the effect of a handler's unique put."""
 _CLAIM_TOLERANCE = 0.01
 """Seconds around the end of a window in which either result of a unique put is right."""
+_ROUND = 2.5
+"""Seconds for which a relay may go on publishing what it has read."""
+_EXPIRY_GRACE = 1.1
+_UNCOUNTED = 10
+"""Seconds for which an error that may be an outage counts no attempt."""
+_STALLS = {"delay", "freeze", "timeout"}
+_LEASE_LOSSES = {"kill", "freeze", "renewal", "failover"}
+"""The kinds of faults after which another process may repeat what one has done."""
 
 
 def problems_in(plan, journals):
@@ -26,10 +37,15 @@ def _problems_of_tenant(plan, journal, all_runs):
     left = journal.samples[-1].unfinished
     if left:
         yield f"stuck: {sorted(left)[:5]} after {len(journal.crashes)} crashes"
-    yield from _health(journal)
+    yield from _health(plan, journal)
     if any(not checked and not warned for checked, warned in journal.comparisons):
         yield "empty check: reconcile passed, and had checked nothing"
     yield from (f"secret shown: in {place}" for place in sorted(journal.leaks))
+    yield from (f"not refused: {command}" for command in journal.unrefused)
+    yield from (
+        f"call without a lease: {label} in {name}" for name, label in journal.unleased_calls
+    )
+    yield from _publishes(plan, journal)
     yield from _unique_puts(journal)
     if plan.tasks:
         yield from _ticks(plan.tasks, journal)
@@ -38,21 +54,69 @@ def _problems_of_tenant(plan, journal, all_runs):
         yield from () if left else rules.losses()
         for rule in (rules.repeats, rules.order, rules.dead_letters, rules.starts, rules.pauses):
             yield from rule()
-        yield from rules.follow_ups()
-        if plan.unique:
+        for rule in (rules.follow_ups, rules.commits, rules.reruns, rules.attempts, rules.versions):
+            yield from rule()
+        if plan.unique and consumer.puts:
             yield from rules.notices()
         if consumer.options["rate_limit"]:
             yield from rules.rate_limit()
 
 
-def _is_disturbed(journal, start, end):
-    return any(began <= end and start <= ended for _, began, ended in journal.faults)
+def _is_disturbed(journal, start, end, kinds=None):
+    """Return whether a fault, of any kind or of one of these, overlaps the period."""
+    return any(
+        began <= end and start <= ended and (kinds is None or kind in kinds)
+        for kind, began, ended in journal.faults
+    )
 
 
-def _health(journal):
+def _may_be_forgotten(journal, start, end):
+    """Return whether a process may have lost its lanes before it could record its work."""
+    start -= LEASE
+    if _is_disturbed(journal, start, end, _LEASE_LOSSES):
+        return True
+    if any(start <= at <= end for _, at in journal.crashes):
+        return True
+    failures = {"outage", "deadlock", "refusal", *_STALLS}
+    return all(_is_disturbed(journal, start, end, kinds) for kinds in ({"restart"}, failures))
+
+
+def _publishes(plan, journal):
+    puts = {put.label: put for put in journal.puts.values()}
+    confirmed_at, failures = {}, Counter()
+    for publish in journal.publishes:
+        label, at = publish.label, publish.at
+        put = puts[label]
+        if not publish.is_leased:
+            yield f"published without a lease: {label} at {at:.1f} s"
+        is_repeat = label in confirmed_at and label not in journal.resent
+        if is_repeat and not _may_be_forgotten(journal, confirmed_at[label], at):
+            yield f"published again: {label} at {at:.1f} s"
+        if _is_long_after(journal, put.expires_at, at):
+            yield f"published after its expiry: {label} at {at:.1f} s"
+        for pause in journal.pauses:
+            applies = (pause.consumer, pause.process) == (f"route {put.route}", publish.process)
+            if applies and at < pause.ended and _is_long_after(journal, pause.began, at):
+                yield f"published in a pause: {label} at {at:.1f} s"
+        if publish.answer == "confirmed":
+            confirmed_at[label] = at
+        failures[label] += publish.answer in {"RefusedForNow", "OutcomeUnknown"}
+    for label in sorted(journal.dead_in_outbox):
+        if failures[label] < plan.publish_attempts and puts[label].refusal != "too-large":
+            yield f"false dead letter: {label} in the outbox"
+
+
+def _is_long_after(journal, start, at):
+    return at > start + _ROUND and not _is_disturbed(journal, start, at, _STALLS)
+
+
+def _health(plan, journal):
+    # A message that waits for a version is checked again after up to 30 seconds.
+    has_gaps = any(consumer.options["versions"] == "park-gaps" for consumer in plan.consumers)
+    limit = _STANDSTILL + LEASE * has_gaps
     for (unfinished, is_healthy), group in groupby(journal.samples, lambda sample: sample[1:3]):
         times = [sample.at for sample in group]
-        if unfinished and is_healthy and times[-1] - times[0] > _STANDSTILL:
+        if unfinished and is_healthy and times[-1] - times[0] > limit:
             yield f"healthy while work stood still: from {times[0]:.0f} s"
 
 
@@ -127,6 +191,73 @@ class _ConsumerRules:
             elif count > allowed and has_inbox:
                 yield f"repeated: {label} in {self._name}"
 
+    def commits(self):
+        for run in self._runs:
+            if run.has_committed_put and run.outcome != "returned":
+                yield f"effect of a failed run: {run.label} in {self._name}"
+            if run.committed_without_lane:
+                yield f"committed without its lane: {run.label} in {self._name}"
+            stalled = _is_disturbed(self._journal, run.began - LEASE, run.began, _STALLS)
+            if run.follows_commit and not stalled:
+                yield f"called after its commit: {run.label} in {self._name}"
+
+    def reruns(self):
+        """A message runs again only for a reason, and not before its delay is over."""
+        journal, last_runs = self._journal, {}
+        kind = self._plan.routes[self._consumer.route]
+        for run in self._runs:
+            last, last_runs[run.label] = last_runs.get(run.label), run
+            if last is None or _may_be_forgotten(journal, last.began, run.began):
+                continue
+            is_disturbed = _is_disturbed(journal, last.began - LEASE, run.began)
+            if last.is_call and last.outcome == "returned" and run.attempt <= last.attempt:
+                sees_duplicates = kind == "broker" and not self._consumer.handler["inbox"]
+                gave_up = is_disturbed and run.began > last.ended + 3 * LEASE
+                if not (sees_duplicates or gave_up or journal.reprocessed[self._name, run.label]):
+                    yield f"called again: {run.label} in {self._name}"
+            if last.outcome == "retry-after" and run.began < last.ended + RETRY_AFTER - 0.01:
+                has_copy = kind == "broker" and self._may_arrive_twice(run.label)
+                is_hurried = self._name in journal.hurried or self._options["batch"] > 1
+                if not (has_copy or is_hurried or is_disturbed):
+                    yield f"retried early: {run.label} in {self._name}"
+
+    def _may_arrive_twice(self, label):
+        publishes = sum(publish.label == label for publish in self._journal.publishes)
+        return publishes > 1 or label in self._journal.resent
+
+    def attempts(self):
+        """Only a handler's own failure counts as an attempt."""
+        if self._consumer.takes_batches:
+            return  # its `RetryAfter` applies to other messages too
+        failures, journal = Counter(), self._journal
+        for run in self._runs:
+            if run.attempt > 1 + failures[run.label] and (put := self._puts.get(run.label)):
+                is_lasting = _is_disturbed(journal, put.at, run.began - _UNCOUNTED)
+                kinds = {"delay", "freeze", "claim refused"}
+                if not (is_lasting or _is_disturbed(journal, put.at, run.began, kinds)):
+                    yield f"attempt without a failure: {run.label} in {self._name}"
+            failures[run.label] += run.outcome not in {"returned", None}
+
+    def versions(self):
+        if not self._options["versions"] or self._journal.has_forgotten_versions:
+            return
+        applied = Counter()
+        began = {run.label: run.began for run in self._runs}
+        ignored = {
+            (p.key, p.version) for p in self._puts.values() if self._behaviour(p) == "ignored"
+        }
+        for name, label in self._journal.effects:
+            put = self._puts.get(label)
+            if name != self._name or put is None or put.version is None:
+                continue
+            if put.version <= applied[put.key]:
+                yield f"stale version: {label} in {name}"
+            skips = put.version > applied[put.key] + 1 and (put.key, put.version - 1) not in ignored
+            is_early = began[label] < put.at + PATIENCE - 0.1
+            if self._options["versions"] == "park-gaps" and skips and is_early:
+                yield f"gap skipped early: {label} in {name}"
+            applied[put.key] = put.version
+
     def follow_ups(self):
         labels = {run.follow_up_id: run.label for run in self._runs if run.follow_up_id}
         for label, count in Counter(labels.values()).items():
@@ -193,6 +324,8 @@ class _ConsumerRules:
                 continue
             if run.began < put.due_at:
                 yield f"early: {run.label} in {self._name}"
+            if self._is_expired(put, run):
+                yield f"started after its expiry: {run.label} in {self._name}"
             running = [other for other in self._runs[:index] if other.ended > run.began]
             if (
                 sum(other.process == run.process for other in running)
@@ -200,10 +333,26 @@ class _ConsumerRules:
             ):
                 yield f"over the concurrency: {self._name} at {run.began:.1f} s"
             for other in running:
-                lease_held = not _is_disturbed(self._journal, other.began - LEASE, run.began)
                 other_put = self._puts.get(other.label)
-                if put.key and other_put and other_put.key == put.key and lease_held:
+                shares_key = put.key and other_put and other_put.key == put.key
+                if (shares_key or other.label == run.label) and not self._may_overlap(other, run):
                     yield f"overlap: {other.label} and {run.label} in {self._name}"
+
+    def _is_expired(self, put, run):
+        """A message that a consumer has received from a broker no longer expires."""
+        is_local = self._plan.routes[put.route] == "local"
+        is_late = run.began > put.expires_at + _EXPIRY_GRACE and not run.continues_batch
+        return is_local and is_late and not _is_disturbed(self._journal, 0, run.began, {"freeze"})
+
+    def _may_overlap(self, earlier, later):
+        """Nothing stops a frozen process, and only an awaited call is stopped with its lease."""
+        if earlier.process == later.process:
+            kinds = {"kill"}  # of one tenant, within the process
+        elif earlier.is_call and self._plan.is_async:
+            kinds = {"freeze", "failover"}
+        else:
+            kinds = _LEASE_LOSSES if earlier.is_call else None
+        return _is_disturbed(self._journal, earlier.began - LEASE, later.began, kinds)
 
     def pauses(self):
         for pause in self._journal.pauses:

@@ -1,12 +1,20 @@
-"""The simulated operator, who works through `Operations` and never forces a command."""
+"""The simulated operator, who works through `Operations` and never forces a replay."""
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
+from functools import partial
 
-from postroom.errors import BrokerError, DuplicateRisk, MessageNotFound, StoreError
+from postroom.errors import (
+    BrokerError,
+    DuplicateRisk,
+    InvalidOperation,
+    MessageNotFound,
+    StoreError,
+)
 from postroom.message import State
 from postroom.operations import Operations, Selection
+from postroom.store import Query
 from tests.sweep.faults import process
 from tests.sweep.journal import Pause
 
@@ -87,6 +95,7 @@ class Operator:
 
     async def retry_waiting(self, consumer):
         async with self._command() as operations:
+            self._journal.hurried.add(consumer)
             await operations.retry_waiting(Selection(consumer=consumer)).apply(actor=_ACTOR)
 
     async def replay_dead(self, consumer, *, by_token=False):
@@ -99,6 +108,8 @@ class Operator:
                 if put.consumer == consumer:
                     self._tenant.fixed.add(put.label)
             selection = Selection(consumer=consumer, ids=ids)
+            letters = await self._tenant.world.broker.dead_letters(self._tenant.groups[consumer])
+            is_risky = self._is_pruned(dead.died_at for dead in letters if dead.message.id in ids)
             try:
                 if by_token:
                     preview = await operations.preview("replay", selection)
@@ -109,6 +120,45 @@ class Operator:
                     await self._apply(operations.replay_dead(selection), pairs)
             except DuplicateRisk:
                 self._journal.given_up |= pairs
+                return
+            if is_risky and not by_token and not await self._tenant.dead_ids(consumer):
+                self._journal.unrefused.append("a replay of dead letters from before a prune")
+
+    async def replay_refused(self, consumer):
+        """Make the broker accept the dead letters of the consumer's route, and replay them."""
+        tenant = self._tenant
+        async with self._command() as operations:
+            if not (ids := await tenant.refused_ids(consumer)):
+                return
+            pairs = tenant.pairs(ids)
+            tenant.accepted |= {label for _, label in pairs}
+            selection = Selection(route=tenant.route_of(consumer), ids=ids)
+            rows = await tenant.store.find(Query(route=selection.route, ids=ids), limit=len(ids))
+            try:
+                await self._apply(operations.replay_dead(selection), pairs)
+            except DuplicateRisk:
+                self._give_up(pairs)
+                return
+            is_risky = self._is_pruned(row.settled_at for row in rows if row.settled_at)
+            if is_risky and not await tenant.refused_ids(consumer):
+                self._journal.unrefused.append("a replay of dead rows from before a prune")
+
+    def _is_pruned(self, times):
+        cutoff = self._tenant.inbox_pruned_before
+        return cutoff is not None and any(time < cutoff for time in times)
+
+    async def misuse(self):
+        """Give the commands that could delete or repeat everything; each must be refused."""
+        async with self._command() as operations:
+            changes = {
+                "discarding all waiting messages": partial(operations.discard_waiting, Selection()),
+                "replaying all sent messages": partial(operations.replay_sent, Selection()),
+                "pruning only the inbox": partial(operations.prune, inbox_older_than=timedelta(0)),
+            }
+            for name, change in changes.items():
+                with suppress(InvalidOperation, DuplicateRisk):
+                    await change().apply(actor=_ACTOR)
+                    self._journal.unrefused.append(name)
 
     async def discard_dead(self, consumer):
         async with self._command() as operations:
@@ -133,6 +183,10 @@ class Operator:
             if ids := await self._tenant.stored_ids(consumer, State.DEAD):
                 self._journal.unordered |= self._tenant.pairs(ids, consumer)
                 await operations.release(Selection(consumer=consumer, ids=ids)).apply(actor=_ACTOR)
+            if ids := await self._tenant.refused_ids(consumer):
+                self._journal.unordered |= self._tenant.pairs(ids)
+                selection = Selection(route=self._tenant.route_of(consumer), ids=ids)
+                await operations.release(selection).apply(actor=_ACTOR)
 
     async def replay_sent(self, position, count):
         async with self._command() as operations:
@@ -150,25 +204,35 @@ class Operator:
         async with self._command() as operations:
             handled = await self._tenant.stored_ids(consumer, State.SENT)
             if ids := from_position(handled, position)[:1]:
+                self._journal.has_forgotten_versions = True
                 self._journal.reprocessed.update(self._tenant.pairs(ids, consumer))
                 selection = Selection(consumer=consumer, ids=ids)
                 await operations.reprocess(selection).apply(actor=_ACTOR)
 
-    async def prune(self, seconds):
-        """Prune by the retention; then by this age, if no duplicate can be on its way."""
+    async def prune(self, seconds, *, keeps_sent=False):
+        """Prune by the retention; then by this age, if no duplicate can be on its way.
+
+        With `keeps_sent`, only the guards keep a later replay from repeating an effect.
+        """
         async with self._command() as operations:
             await operations.prune().apply(actor=_ACTOR)
             if not await self._tenant.wait_until_quiet():
                 return
             self._tenant.note_pruned()
             age = timedelta(seconds=seconds)
-            prune = operations.prune(
-                sent_older_than=age, inbox_older_than=age, archive=self._archive
-            )
-            await prune.apply(actor=_ACTOR)
+            cutoff = self._tenant.clock.now() - age
+            if keeps_sent:
+                prune = operations.prune(inbox_older_than=age, allow_duplicates=True)
+            else:
+                prune = operations.prune(
+                    sent_older_than=age, inbox_older_than=age, archive=self._archive
+                )
+            if (await prune.apply(actor=_ACTOR)).inbox:
+                self._tenant.inbox_pruned_before = cutoff
 
     async def erase(self, key, unsent):
         async with self._command() as operations:
+            self._journal.has_forgotten_versions = True
             try:
                 await operations.erase(f"key-{key}", unsent=unsent).apply(actor=_ACTOR)
             finally:

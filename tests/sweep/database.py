@@ -57,6 +57,8 @@ class FaultyDatabase:
         """How many have begun."""
         self.after_call = {}
         """By store method: gets its result and arguments, even if the reply is then lost."""
+        self.on_statement = lambda _is_first: None
+        self.around_commit = nullcontext
         self._open_blocks = {}
         """By process: the context manager of its open transaction."""
         self._connection = None
@@ -84,6 +86,10 @@ class FaultyDatabase:
         members["wait"] = partial(self._wait, committed)
         members["open"] = members["close"] = partial(asyncio.sleep, 0)
         return SimpleNamespace(**members)
+
+    async def has_inbox_row(self, consumer, message_id):
+        """Look at once, without a fault or a wait for the open transaction."""
+        return consumer in await self._backend.perform(self._store.handled(message_id))
 
     async def disconnect(self, name):
         """Roll back the transaction of a killed process."""
@@ -146,7 +152,8 @@ class FaultyDatabase:
 
         async def commit():
             block = self._open_blocks.pop(process.get())
-            await self._perform(block.__aexit__(None, None, None))
+            async with self.around_commit():
+                await self._perform(block.__aexit__(None, None, None))
             if process.get() is None or any(name == "keep" for name, _ in self._statements):
                 self._wake()
 
@@ -178,9 +185,14 @@ class FaultyDatabase:
     async def _run(self, client, connection, statement):
         name = statement.name or statement.sql.split()[0].lower()
         self._statements.append((name, self._subjects.get(_identity(statement), [""])[0]))
+
+        def work():
+            self.on_statement(len(self._statements) == 1)
+            return self._perform(client.run(connection, statement))
+
         return await self._injector.call(
             f"sql.{name}",
-            lambda: self._perform(client.run(connection, statement)),
+            work,
             self._backend.errors,
             subject=self._subject(),
             lasting_effect=False,

@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections import Counter
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import NamedTuple
 
 KINDS = ("outage", "timeout", "deadlock", "refusal")
@@ -78,13 +79,20 @@ class Injector:
         call = Call(*identity, self._counts[identity])
         self._record(call, errors, lasting_effect)
         await asyncio.sleep(random.uniform(0, 0.004))
+        await self.reach(name, "before")
         if (fault := self._fault_of(call, errors)) is None:
             self.trace(name, subject)
-            return await work()
+            result = await work()
+            if result not in ([], ()):  # an idle poll triggers nothing
+                await self.reach(name, "after")
+            return result
         self.trace(name, subject, "FAILS")
         if fault.when == "after":
             await work()
         return await self._fail(fault, errors)
+
+    async def reach(self, name, when):
+        """Report that the process is just `before` or `after` a call."""
 
     async def _fail(self, fault, errors):
         if fault.kind == "timeout":
@@ -113,6 +121,21 @@ class Injector:
         return lasting and self._clock.elapsed() < self.began + WHILE
 
 
+@dataclass
+class _Breakpoint:
+    place: tuple
+    skip: int
+    delay: float
+    reached: asyncio.Future
+
+
+class _Outage(NamedTuple):
+    process_prefix: str
+    call_prefixes: tuple
+    share: float
+    ends_at: float
+
+
 class PlannedInjector(Injector):
     """Fails the calls that a history names; the kind `kill` ends the calling process instead."""
 
@@ -123,9 +146,32 @@ class PlannedInjector(Injector):
         self._on_fault = on_fault
         self._planned = {}
         """By the name of a call: the kind, `when` and end of its fault."""
+        self._outages = []
+        self._breakpoints = []
 
     def plan(self, name, kind, when, seconds):
         self._planned[name] = kind, when, self._clock.elapsed() + seconds
+
+    def cut_off(self, process_prefix, call_prefixes, share, seconds):
+        """Fail this share of the matching calls; if not all of them, then in random ways."""
+        ends_at = self._clock.elapsed() + seconds
+        self._outages.append(_Outage(process_prefix, call_prefixes, share, ends_at))
+
+    async def wait_for_call(self, name, when, *, skip, delay, timeout):
+        """Return the name of the process that makes the call, and delay it; None if none does."""
+        point = _Breakpoint((name, when), skip, delay, asyncio.get_running_loop().create_future())
+        self._breakpoints.append(point)
+        await asyncio.wait([point.reached], timeout=timeout)
+        self._breakpoints.remove(point)
+        return point.reached.result() if point.reached.done() else None
+
+    async def reach(self, name, when):
+        for point in list(self._breakpoints) if process.get() != "operator" else ():
+            if point.place == (name, when) and not point.reached.done():
+                point.skip -= 1
+                if point.skip < 0:
+                    point.reached.set_result(process.get())
+                    await asyncio.sleep(point.delay + 0.001)  # the waiting step acts first
 
     def _record(self, *_):
         pass
@@ -133,6 +179,17 @@ class PlannedInjector(Injector):
     def _fault_of(self, call, errors):
         if self.closed:
             raise asyncio.CancelledError
+        for outage in self._outages:
+            is_cut_off = (
+                self._clock.elapsed() < outage.ends_at
+                and call.process.startswith(outage.process_prefix)
+                and call.name.startswith(outage.call_prefixes)
+            )
+            if is_cut_off and outage.share == 1 and "outage" in errors:
+                return Fault(call, "outage", "while")
+            if is_cut_off and random.random() < outage.share:
+                kind = random.choice([kind for kind in errors if kind != "refusal"])
+                return Fault(call, kind, random.choice(("once", "after")))
         if call.name not in self._planned:
             return None
         kind, when, end = self._planned[call.name]

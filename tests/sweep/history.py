@@ -1,6 +1,7 @@
 """Choose a deployment and a history from a seed.
 
 Each seed enables only some actions and handler behaviours, so that rare combinations get dense.
+Most faults wait for a call of a busy process, because at a random time they would meet an idle one.
 """
 
 import random
@@ -27,11 +28,42 @@ RELAY_OPTIONS = {"batch": (500, 1, 4), "overlap": (2, 1)}
 HANDLER_OPTIONS = {"transaction": (True, False), "inbox": (True, False), "timeout": (None, 8)}
 """The first value of each option is its default, and is chosen more often."""
 BEHAVIOURS = ("fails-once", "fails", "retry-after", "ignored", "hangs-once", "kills-once", "kills")
-FAULTS = ("kill", "freeze", "restart", "fail", "duplicate", "purge", "restore", "fail_over")
+REFUSALS = ("refused-once", "refused", "too-large", "unconfirmed-once", "closes-connection")
+FAULTS = (
+    *("kill", "freeze", "restart", "fail", "cut_off", "delay"),
+    *("duplicate", "purge", "restore", "fail_over"),
+)
 COMMANDS = (
     *("pause", "retry_waiting", "replay_dead", "discard_dead", "discard_waiting", "release"),
     *("replay_sent", "reprocess", "prune", "erase", "reconcile", "inspect"),
+    *("replay_refused", "misuse"),
 )
+_PLAIN = {"transaction": True, "inbox": True, "rate_limit": None, "versions": None}
+_PROFILES = (
+    {},
+    {},
+    {"rate_limit": None, "transaction": False},
+    _PLAIN | {"transaction": False, "concurrency": 8, "puts": False},
+    _PLAIN | {"transaction": False, "concurrency": 8, "puts": False, "route": "local"},
+    _PLAIN | {"route": "local"},
+    {"transaction": True, "rate_limit": None, "batch": 4},
+    {"transaction": True, "rate_limit": None, "mode": "direct", "route": "both"},
+    {"transaction": True, "rate_limit": None, "mode": "direct", "route": "broker"},
+    _PLAIN | {"mode": "direct", "route": "broker", "batch": 1},
+    _PLAIN | {"mode": "direct", "route": "broker", "batch": 4},
+    _PLAIN | {"mode": "broker", "route": "broker"},
+)
+"""The first consumer takes one. Independent choices would seldom leave it on these paths."""
+_INCIDENTS = {
+    "errors": ("fail", "fail", "fail", "cut_off", "delay", "duplicate"),
+    "takeovers": ("freeze", "freeze", "cut_off", "cut_off", "restart", "restart", "kill", "delay"),
+    "failovers": ("fail_over", "fail_over", "delay"),
+    "pauses": ("pause", "pause", "delay"),
+    "failing handlers": ("delay", "delay", "fail", "duplicate", "replay_dead"),
+    "refusals": ("delay", "fail", "replay_refused"),
+    "late replays": ("replay_sent", "replay_sent", "prune", "replay_dead"),
+}
+"""The actions that may meet a burst of messages."""
 _THEMES = (
     ("kill", "freeze", "restart", "fail", "pause"),
     ("kills", "kills-once", "pause"),
@@ -41,7 +73,6 @@ _THEMES = (
     ("fails", "fails-once", "retry-after", "fail", "replay_dead", "retry_waiting", "duplicate"),
 )
 """Actions and behaviours that affect each other; a seed takes most of one group."""
-_SIZES = (1, 1, 1, 1, 2, 2, 2, 3)
 _CALLS = (
     *("begin", "commit", "commit", "sql.mark", "sql.keep", "sql.start", "sql.insert"),
     *("store.lease", "store.read", "store.settle", "store.settle", "store.hold", "store.sweep"),
@@ -78,6 +109,8 @@ class ConsumerPlan:
     takes_batches: bool
     puts: bool = True
     """Without a put, the effect is a successful call whose inbox row was committed."""
+    is_mixed: bool = False
+    """Whether the handler of the second message type has a transaction, unlike the first."""
 
 
 @dataclass(frozen=True)
@@ -111,6 +144,21 @@ class Plan:
     unique: bool = False
     """Whether the producer and the handlers also make unique puts."""
     sensitive: bool = False
+    refusal_stops_key: bool = True
+    """Whether the broker skips the rest of a key after it has refused a message."""
+    route_on_dead: str = "continue"
+    publish_attempts: int = 99
+
+
+class Trigger(NamedTuple):
+    """The call for which a step waits; `handler` stands for the run of a handler."""
+
+    name: str
+    when: str
+    """`before` the call, or `after` it has taken effect."""
+    skip: int
+    delay: float
+    """Seconds for which the call then stands still."""
 
 
 class Step(NamedTuple):
@@ -118,6 +166,7 @@ class Step(NamedTuple):
     action: str
     arguments: dict
     tenant: str | None = None
+    during: Trigger | None = None
 
 
 def generate(seed):
@@ -125,12 +174,12 @@ def generate(seed):
     rng = random.Random(seed)
     plan = _plan(rng)
     theme = [name for name in rng.choice(_THEMES) if rng.random() < 0.7]
-    actions = [name for name in (*FAULTS, *COMMANDS) if name in theme or rng.random() < 0.08]
+    actions = [name for name in (*FAULTS, *COMMANDS) if name in theme or rng.random() < 0.05]
     behaviours = [name for name in BEHAVIOURS if name in theme or rng.random() < 0.1]
     behaviours += ["works"] * rng.randint(1, 3)
     length = rng.choice((1, 3, 10, 20))
     steps = []
-    for _ in range(rng.randint(1, 6)):
+    for _ in range(rng.randint(1, 4)):
         at = round(rng.uniform(0, length), 2)
         steps.append(Step(at, "put", _put(rng, plan, behaviours), rng.choice(plan.tenants)))
     actions = [name for name in actions for _ in range(rng.randint(1, 6 if name == "fail" else 3))]
@@ -138,14 +187,83 @@ def generate(seed):
     for action in actions:
         anchor = rng.choice((steps[-1], rng.choice(steps)))
         steps.append(_step_near(anchor, rng, plan, action))
+    at = rng.choice((0.5, 3, 5))
+    for _ in range(rng.randint(2, 3)):
+        steps += _incident(rng, plan, at)
+        at += rng.uniform(3, 10)
     # A stream of its own, so that a change to the features leaves the other histories as they are.
-    # With the number 27, the seeds of the planted bugs that need no feature get none.
-    feature_rng = random.Random(f"features 27 {seed}")
+    feature_rng = random.Random(f"features {seed}")
     if feature_rng.random() < 0.35:
         plan, steps = _with_features(feature_rng, plan, steps, behaviours, length)
     steps.sort(key=lambda step: step.at)
     shift = max(-steps[0].at, 0)
     return plan, [step._replace(at=round(step.at + shift, 2)) for step in steps]
+
+
+def _incident(rng, plan, at):
+    """Return a burst of messages, and a few faults or commands at the calls that it causes."""
+    consumer = rng.choice((plan.consumers[0], rng.choice(plan.consumers)))
+    is_published = plan.routes[consumer.route] != "local"
+    needs_broker = {"refusals", "late replays"}
+    kind = rng.choice([name for name in _INCIDENTS if is_published or name not in needs_broker])
+    tenant = rng.choice(plan.tenants)
+    behaviours = ("works", "works", "works", "fails-once")
+    if kind in {"failing handlers", "late replays"}:
+        behaviours = (*BEHAVIOURS, "fails", "fails", "retry-after")
+    steps = []
+    for offset in (0, rng.uniform(0, 3)):
+        count = rng.choice((3, 5, 8))
+        arguments = _put(rng, replace(plan, consumers=[consumer]), behaviours) | {
+            "count": count,
+            "interval": rng.choice((0, 0, 0, 0.005, 0.3)),
+            "keys": rng.choice(("a", "a", "ab", "ab", "abcdef", "")),
+            "behaviour": (rng.randrange(count // 2 + 1), rng.choice(behaviours)),
+            "seconds": rng.choice((0, 0.01, 0.01, 0.4, 0.4, 3 if count < 8 else 1)),
+            "variant": rng.choice(("plain",) * 7 + ("expiring",)),
+        }
+        if kind == "refusals":
+            arguments["refusal"] = rng.randrange(count - 1), rng.choice(REFUSALS)
+        steps.append(Step(at + offset, "put", arguments, tenant))
+    if kind == "late replays":
+        for action in (*rng.choices(_INCIDENTS[kind], k=2), "prune", "replay_sent"):
+            at += rng.uniform(1, 7)
+            steps.append(Step(at, action, _arguments(rng, plan, action, consumer.name), tenant))
+        return steps
+    calls = _calls_of(plan, consumer)
+    for action in rng.choices(_INCIDENTS[kind], k=rng.randint(1, 3)):
+        arguments = _arguments(rng, plan, action, consumer.name)
+        trigger = _trigger(rng, calls, is_delay=action == "delay")
+        if action == "fail":
+            name = rng.choice((trigger.name, rng.choice(calls))).replace("handler", "begin")
+            kinds = ["outage", "outage", "timeout", "refusal", "kill"]
+            kinds += [] if name.startswith(("store.", "broker.")) else ["deadlock"] * 2
+            arguments |= {"name": name, "kind": rng.choice(kinds)}
+        if action in {"freeze", "cut_off"} and kind == "takeovers":
+            arguments["seconds"] = 11
+        start = rng.choice(steps[:2]).at - rng.choice((0.01, 0.01, 1))
+        steps.append(Step(start, action, arguments, tenant, trigger))
+    return steps
+
+
+def _calls_of(plan, consumer):
+    """Return the calls that a message of this consumer causes."""
+    mode, route = consumer.options["mode"], plan.routes[consumer.route]
+    calls = ["handler", "handler", "handler", "begin", "commit"]
+    calls += ["store.read", "store.settle", "store.lease"]
+    calls += ["sql.mark-many" if consumer.options["batch"] > 1 or not consumer.puts else "sql.mark"]
+    if route != "local":
+        calls += ["broker.publish", "broker.ack"]
+        calls += ["broker.reject", "broker.retry"] if mode == "broker" else ["sql.keep"]
+    if not consumer.handler["transaction"]:
+        calls += ["store.count_marked", "sql.has-epoch"]
+    return calls
+
+
+def _trigger(rng, calls, *, is_delay):
+    name = rng.choice([name for name in calls if not (is_delay and name == "handler")])
+    delay = rng.choice((0.3, 1, 3, 9) if is_delay else (0, 0, 0, 0.3, 3))
+    when = "after" if name == "store.read" else rng.choice(("before", "after"))
+    return Trigger(name, when, rng.choice((0, 0, 1, 2, 4)), 0 if name == "handler" else delay)
 
 
 def _with_features(rng, plan, steps, behaviours, length):
@@ -167,6 +285,7 @@ def _with_features(rng, plan, steps, behaviours, length):
         added.append(_step_near(added[-1], rng, plan, rng.choice(COMMANDS)))
     if plan.unique:
         first = put_near(rng.uniform(0, length), plan.consumers, behaviours)
+        first.arguments["second_type"] = (False,)  # each type has its own claims
         for _ in range(rng.randint(2, 4)):
             arguments = first.arguments | {
                 "count": min(first.arguments["count"], 3),
@@ -191,7 +310,7 @@ def _with_features(rng, plan, steps, behaviours, length):
 
 
 def _with_tasks(rng, plan, behaviours, *, is_periodic):
-    consumer = _consumer(rng, TASKS, TASKS, may_use_broker_mode=False)
+    consumer = _consumer(rng, TASKS, TASKS, may_use_broker_mode=False, profile={})
     consumer.options["versions"] = None
     interval = rng.choice((1, 2, 3))
     tasks = TaskPlan(
@@ -222,33 +341,45 @@ def _step_near(anchor, rng, plan, action):
     arguments = _arguments(rng, plan, action, consumer)
     if action in {"pause", "fail"} and rng.random() < 0.5:
         at = anchor.at - arguments["seconds"] * rng.random()  # it is in effect at the anchor
-    return Step(at, action, arguments, anchor.tenant)
+    trigger = _trigger(rng, _CALLS, is_delay=True) if action == "delay" else None
+    return Step(at, action, arguments, anchor.tenant, trigger)
 
 
 def _plan(rng):
     holds_keys = rng.random() < 0.5
     routes = {name: rng.choice(("broker", "broker", "local", "both")) for name in ("r0", "r1")}
     tenants = rng.choice([(None,)] * 5 + [("acme", "globex")])
+    profile = rng.choice(_PROFILES)
+    routes["r0"] = profile.get("route", routes["r0"])
+    holds_keys |= profile.get("mode") == "broker"
     consumers = []
-    for number in range(rng.choice(_SIZES)):
-        route = rng.choice(list(routes))
+    for number in range(rng.choice((1, 1, 1, 1, 1, 2, 2, 3))):
+        route = rng.choice(list(routes)) if number else "r0"
         may_use_broker_mode = holds_keys and routes[route] == "broker" and None in tenants
-        consumers.append(_consumer(rng, f"c{number}", route, may_use_broker_mode))
+        chosen = {} if number else profile
+        consumers.append(_consumer(rng, f"c{number}", route, may_use_broker_mode, chosen))
     return Plan(
-        processes=rng.choice(_SIZES),
+        processes=rng.choice((1, 1, 1, 2, 2, 2, 2, 3)),
         is_async=rng.random() < 0.5,
         holds_keys=holds_keys,
         routes={consumer.route: routes[consumer.route] for consumer in consumers},
         consumers=consumers,
         tenants=tenants,
         relay=_choose(rng, RELAY_OPTIONS),
-        lanes=rng.choice((3, 3, 3, 3, 8, 8, 8, 64)),
+        lanes=rng.choice((3, 3, 3, 3, 3, 3, 3, 3, 3, 8, 8, 8, 8, 8, 8, 64)),
+        refusal_stops_key=rng.random() < 0.5,
+        route_on_dead=rng.choice(("continue", "park")),
+        publish_attempts=3,
     )
 
 
-def _consumer(rng, name, route, may_use_broker_mode):
+def _consumer(rng, name, route, may_use_broker_mode, profile):
     options = _choose(rng, CONSUMER_OPTIONS)
     handler = _choose(rng, HANDLER_OPTIONS)
+    for chosen in (options, handler):
+        chosen |= {name: profile[name] for name in chosen if name in profile}
+    if options["mode"] == "broker" and not profile.get("transaction", True):
+        options["mode"] = "direct"
     if options["mode"] == "broker" and not may_use_broker_mode:
         options["mode"] = "direct"
     # `Consumer` refuses the other combinations.
@@ -259,7 +390,9 @@ def _consumer(rng, name, route, may_use_broker_mode):
     if options["rate_limit"]:
         options["batch"] = 1
     takes_batches = handler["transaction"] and rng.random() < 0.3
-    return ConsumerPlan(name, route, options, handler, takes_batches)
+    is_mixed = name != TASKS and not handler["transaction"] and rng.random() < 0.25
+    puts = profile.get("puts", True)
+    return ConsumerPlan(name, route, options, handler, takes_batches, puts, is_mixed)
 
 
 def _choose(rng, options):
@@ -282,6 +415,7 @@ def _put(rng, plan, behaviours):
         "behaviour": (rng.randrange(count), rng.choice(behaviours)),
         "seconds": 0.01 if is_stream else rng.choice((0, 0, 0.01, 0.01, 0.4, 0.4, 3, 7)),
         "variant": rng.choice(("plain",) * 6 + ("expiring", "expiring", "scheduled", "rollback")),
+        "second_type": rng.choice(((False,), (False,), (False, True), (True, False, False))),
     }
 
 
@@ -300,14 +434,21 @@ def _arguments(rng, plan, action, consumer_name):
             "when": rng.choice(("once", "while", "after")),
             **seconds,
         },
+        "cut_off": {
+            **process,
+            "connection": rng.choice(("store", "store", "begin", "database", "broker", "all")),
+            "share": rng.choice((1, 1, 0.2)),
+        },
+        "delay": {},
+        "misuse": {},
         "duplicate": message,
         "restore": seconds,
         "fail_over": {"seconds": rng.choice((0.05, 0.3, 1, 4))},
         "pause": {**consumer, **seconds, "whole_route": rng.random() < 0.2},
         "replay_dead": {**consumer, "by_token": rng.random() < 0.5},
-        "replay_sent": {**message, "count": rng.choice((1, 1, 3))},
+        "replay_sent": {**message, "count": rng.choice((1, 3, 30))},
         "reprocess": {**consumer, **message},
-        "prune": seconds,
+        "prune": {"seconds": rng.choice((3, 7, 12)), "keeps_sent": rng.random() < 0.5},
         "erase": {"key": rng.choice("ab"), "unsent": rng.choice(("keep", "discard"))},
         "reconcile": {},
         "inspect": message,

@@ -17,6 +17,11 @@ class Put(NamedTuple):
     due_at: float = 0
     expires_at: float = math.inf
     is_sensitive: bool = False
+    refusal: str | None = None
+    """How the broker fails it."""
+    has_second_type: bool = False
+    version: int | None = None
+    at: float = 0
 
 
 class UniquePut(NamedTuple):
@@ -41,11 +46,33 @@ class Run:
     continues_batch: bool = False
     follow_up_id: str | None = None
     ended: float = math.inf
+    attempt: int = 1
+    is_call: bool = False
+    """Whether it has no transaction."""
+    outcome: str | None = None
+    """`returned`, `cancelled`, or the behaviour that failed it; None after any other error."""
+    follows_commit: bool = False
+    """Whether the message's inbox row was already committed."""
+    committed_without_lane: bool = False
+    has_committed_put: bool = False
+
+
+@dataclass
+class Publish:
+    """One message in a relay's call to the broker."""
+
+    label: str
+    process: str
+    at: float
+    is_leased: bool
+    answer: str | None = None
+    """`confirmed`, or the name of the error."""
 
 
 @dataclass
 class Pause:
     consumer: str
+    """Or `route NAME`."""
     process: str | None
     """The process that reported it; None for the operator's command."""
     began: float
@@ -78,8 +105,23 @@ class Journal:
     runs: list = field(default_factory=list)
     effects: list = field(default_factory=list)
     """Pairs in commit order, as the database has them at the end."""
+    commits: list = field(default_factory=list)
+    """Likewise, for the inbox rows that followed a call or a handler that put nothing."""
+    publishes: list = field(default_factory=list)
+    unleased_calls: list = field(default_factory=list)
+    """Calls that began without a lease on their lane."""
     dead: dict = field(default_factory=dict)
     """By pair: the first reason."""
+    dead_in_outbox: set = field(default_factory=set)
+    """The labels that a relay has given up."""
+    resent: set = field(default_factory=set)
+    """The labels that an operator or the broker has sent again."""
+    hurried: set = field(default_factory=set)
+    """The consumers whose waiting messages an operator has retried."""
+    has_forgotten_versions: bool = False
+    """Whether a command may have deleted or lowered the version of a key."""
+    unrefused: list = field(default_factory=list)
+    """Commands that a guard should have refused."""
     pauses: list = field(default_factory=list)
     samples: list = field(default_factory=list)
     faults: list = field(default_factory=list)

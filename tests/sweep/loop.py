@@ -5,9 +5,11 @@ import random
 import selectors
 import sys
 import time
+import typing
 from collections import deque
 from contextlib import ExitStack, contextmanager
 from datetime import datetime, timedelta
+from functools import cache
 from secrets import token_hex
 from types import SimpleNamespace
 from unittest.mock import patch
@@ -35,6 +37,7 @@ _PATCHED = tuple(
 )
 _TICK = 0.00001
 """Each turn of the loop takes this long, so that a busy loop cannot stop the clock."""
+_protocol_members = cache(typing._get_protocol_attrs)
 
 
 class LoopClock(ManualClock):
@@ -204,6 +207,8 @@ def virtual_time(clock, seed):
         if fence := sys.modules.get("postroom.consumer.transactions.server_fence"):
             # Each transaction has a new connection, whose address may or may not be a reused one.
             enter(patch.object(fence, "connection_ids", lambda _joined: object()))
+        if sys.version_info < (3, 12):  # it lists a protocol's members for each `isinstance`
+            enter(patch.object(typing, "_get_protocol_attrs", _protocol_members))
         seeded_os = SimpleNamespace(urandom=random.randbytes)
         enter(patch.object(sys.modules["postroom.message"], "os", seeded_os))
         for name, module in list(sys.modules.items()):

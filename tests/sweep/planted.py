@@ -1,4 +1,7 @@
-"""Bugs that the simulation must find, each as one replacement in a copy of the source."""
+"""Bugs for the simulation to find: each disables one guard, by one replacement in the source.
+
+`python -m tests.sweep.count_planted` plays them.
+"""
 
 import shutil
 from pathlib import Path
@@ -13,112 +16,349 @@ class Bug(NamedTuple):
     file: str
     right: str
     wrong: str
-    problem: str
-    """What the checker reports."""
-    seed: int
+    problem: str = ""
+    """What the checker reports for `seed`."""
+    seed: int = 1
     """Where the search starts, which saves time; another generator needs other seeds."""
+    covered_by: str = ""
+    """If no history finds it: the guard that makes up for it, or the test that does find it."""
+
+    def planted_source(self):
+        return (SOURCE / self.file).read_text().replace(self.right, self.wrong)
 
     def plant(self, folder):
         """Write the package with this bug into the folder."""
         unfinished_files = shutil.ignore_patterns("*.pyc.*")  # of other processes
         path = shutil.copytree(SOURCE, folder / "postroom", ignore=unfinished_files) / self.file
-        path.write_text(path.read_text().replace(self.right, self.wrong))
+        path.write_text(self.planted_source())
 
 
 BUGS = {
-    "relay-deletes-before-publishing": Bug(
-        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost", seed=12
-    ),
-    "relay-publishes-newest-first": Bug(
-        "relay/dispatcher.py",
-        "send(todo.send, batch.lanes)",
-        "send(todo.send[::-1], batch.lanes)",
-        "reordered",
-        seed=1,
-    ),
-    "rows-pass-a-waiting-head": Bug(
-        "relay/plan.py", "if entry.behind or (", "if (", "reordered", seed=18
-    ),
-    "delivery-passes-a-stored-message": Bug(
-        "consumer/attempts/deduplication.py",
-        "key = None if is_head else message.key",
-        "key = None",
-        "lost",
-        seed=162,
-    ),
+    # The inbox row and the order of a key
     "no-inbox-row": Bug(
         "consumer/attempts/deduplication.py",
-        "if self._options.handlers.uses_inbox(message):",
+        "if not handlers.skips_inbox or handlers.uses_inbox(message):",
         "if False:",
-        "repeated",
-        seed=1,
     ),
-    "acknowledge-in-an-outage": Bug(
-        "consumer/receiving/ack.py", "delivery.release()", "delivery.ack()", "lost", seed=127
+    "delivery-passes-a-stored-message": Bug(
+        "consumer/attempts/deduplication.py", "key = None if is_head else message.key", "key = None"
+    ),
+    "delivery-behind-a-stored-message-is-dropped": Bug(
+        "consumer/attempts/deduplication.py", "await self._inbox.keep(joined, message)", "False"
+    ),
+    "batch-passes-a-stored-message": Bug(
+        "consumer/attempts/deduplication.py", "in_turn=is_head", "in_turn=True"
+    ),
+    "handler-without-inbox-passes-a-stored-message": Bug(
+        "consumer/attempts/deduplication.py",
+        "unblocked(self._options.name, key)",
+        "unblocked(self._options.name, None)",
+    ),
+    "batch-with-a-duplicate-counts-as-done": Bug(
+        "consumer/attempts/batches.py", "reason = _NOT_ALL_NEW", "return Result.DONE"
+    ),
+    "batch-reorders-a-key-across-handlers": Bug(
+        "consumer/attempts/batches.py", "if item.message.key is not None:", "if False:"
+    ),
+    "batch-retry-reuses-changed-events": Bug(
+        "consumer/attempts/batches.py", "if batch.tries > 1:", "if False:"
+    ),
+    "stale-version-is-applied": Bug(
+        "consumer/attempts/deduplication.py", "return Result.STALE", "pass"
+    ),
+    "batch-skips-the-version-check": Bug(
+        "consumer/attempts/batches.py", "not self._versions.applies_to(message)", "True"
+    ),
+    "own-commit-of-a-failed-handler-counts-as-done": Bug(
+        "consumer/attempts/deduplication.py", "if guard is not None and guard.exposed:", "if False:"
+    ),
+    # Handlers without a transaction
+    "call-commits-without-its-lane": Bug(
+        "consumer/attempts/calls.py",
+        "run(owned) < len(lanes):",
+        "run(owned) < len(lanes) and len(rows) > 1:",
+    ),
+    "call-commits-after-a-failover": Bug(
+        "consumer/attempts/calls.py", "if any(row.is_forgotten for row in rows):", "if False:"
+    ),
+    "shared-commit-ignores-its-lanes": Bug(
+        "consumer/attempts/calls.py",
+        "run(owned) < len(lanes):",
+        "run(owned) < len(lanes) and len(rows) == 1:",
+    ),
+    "failed-shared-commit-counts-as-done": Bug(
+        "consumer/attempts/calls.py",
+        "except Exception:\n            return False",
+        "except Exception:\n            return True",
+    ),
+    "duplicate-is-called": Bug("consumer/attempts/calls.py", "return checked", "pass"),
+    "lookup-misses-a-duplicate": Bug(
+        "consumer/attempts/calls.py",
+        "not await self._groups.count_marked(self._options.name, ids)",
+        "True",
+    ),
+    "failed-commit-repeats-the-call": Bug(
+        "consumer/attempts/calls.py", "self.unrecorded[row.entry.seq, message.id] = puts", "pass"
+    ),
+    "failed-call-counts-as-done": Bug(
+        "consumer/attempts/calls.py", "if error is not None:", "if False:"
+    ),
+    "call-outlasts-its-lease": Bug(
+        "consumer/attempts/calls.py", "if leased else math.inf", "if False else math.inf"
+    ),
+    "key-continues-beside-a-timed-out-call": Bug(
+        "consumer/attempts/calls.py",
+        "_THREAD_FIX))\n                await asyncio.wait((task,))",
+        "_THREAD_FIX))\n                raise CallFailedError from state.interruption",
+    ),
+    "lease-ends-before-the-last-call": Bug(
+        "consumer/stored/messages.py", "await self._worker.finish_calls()", "pass"
+    ),
+    # Pauses, expiry and the rate limit
+    "no-check-before-the-handler": Bug(
+        "consumer/attempts/admission.py", "if not self.is_open():", "if False:"
+    ),
+    "batch-starts-in-a-pause": Bug(
+        "consumer/attempts/batches.py", "batch.admission.start()", "pass"
+    ),
+    "call-starts-without-a-last-check": Bug(
+        "consumer/attempts/calls.py", "attempt.admission.start()", "pass"
+    ),
+    "stored-message-ignores-a-pause": Bug(
+        "consumer/stored/worker.py", "database.pause.current is not None", "False"
+    ),
+    "subscription-ignores-a-pause": Bug(
+        "consumer/receiving/subscription.py", "self._state.end(_BY_OPERATOR)", "pass"
+    ),
+    "expired-message-starts": Bug(
+        "consumer/stored/worker.py", "expiry <= self.sweeper.now() - _EXPIRY_GRACE", "False"
+    ),
+    "delayed-tokens-start-at-once": Bug(
+        "consumer/attempts/admission.py", "self._limiter.count_start(self._acquired_at)", "True"
+    ),
+    # Failures and crashes
+    "outage-counts-as-an-attempt": Bug(
+        "consumer/attempts/classification.py", "if outage_reason is not None:", "if False:"
+    ),
+    "error-before-the-handler-counts-as-an-attempt": Bug(
+        "consumer/attempts/deduplication.py",
+        "if self.marked or isinstance",
+        "if True or isinstance",
+    ),
+    "dead-letter-does-not-park": Bug(
+        "consumer/failures.py",
+        "decide(attempt, reason, blocks=self.park)",
+        "decide(attempt, reason, blocks=False)",
+    ),
+    "error-quotes-a-secret": Bug(
+        "consumer/failures.py", "if any(map(is_sensitive, messages)):", "if False:"
+    ),
+    "redelivery-is-no-suspect": Bug(
+        "consumer/receiving/delivery.py", "suspect=delivery.redelivered", "suspect=False"
     ),
     "no-suspects-after-a-takeover": Bug(
-        "consumer/stored/takeovers.py", "seq <= takeover.last_seq", "False", "stuck", seed=6
+        "consumer/stored/lanes.py", "seq <= takeover.last_seq", "False"
     ),
-    "no-check-before-the-handler": Bug(
-        "consumer/attempts/admission.py",
-        "if not self.is_open():",
-        "if False:",
-        "started in a pause",
-        seed=162,
+    "batch-counts-no-starts": Bug(
+        "consumer/attempts/batches.py", "run_batch(suspects, work,", "run_batch({}, work,"
     ),
-    "memory-survives-a-failover": Bug(
-        "consumer/transactions/server_fence.py",
-        "self.on_change()",
-        "pass",
-        "never committed",
-        seed=854,
-    ),
-    "transactions-pass-to-another-server": Bug(
-        "consumer/transactions/server_fence.py",
-        "if connection not in trusted:",
-        "if False:",
-        "reordered",
-        seed=222,
-    ),
-    "repair-skips-a-message": Bug(
-        "operations/reconcile/repair.py",
-        "redeliver(consumer.name, messages,",
-        "redeliver(consumer.name, messages[1:],",
-        "lost",
-        seed=12,
-    ),
-    "repair-does-not-warn": Bug(
-        "operations/reconcile/repair.py",
-        '"out_of_order"',
-        '"skipped"',
-        "reordered",
-        seed=440,
+    "suspects-take-no-turns": Bug(
+        "consumer/attempts/crash_loops.py",
+        "_turns.take(attempt, turn,",
+        "_turns.take(attempt, Turn.SHARED,",
     ),
     "dead-task-has-no-hook": Bug(
-        "consumer/task_rules.py", "if self.hook_type is None:", "if True:", "lost", seed=9
+        "consumer/task_rules.py", "if self.hook_type is None:", "if True:"
     ),
     "skipped-ticks-are-not-audited": Bug(
         "consumer/scheduler.py",
         "advance_schedule(changed, ticks, due.skipped)",
         "advance_schedule(changed, ticks, ())",
-        "wrong ticks",
-        seed=9,
     ),
+    # Failovers
+    "memory-survives-a-failover": Bug(
+        "consumer/transactions/server_fence.py", "self.on_change()", "pass"
+    ),
+    "transactions-pass-to-another-server": Bug(
+        "consumer/transactions/server_fence.py", "if connection not in trusted:", "if False:"
+    ),
+    "transaction-ignores-the-failover-pause": Bug(
+        "consumer/transactions/server_fence.py", "pause.actor == PAUSE_ACTOR", "False"
+    ),
+    "settle-trusts-a-lost-commit": Bug(
+        "consumer/transactions/server_fence.py",
+        "Settled(entry, HandledOn(self.server, has_inbox_row))",
+        "sent(entry)",
+    ),
+    "read-survives-a-failover": Bug(
+        "consumer/stored/worker.py", "() if self._is_read_outdated else", "() if False else"
+    ),
+    # Stored messages
+    "key-continues-after-a-failure": Bug(
+        "consumer/stored/read_ahead.py",
+        "isinstance(outcome, Retry) and outcome.blocks",
+        "isinstance(outcome, Retry) and False",
+    ),
+    "key-continues-after-a-dead-letter": Bug(
+        "consumer/stored/read_ahead.py", "return outcome is not EXPIRED", "return False"
+    ),
+    "read-passes-dropped-rows": Bug(
+        "consumer/stored/read_ahead.py", "self._stopped.add(key)", "pass"
+    ),
+    "read-passes-an-unsettled-failure": Bug(
+        "consumer/stored/read_ahead.py",
+        "self.finished.items() if stops_key(outcome)",
+        "self.finished.items() if False",
+    ),
+    "stored-key-runs-twice-at-once": Bug(
+        "consumer/stored/read_ahead.py", "if key not in self.running:", "if True:"
+    ),
+    "lane-moves-with-rows-in-memory": Bug(
+        "consumer/stored/lanes.py", "if lane.number not in used}", "if True}"
+    ),
+    "blocked-rows-are-not-held": Bug(
+        "consumer/stored/worker.py", "_hold(read.lanes, blocked)", "_hold(read.lanes, ())"
+    ),
+    "stored-message-runs-beside-its-delivery": Bug(
+        "consumer/stored/worker.py", "if delivery_task is None or", "if True or"
+    ),
+    "gap-is-skipped-at-once": Bug("consumer/stored/gaps.py", "used >= patience", "True"),
+    "gap-is-never-skipped": Bug("consumer/stored/gaps.py", "used >= patience", "False"),
+    "gap-skips-a-stored-version": Bug(
+        "consumer/stored/gaps.py", "await self._lowest(entry)", "entry"
+    ),
+    # Deliveries
+    "acknowledge-in-an-outage": Bug(
+        "consumer/receiving/ack.py", "delivery.release()", "delivery.ack()"
+    ),
+    "lost-acknowledgement-keeps-the-subscription": Bug(
+        "consumer/receiving/ack.py", "if isinstance(error, BrokerUnavailable):", "if False:"
+    ),
+    "divided-batch-is-acknowledged": Bug(
+        "consumer/receiving/delivery.py", "if outcome is Result.DONE:", "if True:"
+    ),
+    "copy-bypasses-its-stored-row": Bug(
+        "consumer/receiving/delivery.py", "if self._is_copy(message):", "if False:"
+    ),
+    "failed-dead-lettering-is-not-retried": Bug(
+        "consumer/receiving/delivery.py",
+        "await self._acks.send(delivery, delivery.retry(delay, reason))",
+        "pass",
+    ),
+    "store-first-acknowledges-in-an-outage": Bug(
+        "consumer/receiving/delivery.py", "if outage(error) is not None:", "if False:"
+    ),
+    "delivered-key-runs-twice-at-once": Bug(
+        "consumer/receiving/ordering.py", "if behind_running is None:", "if True:"
+    ),
+    "key-continues-after-a-requeue": Bug(
+        "consumer/receiving/delivery.py",
+        "return result not in (Result.FAILED, Result.RETURNED)",
+        "return True",
+    ),
+    "new-subscription-ignores-running-handlers": Bug(
+        "consumer/receiving/ordering.py",
+        "for job in self._active.jobs:\n            # Still",
+        "for job in ():\n            # Still",
+    ),
+    "waiting-deliveries-are-stored-ahead-of-the-running-one": Bug(
+        "consumer/receiving/stalls.py",
+        "for delivery in (*running, *waiting)]",
+        "for delivery in waiting]",
+    ),
+    # The relay
+    "relay-deletes-before-publishing": Bug(
+        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:"
+    ),
+    "relay-publishes-newest-first": Bug(
+        "relay/dispatcher.py", "send(todo.send, batch.lanes)", "send(todo.send[::-1], batch.lanes)"
+    ),
+    "rows-pass-a-waiting-head": Bug("relay/plan.py", "if entry.behind or (", "if False or ("),
+    "rows-pass-a-suspect": Bug("relay/plan.py", "stopped.add(message.key)", "pass"),
+    "expired-message-is-published": Bug("relay/plan.py", "message.expires_at <= now", "False"),
+    "key-continues-after-a-refusal": Bug(
+        "relay/publisher.py", "if queue and head.seq in passed", "if queue and True"
+    ),
+    "key-is-published-without-waiting-for-confirms": Bug(
+        "relay/publisher.py", "or self._carrier.stops_key:", "or True:"
+    ),
+    "relay-publishes-without-its-lease": Bug(
+        "relay/publisher.py",
+        "timeout <= 0:\n            return []",
+        "timeout <= 0:\n            ours, timeout = tuple(entries), 2",
+    ),
+    "unknown-outcome-counts-as-sent": Bug(
+        "relay/results.py", "self._suspect(entry, error)", "settled.append(sent(entry))"
+    ),
+    "unattempted-message-counts-as-sent": Bug(
+        "relay/results.py",
+        "case NotAttempted():\n                    pass",
+        "case NotAttempted():\n                    settled.append(sent(entry))",
+    ),
+    "refused-message-does-not-park": Bug(
+        "relay/results.py", '  blocks=self._route.on_dead == "park",', "  blocks=False,"
+    ),
+    "suspect-is-never-published-alone": Bug(
+        "relay/results.py", "if record.unknown >= self._after", "if False"
+    ),
+    "rounds-share-a-lane": Bug(
+        "relay/in_flight.py", "if lane.number not in self._lanes]", "if True]"
+    ),
+    "failed-settle-publishes-again": Bug(
+        "relay/dispatcher.py", "self._unsettled.append(_Unsettled(batch, rest))", "pass"
+    ),
+    "second-settle-undoes-a-replay": Bug(
+        "relay/route_worker.py", "isinstance(outcome, Dead) and outcome.blocks", "False"
+    ),
+    "relay-ignores-a-pause": Bug("relay/leases.py", "or self.is_paused(route):", "or False:"),
+    "busy-lane-is-handed-over": Bug("relay/leases.py", "busy=busy,", "busy=(),"),
+    "busy-lane-is-given-up-at-a-stop": Bug(
+        "relay/leases.py", "if lane not in self._busy)", "if True)"
+    ),
+    "lease-counts-from-the-reply": Bug(
+        "relay/leases.py",
+        "self._valid_until = sent_at +",
+        "self._valid_until = self._clock.elapsed() +",
+    ),
+    "lane-is-used-after-a-failed-renewal": Bug(
+        "relay/leases.py", "self._unconfirmed |= set(self._lanes.values()).difference(busy)", "pass"
+    ),
+    "sensitive-row-is-kept": Bug("relay/route_worker.py", "if keep and any(", "if False and any("),
+    # Replays and repairs
+    "replay-ignores-a-prune": Bug(
+        "operations/changes/guard.py", "if cutoff <= assumed:", "if True:"
+    ),
+    "old-dead-letter-is-replayed": Bug("operations/changes/guard.py", "if not old:", "if True:"),
+    "old-sent-message-is-replayed": Bug(
+        "operations/changes/guard.py",
+        "    postroom = sources.postroom\n    window = await duplicate_window(sources)",
+        '    postroom = sources.postroom\n    window = DuplicateWindow(NEVER, "")',
+    ),
+    "resent-message-is-replayed-after-a-prune": Bug(
+        "operations/changes/guard.py", "if due_before == NEVER:", "if True:"
+    ),
+    "inbox-is-pruned-before-sent-rows": Bug("operations/changes/guard.py", "inbox >= sent", "True"),
+    "whole-history-is-replayed": Bug(
+        "operations/changes/guard.py", "selection.since is None", "False"
+    ),
+    "all-waiting-messages-are-discarded": Bug(
+        "operations/changes/guard.py", "not any(filters)", "False"
+    ),
+    "replay-does-not-warn": Bug(
+        "operations/changes/guard.py",
+        "if ref.key is not None and not ref.blocks]",
+        "if False and not ref.blocks]",
+    ),
+    "repair-skips-a-message": Bug(
+        "operations/reconcile/repair.py",
+        "redeliver(consumer.name, messages,",
+        "redeliver(consumer.name, messages[1:],",
+    ),
+    "repair-does-not-warn": Bug("operations/reconcile/repair.py", '"out_of_order"', '"skipped"'),
+    # Unique puts
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
         "self.claims[digest] = now + window",
         "self.tables.claims[digest] = now + window",
-        "suppressed",
-        seed=4,
-    ),
-    "sensitive-row-is-kept": Bug(
-        "relay/route_worker.py", "if keep and any(", "if False and any(", "secret shown", seed=3
-    ),
-    "error-quotes-a-secret": Bug(
-        "consumer/failures.py",
-        "if any(map(is_sensitive, messages)):",
-        "if False:",
-        "secret shown",
-        seed=3,
     ),
 }

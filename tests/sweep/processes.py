@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from itertools import count
 
 from postroom import Outboxes, Postroom, events
+from postroom.store import consumer_of
 from tests.sweep.application import create_service
 from tests.sweep.faults import process
 from tests.sweep.journal import Pause
@@ -131,10 +132,14 @@ class Processes:
             if not _REFUSAL.search(event.error):
                 world.errors.append(event.error)
             world.note_fault("kill", event.delay.total_seconds())
+        if isinstance(event, events.Handling):
+            tenant.note_handling(event.consumer, event.message)
+        if isinstance(event, events.Dead):
+            tenant.note_dead(None, event.entry.message, event.error)
         if isinstance(event, events.DeadLettered):
             tenant.note_dead(event.consumer, event.message, event.error)
         if isinstance(event, events.OperatorPaused | events.OperatorResumed):
-            consumer = event.route.removeprefix("inbox:")
+            consumer = consumer_of(event.route) or f"route {event.route}"
             tenant.end_pauses(consumer, process.get())
             if isinstance(event, events.OperatorPaused):
                 tenant.journal.pauses.append(Pause(consumer, process.get(), world.clock.elapsed()))

@@ -13,11 +13,13 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom.message import Message, State
 from postroom.store import Query, consumer_of, inbox_route
-from tests.sweep.application import LEDGER, create_app
+from tests.sweep.application import LEDGER, create_app, second_type
 from tests.sweep.commands import Operator, from_position
+from tests.sweep.commits import CommitRecorder
 from tests.sweep.database import FaultyDatabase
 from tests.sweep.history import COMMANDS, TASKS
 from tests.sweep.journal import Journal, Put, Sample, UniquePut
+from tests.sweep.lanes import LaneRecorder, lane_for
 from tests.sweep.leaks import SECRET, LeakSearch
 from tests.sweep.tasks import TaskRecorder
 
@@ -42,7 +44,7 @@ def _fields(put):
 
 def _message(put, version, timing):
     return Message(
-        type=put.route,
+        type=second_type(put.route) if put.has_second_type else put.route,
         payload=json.dumps(_fields(put)).encode(),
         key=put.key,
         version=put.key and version,
@@ -66,8 +68,13 @@ class Tenant:
         self.store = self.database.store()
         suffix = f"@{name}" if name else ""
         self.groups = {consumer.name: consumer.name + suffix for consumer in self.plan.consumers}
-        self.calls = {}
-        """By consumer and message id: the label of each successful call that put nothing."""
+        self.lanes = LaneRecorder(self.database, self.clock)
+        self.commits = CommitRecorder(self.database, self.journal, self.lanes)
+        self.last_handled_in = None
+        """The number of the last transaction in which a handler ran."""
+        self.accepted = set()
+        """The labels of the messages that the broker accepts from now on."""
+        self.inbox_pruned_before = None
         self.fixed = set()
         """The labels of the messages whose handler works from now on."""
         self.leaks = LeakSearch(self.journal, self.store)
@@ -98,31 +105,39 @@ class Tenant:
         replayed = {}
         while await self._drain():
             dead = {name: await self.dead_ids(name) for name in self.groups}
-            if not any(dead.values()):
+            refused = {name: await self.refused_ids(name) for name in self.groups}
+            if not any((*dead.values(), *refused.values())):
                 break
-            if dead == replayed:
+            if (dead, refused) == replayed:
                 # Their replay was refused, as after a prune, so they still park their keys.
                 for name in dead:
                     await self._operator.release(name)
                 await self._drain()
                 break
             for name in dead:
+                await self._operator.replay_refused(name)
                 await self._operator.replay_dead(name)
-            replayed = dead
+            replayed = dead, refused
 
     # Steps
 
     async def _put(self, *, consumer, count, interval, keys, behaviour, seconds, variant, **marks):
-        """`sensitive` has a flag for each message in turn; `unique` has values, and a window."""
+        """Put messages; `unique` has values and a window, `refusal` an index and a kind.
+
+        `sensitive` and `second_type` have a flag for each message in turn.
+        """
         flags = cycle(marks.get("sensitive", [False]))
+        second_types = cycle(marks.get("second_type", [False]))
+        refusals = dict([marks["refusal"]] if "refusal" in marks else [])
         values, window = marks.get("unique", ([None], None))
         values = cycle(values)
-        route = next(plan.route for plan in self.plan.consumers if plan.name == consumer)
+        route = self.route_of(consumer)
         special, behaviour = behaviour
         puts = []
         for index, key in enumerate(islice(cycle(keys or [None]), count)):
             own = behaviour if index == special else "works"
             put = Put(next(self.world.labels), route, key and f"key-{key}", consumer, own, seconds)
+            put = put._replace(refusal=refusals.get(index), has_second_type=next(second_types))
             puts.append((put._replace(is_sensitive=next(flags)), next(values)))
         for together in [[put] for put in puts] if interval else [puts]:
             with suppress(_RollBack):
@@ -142,7 +157,8 @@ class Tenant:
                 puts, (value, *_) = zip(*call, strict=True)
                 unique = {"unique": value, "unique_for": window} if window else {}
                 messages = await self._write(connection, puts, versions, timing | unique)
-                written |= {message.id: put for message, put in zip(messages, puts, strict=False)}
+                for message, put in zip(messages, puts, strict=False):
+                    written[message.id] = put._replace(version=message.version)
                 if window:
                     (put,) = puts
                     # The sensitive task is another message type.
@@ -154,7 +170,7 @@ class Tenant:
             self._versions = versions
             self.journal.unique_puts += unique_puts
             for message_id, put in written.items():
-                self.journal.puts[message_id] = put._replace(**times)
+                self.journal.puts[message_id] = put._replace(at=self.clock.elapsed(), **times)
                 self.world.trace("PUT", put.label, put.key, put.behaviour)
 
     async def _write(self, connection, puts, versions, options):
@@ -221,22 +237,25 @@ class Tenant:
     def _back_up(self):
         """Return a function that restores the database, and the ids of the puts so far."""
         journal, restore_tables = self.journal, self._backend.back_up()
-        lists = list(journal.unique_puts), list(journal.stored_ticks)  # they mirror the database
+        # These mirror the database.
+        lists = list(journal.unique_puts), list(journal.stored_ticks), list(journal.commits)
+        owners, pruned_before = dict(self.lanes.owners), self.inbox_pruned_before
 
         def restore():
             restore_tables()
-            journal.unique_puts, journal.stored_ticks = lists
+            journal.unique_puts, journal.stored_ticks, journal.commits = lists
+            self.lanes.owners, self.inbox_pruned_before = owners, pruned_before
 
         return restore, journal.puts.keys() - (self._tasks.undone_ticks() if self._tasks else ())
 
-    async def _fail_over(self, seconds):
+    async def _fail_over(self, seconds, wait=None):
         """Promote a standby that lacks the last seconds; a proxy hides that from all processes."""
         if not self.world.in_memory:
             return
         async with self._operator.lock:
             lose_tail, saved = self._back_up()
             has_server = self._backend.consumers_with_server()
-            await asyncio.sleep(seconds)
+            await (wait() if wait else asyncio.sleep(seconds))
             async with self.database.lock:
                 lose_tail()
                 self._backend.replace_server()
@@ -308,7 +327,7 @@ class Tenant:
     async def _unfinished_in_broker(self):
         unfinished = set()
         queues = await self.world.broker.queues()
-        published_routes = {message.type for message in self.published()}
+        published_routes = {self.journal.puts[message.id].route for message in self.published()}
         for plan in self.plan.consumers:
             has_queue = any(queue.group == self.groups[plan.name] for queue in queues)
             if plan.route in published_routes and not has_queue:
@@ -346,6 +365,9 @@ class Tenant:
             await asyncio.sleep(1)
             is_handling = any(run.ended == math.inf for run in self.journal.runs)
             has_work = (await self._sample()).unfinished or published < len(self.published())
+            # Behind a relay's dead letter, the copy of a handled message may wait.
+            held = await self.store.find(Query(states=[State.HELD]), limit=_ALL)
+            has_work = has_work or any(consumer_of(row.route) is None for row in held)
             is_quiet = not (is_handling or has_work) and self.world.processes.are_running()
             quiet_seconds = quiet_seconds + 1 if is_quiet else 0
             if quiet_seconds == 4:
@@ -364,6 +386,15 @@ class Tenant:
         messages = [dead.message for dead in (*rows, *letters)]
         return sorted({message.id for message in messages if message.expires_at is None})
 
+    async def refused_ids(self, consumer):
+        """Return the dead rows of the consumer's route, except those that expired."""
+        query = Query(route=self.route_of(consumer), states=[State.DEAD])
+        rows = await self.store.find(query, limit=_ALL)
+        return sorted(row.message.id for row in rows if row.message.expires_at is None)
+
+    def route_of(self, consumer):
+        return next(plan.route for plan in self.plan.consumers if plan.name == consumer)
+
     # The journal
 
     def pairs(self, ids, consumer=None):
@@ -375,7 +406,24 @@ class Tenant:
             if plan.route == put.route and consumer in {None, plan.name}
         }
 
+    def note_handling(self, consumer, message):
+        plan = next(plan for plan in self.plan.consumers if plan.name == consumer)
+        has_transaction = plan.handler["transaction"] or (
+            plan.is_mixed and message.type == second_type(plan.route)
+        )
+        if not (has_transaction or self.lanes.is_leased(lane_for(inbox_route(consumer), message))):
+            self.journal.unleased_calls += self.pairs([message.id], consumer)
+
     def note_dead(self, consumer, message, reason):
+        """The consumer is None for a relay's dead letter."""
+        if consumer is None and "expired" not in reason:
+            put = self.journal.puts[message.id]
+            self.journal.dead_in_outbox.add(put.label)
+            if self.plan.route_on_dead != "park" and self.plan.routes[put.route] == "broker":
+                self.journal.unordered |= self.pairs([message.id])
+            if message.expires_at is None:
+                return
+            reason = "expired"  # nobody replays it
         for pair in self.pairs([message.id], consumer):
             self.journal.dead.setdefault(pair, reason)
 
@@ -383,11 +431,13 @@ class Tenant:
         """A copy of a lost message arrives at the end of its queue."""
         ids = set(ids)
         self._resent_ids |= ids
+        self.journal.resent |= {label for _, label in self.pairs(ids)}
         self.journal.unordered |= self.pairs(ids) & self.journal.purged
 
     def note_pruned(self):
         self._pruned_ids = {message.id for message in self.published()}
         self.journal.given_up |= self.journal.purged
+        self.journal.has_forgotten_versions = True
 
     def end_pauses(self, consumer, process_name):
         for pause in self.journal.pauses:
@@ -397,9 +447,13 @@ class Tenant:
     async def note_effects(self):
         rows = await self.store.find(Query(route=inbox_route(LEDGER)), limit=_ALL)
         self.journal.effects = [tuple(json.loads(row.message.payload).values()) for row in rows]
-        for (consumer, message_id), label in list(self.calls.items()):
-            if consumer in await self.store.handled(message_id):
-                self.journal.effects.append((consumer, label))
+        for row in rows:
+            if row.message.key:
+                self.journal.runs[
+                    int(row.message.key.removeprefix("run-")) - 1
+                ].has_committed_put = True
+        without_puts = {plan.name for plan in self.plan.consumers if not plan.puts}
+        self.journal.effects += [pair for pair in self.journal.commits if pair[0] in without_puts]
         if self._tasks:
             await self._tasks.note_schedule()
         if self.plan.sensitive:

@@ -18,7 +18,8 @@ from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
 
-FIXED_SEEDS = range(1, 161, 40)
+FIXED_SEEDS = range(1, 61, 15)
+SHRUNK_BUGS = ("relay-publishes-newest-first", "dead-task-has-no-hook", "error-quotes-a-secret")
 NOT_VARIED = {
     "begin": "is the database",
     "store": "is the database",
@@ -54,15 +55,20 @@ def test_fixed_seeds(seed):
 
 
 @pytest.mark.slow
+def test_fixed_seeds_on_sqlite():
+    assert run("simulate", "--store=sqlite", "--seed=7", "--count=3").startswith("3 histories, 0 ")
+
+
+@pytest.mark.slow
 def test_regressions():
     assert run("regressions").endswith(" cases, 0 failed\n")
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(900)
+@pytest.mark.timeout(1800)
 @pytest.mark.parametrize("store", ["memory", *DATABASES])
 def test_fresh_seeds(store):
-    count = 70 if store == "memory" else 5
+    count = {"memory": 70, "sqlite": 70}.get(store, 5)
     seed = random.SystemRandom().randrange(10**9)
 
     output = run("simulate", f"--store={store}", f"--seed={seed}", f"--count={count}")
@@ -95,9 +101,16 @@ def test_a_seed_repeats_whatever_ran_before_it():
 
 
 @pytest.mark.soak
+@pytest.mark.timeout(3600)
+def test_the_histories_find_the_planted_bugs():
+    print(run("count_planted"))
+
+
+@pytest.mark.soak
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
-def test_a_planted_bug_is_found_and_repeated(bug, tmp_path):
+@pytest.mark.parametrize("name", SHRUNK_BUGS)
+def test_a_planted_bug_is_found_and_repeated(name, tmp_path):
+    bug = BUGS[name]
     bug.plant(tmp_path)
 
     output = run("simulate", f"--seed={bug.seed}", "--count=500", code=1, PYTHONPATH=str(tmp_path))
@@ -110,15 +123,16 @@ def test_a_planted_bug_is_found_and_repeated(bug, tmp_path):
 
 
 def test_each_bug_can_be_planted():
-    stale = [name for name, bug in BUGS.items() if bug.right not in (SOURCE / bug.file).read_text()]
+    counts = {name: (SOURCE / bug.file).read_text().count(bug.right) for name, bug in BUGS.items()}
 
-    assert stale == []
+    assert [name for name, count in counts.items() if count != 1] == []
 
 
 def test_every_option_is_simulated():
     options = {field.name for field in fields(Consumer)} - {"name"}
     options |= {*Consumer.on.__kwdefaults__, *Consumer.on_batch.__kwdefaults__}
-    given = set(re.findall(r"(\w+)=", inspect.getsource(application._consumer)))
+    source = inspect.getsource(application._consumer) + inspect.getsource(application._register)
+    given = set(re.findall(r"(\w+)=", source))
 
     assert options - {*history.CONSUMER_OPTIONS, *history.HANDLER_OPTIONS, *given} == set(
         NOT_VARIED

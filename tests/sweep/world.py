@@ -3,12 +3,13 @@
 import asyncio
 import traceback
 from copy import deepcopy
+from functools import partial
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.sweep.backends import Memory
-from tests.sweep.broker import FaultyBroker
+from tests.sweep.broker import SimulatedBroker
 from tests.sweep.database import intercepting
 from tests.sweep.faults import PlannedInjector, process
 from tests.sweep.loop import LoopClock, virtual_time
@@ -17,6 +18,16 @@ from tests.sweep.tasks import missing_ticks_early
 from tests.sweep.tenant import Tenant
 
 _DEADLINE = 2000
+_TRIGGER_SECONDS = 6
+"""How long a step waits for the call that triggers it."""
+_TRANSACTION_CALLS = ("begin", "sql.", "commit")
+_CONNECTIONS = {
+    "store": ("store.",),
+    "begin": _TRANSACTION_CALLS,
+    "database": ("store.", *_TRANSACTION_CALLS),
+    "broker": ("broker.",),
+    "all": ("",),
+}
 
 
 def play(backend, seed, plan, steps, *, verbose=False):
@@ -55,7 +66,7 @@ class World:
             for name, backend in zip(plan.tenants, backends, strict=True)
         }
         groups = [group for tenant in self.tenants.values() for group in tenant.groups.values()]
-        self.broker = FaultyBroker(self.clock, self.injector, groups, holds_keys=plan.holds_keys)
+        self.broker = SimulatedBroker(self, groups)
         self.processes = Processes(self)
         self._verbose = verbose
 
@@ -97,14 +108,42 @@ class World:
 
     async def _perform(self, step):
         await asyncio.sleep(step.at)
+        arguments = dict(step.arguments)
+        if step.during and step.action == "fail_over":  # the standby falls behind from now on
+            arguments["wait"] = partial(self._wait_for_call, step.during)
+        elif step.during:
+            caller = await self._wait_for_call(step.during)
+            if caller and "number" in arguments:
+                arguments["number"] = int(caller[1])
         self.trace("STEP", step.action, step.arguments, step.tenant or "")
-        if step.action == "fail":
-            action = self._fail
+        if step.action in {"fail", "cut_off", "delay"}:
+            action = getattr(self, f"_{step.action}")
         elif step.action in {"kill", "freeze", "restart"}:
             action = getattr(self.processes, step.action)
         else:
             action = self.tenants[step.tenant].action(step.action)
-        await action(**step.arguments)
+        await action(**arguments)
+
+    async def _wait_for_call(self, trigger):
+        name, when, skip, delay = trigger
+        if name.startswith(_TRANSACTION_CALLS) and not self.in_memory:
+            delay = 0  # interrupting a statement needs a real thread
+        caller = await self.injector.wait_for_call(
+            name, when, skip=skip, delay=delay, timeout=_TRIGGER_SECONDS
+        )
+        if caller and delay:
+            self.trace("DELAY", caller, when, name, delay)
+            self.note_fault("delay", delay)
+            if name == "store.lease":
+                self.note_fault("renewal", delay)
+        return caller
+
+    async def _delay(self):
+        """Its trigger has done that."""
+
+    async def _cut_off(self, number, connection, share, seconds):
+        self.injector.cut_off(f"p{number}.", _CONNECTIONS[connection], share, seconds)
+        await asyncio.sleep(seconds)
 
     async def _fail(self, name, kind, when, seconds):
         self.injector.plan(name, kind, when, seconds)
@@ -114,6 +153,8 @@ class World:
         self.note_fault(fault.kind, 1)
         if (fault.call.name, fault.kind) == ("sql.claim", "refusal"):
             self.note_fault("claim refused", 1)
+        if fault.call.name == "store.lease":
+            self.note_fault("renewal", 1)
         if fault.kind == "kill":
             await self.processes.kill_current()
 

@@ -1,0 +1,45 @@
+"""Watch the commits that follow handlers: which inbox rows they add, and under which lanes."""
+
+from collections import defaultdict
+from contextlib import asynccontextmanager
+
+from postroom.store import inbox_route
+from tests.sweep.faults import process
+from tests.sweep.lanes import lane_for
+
+
+class CommitRecorder:
+    def __init__(self, database, journal, lanes):
+        self._database = database
+        self._journal = journal
+        self._lanes = lanes
+        self._uncommitted = defaultdict(dict)
+        """By process, then by consumer and message id: the last successful run, and its lane."""
+        self._owned = set()
+        """The lanes that the open transaction's process had at any of its statements."""
+        database.on_statement = self._note_statement
+        database.around_commit = self._observing_commit
+
+    def expect(self, run, message):
+        """Look for the inbox row of this successful run in its process's next commits."""
+        lane = lane_for(inbox_route(run.consumer), message)
+        self._uncommitted[run.process][run.consumer, message.id] = run, lane
+
+    def _note_statement(self, is_first):
+        if is_first:
+            self._owned = set()
+        if self._uncommitted.get(process.get()):
+            self._owned |= self._lanes.owned()
+
+    @asynccontextmanager
+    async def _observing_commit(self):
+        await self._take_marked()  # by another process, or by an operator
+        yield
+        for run, lane in await self._take_marked():
+            run.committed_without_lane = run.is_call and lane not in self._owned
+            self._journal.commits.append((run.consumer, run.label))
+
+    async def _take_marked(self):
+        runs = self._uncommitted.get(process.get(), {})
+        marked = [key for key in list(runs) if await self._database.has_inbox_row(*key)]
+        return [runs.pop(key) for key in marked]

@@ -1,0 +1,196 @@
+"""Count the planted bugs that a range of histories finds.
+
+One pass without bugs records in which histories each guard decides something. A bug can change
+only those, so it is played on them alone, in a forked process, until one fails.
+"""
+
+import argparse
+import ast
+import builtins
+import gc
+import importlib
+import logging
+import multiprocessing
+import signal
+from collections import Counter, defaultdict
+from types import CodeType, FunctionType
+
+from tests.sweep import checker, history, world
+from tests.sweep.backends import Memory
+from tests.sweep.planted import BUGS, SOURCE
+from tests.sweep.run import run_repeatably
+
+_CPU_SECONDS = 60
+"""A history that needs more is in a busy loop."""
+_REACHED = object()
+
+
+def _arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", help="default: all bugs")
+    parser.add_argument("--seed", type=int, default=1, help="the first seed")
+    parser.add_argument("--count", type=int, default=200, help="the number of histories")
+    parser.add_argument("--all", action="store_true", help="also play those with `covered_by`")
+    options = parser.parse_args()
+    if unknown := sorted({*options.names} - {*BUGS}):
+        parser.error(f"planted.py has no {', '.join(unknown)}")
+    return options
+
+
+def _differences(right, wrong):
+    """Return the smallest expressions and statements that differ; None if there are none inside."""
+    if isinstance(right, ast.AST) and type(right) is type(wrong):
+        parts = [(getattr(right, name), getattr(wrong, name)) for name in right._fields]
+    elif isinstance(right, list) and len(right) == len(wrong):
+        parts = zip(right, wrong, strict=True)
+    else:
+        parts = None
+    if parts is None:
+        found = [] if right == wrong else None
+    else:
+        inner = [_differences(*pair) for pair in parts]
+        found = None if None in inner else [pair for pairs in inner for pair in pairs]
+    if found is None and isinstance(right, ast.expr | ast.stmt):
+        assert not isinstance(right, ast.FunctionDef | ast.AsyncFunctionDef), "replace with `pass`"
+        return [(right, wrong)]
+    return found
+
+
+def _planted_value(right, wrong):
+    """Return a list with the constant that the bug can put in the guard's place, if it has one."""
+    if isinstance(wrong, ast.Constant):
+        return [wrong]
+    is_narrowed = ast.unparse(wrong).startswith(f"{ast.unparse(right)} and ")
+    is_empty = ast.unparse(wrong) in {"()", "{}"}
+    return [ast.Constant(value=False)] if is_narrowed or is_empty else []
+
+
+class _Instrumenter(ast.NodeTransformer):
+    """Passes each guard's value through `note_guard`, with the constant that a bug puts there."""
+
+    def __init__(self, tree, bugs):
+        self._bugs_at = defaultdict(list)
+        for name, bug in bugs.items():
+            for right, wrong in _differences(tree, ast.parse(bug.planted_source())):
+                self._bugs_at[right].append((ast.Constant(name), _planted_value(right, wrong)))
+
+    def visit(self, node):
+        changed = self.generic_visit(node)
+        note = ast.Name("note_guard", ast.Load())
+        for name, constant in self._bugs_at.get(node, ()):
+            if isinstance(node, ast.expr):
+                changed = ast.Call(note, [name, changed, *constant], [])
+            else:
+                changed = ast.If(ast.Call(note, [name, ast.Constant(1)], []), [changed], [])
+        return changed
+
+
+def _functions_in(code):
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType) and "<" not in inner.co_qualname:
+            yield inner
+            yield from _functions_in(inner)
+
+
+def _load(file, source, functions):
+    """Give the file's functions, which are already imported, the code of this source or tree."""
+    path = str(SOURCE / file)
+    old, new = (compile(text, path, "exec") for text in ((SOURCE / file).read_text(), source))
+    pairs = zip(_functions_in(old), _functions_in(new), strict=True)
+    codes = {(before.co_qualname, before.co_firstlineno): after for before, after in pairs}
+    for function in functions[path]:
+        code = function.__code__
+        function.__code__ = codes.get((code.co_qualname, code.co_firstlineno), code)
+
+
+def _first_problem(seed):
+    signal.setitimer(signal.ITIMER_VIRTUAL, _CPU_SECONDS)  # its signal ends the process
+    plan, steps = history.generate(seed)
+    journals = world.play(Memory(), seed, plan, steps)
+    gc.collect()
+    return next(checker.problems_in(plan, journals), None)
+
+
+def _seeds_by_bug(bugs, seeds, functions):
+    """Count by seed how often each bug would change a value, or replace code that runs."""
+    deciding = {name: Counter() for name in bugs}
+
+    def note_guard(name, value, planted=_REACHED):
+        if (bool(value) if isinstance(planted, bool) else value) != planted:
+            deciding[name][seed] += 1
+        return value
+
+    builtins.note_guard = note_guard
+    for file in {bug.file for bug in bugs.values()}:
+        tree = ast.parse((SOURCE / file).read_text())
+        in_file = {name: bug for name, bug in bugs.items() if bug.file == file}
+        _load(file, ast.fix_missing_locations(_Instrumenter(tree, in_file).visit(tree)), functions)
+    for seed in seeds:
+        problem = _first_problem(seed)
+        assert problem is None, f"seed {seed} fails without a planted bug: {problem}"
+    return deciding
+
+
+def _search(bug, seeds, functions):
+    _load(bug.file, bug.planted_source(), functions)
+    for seed in sorted(seeds, key=lambda seed: (seed != bug.seed, -seeds[seed])):
+        if problem := _first_problem(seed):
+            return f"seed {seed}, {problem[:80]}"
+    return None
+
+
+def _in_fork(function, *arguments):
+    context = multiprocessing.get_context("fork")
+    reader, writer = context.Pipe(duplex=False)
+    child = context.Process(target=lambda: writer.send(function(*arguments)))
+    child.start()
+    writer.close()
+    try:
+        return reader.recv()
+    except EOFError:
+        child.join()
+        if child.exitcode == -signal.SIGVTALRM and function is _search:
+            return "a history never ends"
+        raise SystemExit(1) from None
+    finally:
+        child.join()
+
+
+def _imported_functions(bugs):
+    for bug in bugs.values():
+        importlib.import_module("postroom." + bug.file.removesuffix(".py").replace("/", "."))
+    by_file = defaultdict(list)
+    for value in gc.get_objects():
+        if type(value) is FunctionType:
+            by_file[value.__code__.co_filename].append(value)
+    return by_file
+
+
+def main():
+    options = _arguments()
+    bugs = {name: BUGS[name] for name in options.names or BUGS}
+    played = {
+        n: bug for n, bug in bugs.items() if options.all or options.names or not bug.covered_by
+    }
+    functions = _imported_functions(played)
+    logging.disable()
+    gc.freeze()
+    gc.disable()
+    seeds = range(options.seed, options.seed + options.count)
+    deciding = _in_fork(_seeds_by_bug, played, seeds, functions)
+    found = set()
+    for name, bug in played.items():
+        if result := _in_fork(_search, bug, deciding[name], functions):
+            found.add(name)
+        reach = f"its guard decides in {len(deciding[name])} histories"
+        print(f"{name}: {result or 'NOT FOUND'}; {reach}", flush=True)
+    covered = {name for name, bug in bugs.items() if bug.covered_by} - found
+    missed = len(bugs) - len(found) - len(covered)
+    print(
+        f"{len(bugs)} bugs: {len(found)} found, {len(covered)} covered otherwise, {missed} missed"
+    )
+    return missed > len(played) / 10
+
+
+if __name__ == "__main__":
+    run_repeatably(main)

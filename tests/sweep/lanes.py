@@ -1,0 +1,57 @@
+"""Follow the leases of one database, from the calls that its store has carried out."""
+
+from typing import NamedTuple
+
+from postroom.lane import lane_of
+from tests.sweep.checker import LEASE
+from tests.sweep.faults import process
+
+
+class _Lease(NamedTuple):
+    process: str
+    lanes: set
+    ends_at: float
+
+
+def lane_for(route, message):
+    return route, lane_of(message.key, message.id)
+
+
+class LaneRecorder:
+    def __init__(self, database, clock):
+        self.owners = {}
+        """By route and lane number: the relay. It mirrors the database."""
+        self._clock = clock
+        self._leases = {}
+        """By relay: its last renewal, which a failover does not undo for the relay."""
+        database.after_call |= {"lease": self._renewed, "give": self._given, "leave": self._left}
+
+    def is_leased(self, lane):
+        """Return whether the calling process may assume that it has the lane."""
+        return any(
+            lease.process == process.get() and lane in lease.lanes
+            for lease in self._leases.values()
+            if self._clock.elapsed() < lease.ends_at
+        )
+
+    def owned(self):
+        """Return the lanes that the database has assigned to the calling process."""
+        owners = self.owners.items()
+        return {lane for lane, relay in owners if self._leases[relay].process == process.get()}
+
+    def _renewed(self, granted, relay):
+        lanes = {(lane.route, lane.number) for lane in granted}
+        self._leases[relay] = _Lease(process.get(), lanes, self._clock.elapsed() + LEASE)
+        others = {lane: owner for lane, owner in self.owners.items() if owner != relay}
+        self.owners = others | dict.fromkeys(lanes, relay)
+
+    def _given(self, _result, given):
+        lanes = {(lane.route, lane.number) for lane in given}
+        for lane in lanes & self.owned():
+            del self.owners[lane]
+        for lease in self._leases.values():
+            if lease.process == process.get():
+                lease.lanes.difference_update(lanes)
+
+    def _left(self, _result, relay):
+        self._renewed((), relay)
