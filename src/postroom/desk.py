@@ -3,13 +3,14 @@
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 
+from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers
-from postroom._internal.pruning import IDLE_INTERVALS, VersionAges
-from postroom.errors import SettingsError, StoreError
+from postroom._internal.pruning import IDLE_INTERVALS
+from postroom.errors import SettingsError
 from postroom.events import DeskActed, Observer
 from postroom.message import Entry
-from postroom.store import AuditRecord, AuditWriter, InboxStatus, Query, Retaining, Stats, Store
+from postroom.store import AuditRecord, InboxStatus, Query, Stats, Store
 
 
 class Desk:
@@ -113,17 +114,16 @@ class Desk:
         self, inbox_cutoffs: Mapping[str, datetime | None], retention: timedelta
     ) -> dict[str, datetime | None]:
         """Return cutoffs for handlers with `inbox=False`, whose work no inbox row shows."""
-        if not isinstance(store := self._store, VersionAges):
-            return {}
+        store = self._store
         now = await store.now()
-        consumers = await store.consumers_with_state(before=now - retention)
+        consumers = await optional.consumers_with_state(store, before=now - retention)
         longer = await longer_retentions(store, consumers, than=retention)
         cutoffs: dict[str, datetime | None] = {}
         for name in consumers:
             window = longer.get(name, retention)
             if inbox_cutoffs.get(name) is not None:
                 continue
-            newest = await store.last_version_change(name, before=now)
+            newest = await optional.last_version_change(store, name, before=now)
             has_ids = name in inbox_cutoffs
             if not has_ids and (newest is None or await self._is_drained(name, now - window)):
                 cutoffs[name] = now - window
@@ -152,9 +152,8 @@ class Desk:
         if not count:
             return
         self._observers.emit(DeskActed(action=action, count=count))
-        if not isinstance(self._store, AuditWriter):
-            raise StoreError(f"the {self._store.name} store cannot add to its audit log")
-        await self._store.record(action, actor=self._actor, detail=detail, count=count)
+        store = optional.audit_writer(self._store)
+        await store.record(action, actor=self._actor, detail=detail, count=count)
 
     def _done(self, action: str, count: int, *, dry_run: bool) -> int:
         if count and not dry_run:
@@ -163,12 +162,13 @@ class Desk:
 
 
 async def _start_of_activity(
-    store: VersionAges, consumer: str, newest: datetime, window: timedelta
+    store: Store, consumer: str, newest: datetime, window: timedelta
 ) -> datetime | None:
     """Return the time since which the key versions show `window` of active time, if they do."""
     moment = newest
     for _ in range(IDLE_INTERVALS):
-        earlier = await store.last_version_change(consumer, before=moment - window / IDLE_INTERVALS)
+        before = moment - window / IDLE_INTERVALS
+        earlier = await optional.last_version_change(store, consumer, before=before)
         if earlier is None:
             return None
         moment = earlier
@@ -179,7 +179,5 @@ async def longer_retentions(
     store: Store, consumers: Iterable[str], *, than: timedelta
 ) -> dict[str, timedelta]:
     """Return the recorded inbox retentions of these consumers that exceed `than`."""
-    if not isinstance(store, Retaining):
-        return {}
-    recorded = {consumer: await store.retention_of(consumer) for consumer in consumers}
+    recorded = {consumer: await optional.retention_of(store, consumer) for consumer in consumers}
     return {consumer: period for consumer, period in recorded.items() if period and period > than}

@@ -41,6 +41,7 @@ __all__ = [
     "StoreFeatures",
     "Swept",
     "TokenBuckets",
+    "UniqueClaims",
     "Upgradable",
     "Writer",
     "consumer_of",

@@ -9,7 +9,8 @@ from postroom import Consumer, Message, Postroom, Query, Relay, Settings, SyncOu
 from postroom.abilities import Archivable, Erasable, Reconcilable
 from postroom.brokers.memory import MemoryBroker
 from postroom.connections import run, sqlite3_transactions
-from postroom.errors import InvalidOperation
+from postroom.desk import Desk
+from postroom.errors import InvalidOperation, StoreError
 from postroom.operations import Operations, Selection
 from postroom.store import Store
 from postroom.stores.sqlite import SqliteStore
@@ -82,3 +83,28 @@ async def test_a_missing_ability_is_named(with_sent_order, tmp_path):
         prune = operations.prune(sent_older_than=timedelta(0), archive=tmp_path / "archive")
         with pytest.raises(InvalidOperation, match="does not support archives"):
             await prune.apply(actor="ops")
+
+
+async def test_a_store_without_optional_protocols_is_inspected_and_pruned(with_sent_order):
+    async with with_sent_order() as (store, operations):
+        status = await operations.status()
+        timeline = await operations.timeline(ORDER.id)
+        prune = operations.prune(sent_older_than=timedelta(0))
+        await prune.apply(actor="ops")
+
+        assert not status.schedules
+        assert timeline.message.id == ORDER.id
+        assert not await store.find(Query(), limit=10)
+
+
+async def test_a_store_without_optional_protocols_refuses_clearly(with_sent_order, begin):
+    async with with_sent_order() as (store, operations):
+        billing = Consumer("billing", store=store, begin=begin)
+        billing.on("order")(lambda _: None)
+
+        with pytest.raises(
+            InvalidOperation, match="sqlite store driver does not support reconcile"
+        ):
+            await operations.reconcile(consumers=[billing])
+        with pytest.raises(StoreError, match="the sqlite store cannot add to its audit log"):
+            await Desk(store).record("discard", detail="", count=1)

@@ -4,6 +4,7 @@ import shutil
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 
+from postroom._internal import optional
 from postroom._internal.clock import span
 from postroom._internal.external import Replicating, ReplicationStatus, is_external
 from postroom.broker import Broker
@@ -12,7 +13,7 @@ from postroom.drivers import file_of
 from postroom.message import State
 from postroom.route import Routes
 from postroom.settings import Retention
-from postroom.store import Query, Store, Upgradable
+from postroom.store import Query, Store
 from postroom.stores.ddl import LATEST
 from postroom.stores.sql.migrations import ALEMBIC_GUIDE
 from postroom.stores.sql.store import SqlStore
@@ -110,7 +111,7 @@ async def clock_skew(about: str, store: Store) -> Finding | None:
 
 async def unmigrated(about: str, store: Store) -> Finding | None:
     """Report optional migrations that were not applied."""
-    if not isinstance(store, Upgradable) or not (pending := await store.pending_migrations()):
+    if not (pending := await optional.pending_migrations(store)):
         return None
     effects = ", and ".join(
         filter(None, (_WITHOUT.get(name.partition("_")[2]) for name in pending))

@@ -8,6 +8,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
+from postroom._internal import optional
 from postroom._internal.clock import to_micros
 from postroom._internal.positions import POSITIONS_KEPT
 from postroom._internal.reserved_rows import PruneRecord
@@ -15,7 +16,7 @@ from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Database, Sources
-from postroom.store import AuditRecord, Retaining, Store, consumer_of
+from postroom.store import AuditRecord, Store, consumer_of
 
 _PAGE = 200
 _OVERLAP = 10
@@ -122,7 +123,7 @@ class AuditHistory:
         """Return the time, by the outbox's clock, before which a missing id proves nothing."""
         cutoffs = await self.inbox_cutoffs(sources)
         store, name = self._store, consumer.name
-        recorded = await store.retention_of(name) if isinstance(store, Retaining) else None
+        recorded = await optional.retention_of(store, name)
         retention = recorded or consumer.retention or sources.postroom.settings.retention.inbox
         inboxes = await store.inboxes(window=retention)
         now = await store.now()

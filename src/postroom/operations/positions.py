@@ -11,6 +11,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, S
 from dataclasses import replace
 from typing import NamedTuple
 
+from postroom._internal import optional
 from postroom._internal.clock import to_micros
 from postroom._internal.positions import Positioned
 from postroom.abilities.reconciling import Reconcilable, SentRow
@@ -200,7 +201,7 @@ async def known_positions(
 ) -> dict[int, int]:
     """Return the rows' positions by seq, except those that a replay may have lost."""
     seqs = [row.seq for row in rows]
-    moved = await store.first_seqs(seqs) if seqs and isinstance(store, Positioned) else None
+    moved = await optional.first_seqs(store, seqs) if seqs else None
     replays = history.replays if moved is None else history.replays_without_positions
     moved = moved or {}
     return {row.seq: moved.get(row.seq, row.seq) for row in rows if not replays.may_have_moved(row)}

@@ -93,10 +93,12 @@ class Rehearser:
         for state in (state for state in State if state is not State.SENT):
             async for row in scan_rows(store, Query(states=[state])):
                 self._add_row(database, row)
-        if sample and not isinstance(store, Searchable):
-            text = f"the driver of {database.title} cannot sample its sent messages"
-            self._sources.warn("not_checked", text)
-        while sample > 0 and isinstance(store, Searchable):
+        if not isinstance(store, Searchable):
+            if sample:
+                text = f"the driver of {database.title} cannot sample its sent messages"
+                self._sources.warn("not_checked", text)
+            return
+        while sample > 0:
             size = min(sample, _PAGE)
             page = await store.search(Query(states=[State.SENT]), limit=size, before_seq=before)
             for row in page:

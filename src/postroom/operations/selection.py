@@ -12,10 +12,7 @@ from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry, State
 from postroom.store import (
-    Pausable,
-    Pause,
     Query,
-    QuickStats,
     RelayStatus,
     Stats,
     Store,
@@ -167,20 +164,9 @@ def checked_limit(limit: int, *, minimum: int = 1) -> int:
     return min(limit, ALL)
 
 
-async def quick_stats(store: Store) -> Stats:
-    """Return the store's stats, without counting sent and inbox rows if it can avoid that."""
-    return await (store.quick_stats() if isinstance(store, QuickStats) else store.stats())
-
-
 def live_relays(relays: Iterable[RelayStatus], route: str) -> list[RelayStatus]:
     """Return the live processes that serve a route or, for an inbox route, run its consumer."""
     return [one for one in relays if one.alive and route in one.routes]
-
-
-async def pauses_of(store: object) -> dict[str, Pause]:
-    """Return the operators' pauses, sorted by route; none if the store keeps none."""
-    pauses = await store.pauses() if isinstance(store, Pausable) else ()
-    return {pause.route: pause for pause in sorted(pauses, key=lambda pause: pause.route)}
 
 
 def ignoring_pauses(relays: Iterable[RelayStatus], route: str) -> list[str]:

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Self, TypeVar
 
+from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
@@ -23,7 +24,7 @@ from postroom.errors import (
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group, introduce, introduce_topics, own_queues
 from postroom.operations.notices import Notice, broker_title, has_outage
-from postroom.operations.selection import known_consumers, quick_stats
+from postroom.operations.selection import known_consumers
 from postroom.settings import suggestion
 from postroom.store import Query, Store, inbox_route
 
@@ -190,7 +191,7 @@ class Sources:
 
     async def inboxes(self) -> dict[str, Database]:
         """Return the database of each consumer that was given, or that has left a record."""
-        stats = await self.each(lambda database: quick_stats(database.store))
+        stats = await self.each(lambda database: optional.quick_stats(database.store))
         known = {name: home for home in reversed(stats) for name in known_consumers(stats[home])}
         return known | self.homes
 
@@ -241,7 +242,7 @@ class Sources:
         store, rows = self.main.store, Query(route=inbox_route(consumer))
         if await store.find(replace(rows, states=(State.DEAD,)), limit=1):
             return
-        known = known_consumers(await quick_stats(store))
+        known = known_consumers(await optional.quick_stats(store))
         # Last, because it may read all sent rows.
         if consumer in known or await store.find(rows, limit=1):
             return

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import typer
 
+from postroom._internal import optional
 from postroom._internal.redact import redacted
 from postroom.app import Postroom, driver_url
 from postroom.checks.store import alembic
@@ -33,7 +34,7 @@ from postroom.operations.status.doctor import fix_for
 from postroom.outboxes.member import location_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
-from postroom.store import Store, Upgradable
+from postroom.store import Store
 
 app = typer.Typer()
 
@@ -218,9 +219,7 @@ async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     store = redacted(postroom.settings.store)
     migrations = list(await postroom.store.migrate())
     outcome = f"applied {', '.join(migrations)}" if migrations else "up to date"
-    if isinstance(postroom.store, Upgradable) and (
-        skipped := await postroom.store.pending_migrations()
-    ):
+    if skipped := await optional.pending_migrations(postroom.store):
         outcome = f"usable, but this role may not apply {', '.join(skipped)}"
     report(f"{store}: {outcome}")
     if note := await alembic(store, postroom.store):

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
+from postroom._internal import optional
 from postroom.app import Postroom
 from postroom.cli.commands.find import Complete, print_search_notices
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
@@ -41,7 +42,7 @@ from postroom.operations import Operations, Repair, Timeline, TimelineStep
 from postroom.operations.members import for_outbox
 from postroom.operations.notices import first_line
 from postroom.operations.selection import UNSTORABLE, spellings
-from postroom.store import InboxLookup, consumer_of, route_title
+from postroom.store import consumer_of, route_title
 
 app = typer.Typer()
 
@@ -122,9 +123,8 @@ async def _locate(context: typer.Context, message_id: str) -> str:
         try:
             rows = await Operations(postroom).message(message_id)
         except MessageNotFound:
-            store = postroom.store
             ids = spellings(message_id)
-            return isinstance(store, InboxLookup) and any([await store.handled(one) for one in ids])
+            return any([await optional.is_known_handled(postroom.store, one) for one in ids])
         return 2 if any(consumer_of(one.route) is None for one in rows) else 1
 
     if UNSTORABLE.search(message_id):

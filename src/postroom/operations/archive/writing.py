@@ -6,9 +6,8 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
+from postroom._internal import optional
 from postroom._internal.clock import to_micros
-from postroom.abilities.archiving import Archivable
-from postroom.errors import InvalidOperation
 from postroom.message import Entry, is_sensitive
 from postroom.operations.archive.files import encode_line, folder_of, write_file
 from postroom.operations.history import AuditHistory
@@ -23,19 +22,12 @@ _FILE_BYTES = 16 * 2**20
 _UNREADABLE = Notice(code="not_archived", message="rows that cannot be read whole were kept")
 
 
-def archivable(store: Store) -> Archivable:
-    """Return the store, or raise InvalidOperation."""
-    if not isinstance(store, Archivable):
-        raise InvalidOperation(f"the {store.name} store driver does not support archives")
-    return store
-
-
 async def archive_sent(
     sources: Sources, database: Database, archive: Path, *, before: datetime, actor: str
 ) -> int:
     """Return the number of deleted rows. After a crash, some are in two files."""
     store, folder = (
-        archivable(database.store),
+        optional.archivable(database.store),
         folder_of(archive, sources.postroom.name, database.owner),
     )
     lines: dict[int, bytes] = {}
@@ -63,7 +55,7 @@ async def archive_sent(
 
 async def _old_rows(store: Store, before: datetime) -> AsyncIterator[tuple[Entry, int]]:
     """Yield each row with its original position, or 0 if that is unknown."""
-    outbox, history = archivable(store), AuditHistory(store)
+    outbox, history = optional.archivable(store), AuditHistory(store)
     await history.update()
     seqs, cutoff = await outbox.sent_seqs(None), to_micros(before)
     next_seq = seqs.start

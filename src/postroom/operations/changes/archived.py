@@ -8,13 +8,13 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 
+from postroom._internal import optional
 from postroom._internal.clock import to_micros
 from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry
 from postroom.operations.archive.files import decode_line, encode_line, folder_of, read_file
 from postroom.operations.archive.listing import FOLDER_FIX, list_folders, require_folder
-from postroom.operations.archive.writing import archivable
 from postroom.operations.changes.execute import announce
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import age_risk, duplicate_window, require_bounds
@@ -57,7 +57,7 @@ class ArchivePlan:
 
     async def run(self, actor: str) -> int:
         """Add the messages to the outbox, from where a relay publishes them."""
-        store, done = archivable(self.sources.main.store), 0
+        store, done = optional.archivable(self.sources.main.store), 0
         async for rows in self.batches():
             done += await store.restore(rows, actor=actor)
         announce(self.sources, "replay", done)
@@ -162,7 +162,7 @@ async def plan_archived(
     if selection.consumer is not None:
         raise InvalidOperation("an archived message goes to all its consumers: name none of them")
     require_bounds(selection)
-    archivable(postroom.store)
+    optional.archivable(postroom.store)
     files, warnings = await asyncio.to_thread(
         _find_files, archive, postroom.name, by_id=bool(selection.ids)
     )

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Literal, cast
 
+from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.external import VERIFIED_ONLY, Replicating
 from postroom._internal.reserved_rows import PruneRecord, notes_id
@@ -28,7 +29,7 @@ from postroom.operations.endpoint_keys import note_numbered_keys
 from postroom.operations.notices import Notice, broker_title, counted
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database, Sources
-from postroom.store import Pausable, Query, Store, driver_of
+from postroom.store import Query, Store, driver_of
 
 Unsent = Literal["discard", "keep"]
 
@@ -323,7 +324,7 @@ class _Run:
         if not self.subject.mentions:
             self._kept_mentions += counts.pop("mentions", 0)
         self._counts[database].update(counts.elements())
-        pauses = await store.pauses() if isinstance(store, Pausable) else ()
+        pauses = (await optional.pauses(store)).values()
         if any(self.subject.redact(pause.reason) != pause.reason for pause in pauses):
             self.sources.warn(
                 "pause_reason", "the reason of a pause contains the key until it is resumed"

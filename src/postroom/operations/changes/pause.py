@@ -4,12 +4,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor
 from postroom.operations.notices import Notice, pause_ignored
-from postroom.operations.selection import ignoring_pauses, live_relays, pauses_of, quick_stats
+from postroom.operations.selection import ignoring_pauses, live_relays
 from postroom.operations.sources import Database, Sources
 from postroom.settings import suggestion
 from postroom.store import MAX_PAUSE_REASON, Pausable, Pause, consumer_of, inbox_route, route_title
@@ -50,7 +51,7 @@ async def change_pause(
     database = sources.main
     if (consumer := consumer_of(route)) is not None:
         database = await _home_of(sources, consumer)
-    elif route not in await pauses_of(database.store):
+    elif route not in await optional.pauses(database.store):
         await _check_route(sources, route)
     if not isinstance(store := database.store, Pausable):
         raise _unsupported(route)
@@ -58,7 +59,7 @@ async def change_pause(
     change = store.pause if action == "pause" else store.resume
     if changed := await change(route, actor=actor, reason=reason):
         announce(sources, action, 1)
-    pause = (await pauses_of(store)).get(route)
+    pause = (await optional.pauses(store)).get(route)
     return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
 
 
@@ -81,7 +82,9 @@ async def _home_of(sources: Sources, consumer: str) -> Database:
             raise _unsupported(inbox_route(consumer))
         homes = {name: sources.main for route in routes for name in route.consumers}
         homes |= await sources.inboxes()
-        for database, pauses in (await sources.each(lambda home: pauses_of(home.store))).items():
+        for database, pauses in (
+            await sources.each(lambda home: optional.pauses(home.store))
+        ).items():
             homes |= dict.fromkeys(filter(None, map(consumer_of, pauses)), database)
     home = homes.get(consumer)
     if home is not None and not home.down:
@@ -99,7 +102,7 @@ async def _home_of(sources: Sources, consumer: str) -> Database:
 async def _check_route(sources: Sources, name: str) -> None:
     routes = sources.postroom.routes
     if (route := routes.named(name)) is None:
-        stats = await quick_stats(sources.main.store)
+        stats = await optional.quick_stats(sources.main.store)
         served = (served for relay in stats.relays for served in relay.routes)
         known = {*(route.name for route in routes), *stats.counts, *served}
         if name not in known:
@@ -115,7 +118,7 @@ async def _check_route(sources: Sources, name: str) -> None:
 
 
 async def _warnings(sources: Sources, database: Database, route: str) -> list[Notice]:
-    relays = (await quick_stats(database.store)).relays
+    relays = (await optional.quick_stats(database.store)).relays
     warnings = [
         Notice(code="pause_ignored", message=pause_ignored(process))
         for process in ignoring_pauses(relays, route)

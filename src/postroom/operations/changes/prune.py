@@ -5,10 +5,10 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 
+from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
 from postroom._internal.external import Replicating
-from postroom._internal.pruning import VersionAges
 from postroom.app import Postroom
 from postroom.checks.backlog import Backlogs
 from postroom.checks.published import VerifyingDesk
@@ -135,8 +135,7 @@ class Prune(Pipeline[Sources, PruneResult]):
             return before
         own = max(self._inbox, self._postroom.settings.retention.inbox)
         consumers = {status.consumer for status in await store.inboxes(window=own)}
-        if isinstance(store, VersionAges):
-            consumers.update(await store.consumers_with_state(before=before))
+        consumers.update(await optional.consumers_with_state(store, before=before))
         if not (longer := await longer_retentions(store, sorted(consumers), than=own)):
             return before
         for name, period in longer.items():
@@ -166,15 +165,13 @@ class Prune(Pipeline[Sources, PruneResult]):
 
 async def _note_kept_versions(sources: Sources, store: Store, retention: timedelta) -> None:
     """Name the idle consumers without inbox rows whose old key versions a prune has left."""
-    if not isinstance(store, VersionAges):
-        return
     now = await store.now()
-    consumers = set(await store.consumers_with_state(before=now - retention))
+    consumers = set(await optional.consumers_with_state(store, before=now - retention))
     if consumers:
         consumers -= {status.consumer for status in await store.inboxes(window=retention)}
     longer = await longer_retentions(store, consumers, than=retention)
     for name in sorted(consumers):
-        newest = await store.last_version_change(name, before=now)
+        newest = await optional.last_version_change(store, name, before=now)
         if newest is not None and now - newest > longer.get(name, retention):
             message = (
                 f"{name} has changed no key version for {span(now - newest)} and may have "

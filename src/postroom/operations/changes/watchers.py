@@ -4,13 +4,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from postroom._internal import optional
 from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.changes.refs import MessageRef, make_ref
 from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
-from postroom.operations.selection import ALL, live_relays, quick_stats, scan_rows
+from postroom.operations.selection import ALL, live_relays, scan_rows
 from postroom.store import Query, Store, consumer_of, inbox_route
 
 
@@ -36,7 +37,7 @@ class RowWatcher:
 
     async def not_running(self) -> str | None:
         """Return why no process would take the messages, going by the heartbeats."""
-        relays = (await quick_stats(self.store)).relays
+        relays = (await optional.quick_stats(self.store)).relays
         serving = live_relays(relays, self.route)
         if any(self.route not in one.paused_routes for one in serving):
             return None

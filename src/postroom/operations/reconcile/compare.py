@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 
+from postroom._internal import optional
 from postroom._internal.tasks import task_group
 from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
@@ -32,8 +33,7 @@ async def compare(
     """Read the outbox once, with one page in memory."""
     consumers = _chosen(sources, selection.consumer)
     now = await sources.main.store.now()
-    if not isinstance(outbox := sources.main.store, Reconcilable):
-        raise InvalidOperation(f"the {outbox.name} store driver does not support reconcile")
+    outbox = optional.reconcilable(sources.main.store)
     histories = {database: AuditHistory(database.store) for database in sources.databases}
     await sources.each(lambda database: histories[database].update())
     accounts = [

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import cast
 
+from postroom._internal import optional
 from postroom._internal.clock import to_micros
 from postroom._internal.cloudevents import event_of
 from postroom.abilities.reconciling import Reconcilable
@@ -23,7 +24,7 @@ from postroom.operations.notices import Notice, counted
 from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.candidates import Candidates, MissingMessage
 from postroom.operations.reconcile.model import Reconciliation
-from postroom.operations.selection import known_consumers, quick_stats, scan_rows
+from postroom.operations.selection import known_consumers, scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, consumer_of
 
@@ -110,7 +111,7 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
     missing, compared = report._candidates, report._sources  # noqa: SLF001
     sources = await Sources(compared.postroom, compared.consumers).open()
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
-    stats = await sources.each(lambda database: quick_stats(database.store))
+    stats = await sources.each(lambda database: optional.quick_stats(database.store))
     for name, candidates in missing.items():
         sources.warnings += candidates.order_warnings
         if (home := sources.inbox(name)) in stats and name not in known_consumers(stats[home]):

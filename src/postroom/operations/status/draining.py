@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
+from postroom._internal import optional
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
@@ -11,7 +12,7 @@ from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
 from postroom.message import State
 from postroom.operations.groups import queue_size
-from postroom.operations.selection import ALL, pauses_of
+from postroom.operations.selection import ALL
 from postroom.operations.status.model import PENDING
 from postroom.store import Pause, Query, Store, consumer_of, inbox_route
 
@@ -26,7 +27,7 @@ def outbox_empty(postroom: Postroom) -> Empty:
 
     async def empty() -> bool:
         store = postroom.store
-        pauses = await pauses_of(store)
+        pauses = await optional.pauses(store)
         for route in postroom.routes:
             if route.name in pauses:
                 continue
@@ -85,7 +86,7 @@ async def paused_routes(postroom: Postroom) -> list[Pause]:
     """Return the pauses that keep this relay's routes from becoming empty."""
     return [
         pause
-        for route, pause in (await pauses_of(postroom.store)).items()
+        for route, pause in (await optional.pauses(postroom.store)).items()
         if postroom.routes.named(route) and await _has_work(postroom.store, route)
     ]
 
@@ -101,7 +102,7 @@ async def paused_consumers(postroom: Postroom, consumers: Sequence[Consumer]) ->
 
 
 async def _pause_of(consumer: Consumer) -> Pause | None:
-    return (await pauses_of(consumer.store)).get(inbox_route(consumer.name))
+    return (await optional.pauses(consumer.store)).get(inbox_route(consumer.name))
 
 
 def queues_empty(

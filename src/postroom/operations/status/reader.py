@@ -10,6 +10,7 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
+from postroom._internal import optional
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
@@ -38,8 +39,6 @@ from postroom.operations.selection import (
     ignoring_pauses,
     known_consumers,
     live_relays,
-    pauses_of,
-    quick_stats,
 )
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import health
@@ -270,8 +269,8 @@ class StatusReader:
         if postroom is not self.host:
             await postroom.__aenter__()
         await postroom.open_store(store, wait=False)
-        stats = await (quick_stats(store) if self.monitoring else store.stats())
-        pauses = await pauses_of(store)
+        stats = await (optional.quick_stats(store) if self.monitoring else store.stats())
+        pauses = await optional.pauses(store)
         paused = filter(None, map(consumer_of, pauses))
         stalls = await read_stalls(store, {*known_consumers(stats), *sources.homes, *paused})
         names = [name for name in sorted(stalls) if sources.homes.get(name, database) is database]

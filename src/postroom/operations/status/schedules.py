@@ -2,8 +2,9 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from postroom._internal import optional
 from postroom._internal.clock import span
-from postroom.abilities.tasks import RunsTasks, ScheduleRecord
+from postroom.abilities.tasks import ScheduleRecord
 from postroom.checks.finding import Finding
 from postroom.consumer import Consumer
 from postroom.errors import SchemaMismatch
@@ -15,10 +16,8 @@ async def read_schedules(
     store: Store, consumers: Iterable[Consumer]
 ) -> tuple[Sequence[ScheduleRecord], list[Finding]]:
     """Return the records; without their table, a problem for each consumer that needs it."""
-    if not isinstance(store, RunsTasks):
-        return (), []
     try:
-        return tuple(await store.schedules()), []
+        return tuple(await optional.schedules(store)), []
     except SchemaMismatch as error:
         problem = f"its periodic tasks do not run: {error.reason}"
         return (), [

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 
+from postroom._internal import optional
 from postroom._internal.browsing import Participants, RangeSearchable
 from postroom._internal.reserved_rows import notes_id
 from postroom.app import Postroom
@@ -22,8 +23,6 @@ from postroom.operations.search_scan import CLOCK_SKEW, newest, newest_near
 from postroom.operations.selection import (
     ALL,
     known_consumers,
-    pauses_of,
-    quick_stats,
     row_identity,
     spellings,
 )
@@ -31,7 +30,6 @@ from postroom.operations.sources import Database, Sources
 from postroom.store import (
     AuditRecord,
     Failure,
-    FailureLog,
     InboxLookup,
     Query,
     Store,
@@ -165,7 +163,7 @@ def _topic(postroom: Postroom, evidence: Evidence) -> str | None:
 async def _participants(store: Store, *, exact: bool) -> Sequence[Participants]:
     if not exact and isinstance(store, RangeSearchable):
         return [await store.participants()]
-    stats = await quick_stats(store)
+    stats = await optional.quick_stats(store)
     return [Participants(stats.relays, known_consumers(stats))]
 
 
@@ -174,9 +172,8 @@ async def _read_records(evidence: Evidence, message_id: str) -> None:
         return [await store.handled(message_id)] if isinstance(store, InboxLookup) else ()
 
     async def failures(store: Store) -> Sequence[Failure]:
-        if not isinstance(store, FailureLog):
-            return ()
-        return [*await store.failures(message_id), *await store.failures(notes_id(message_id))]
+        ids = (message_id, notes_id(message_id))
+        return [failure for one in ids for failure in await optional.failures(store, one)]
 
     sources = evidence.sources
     evidence.rows = await _rows(sources, message_id)
@@ -190,7 +187,7 @@ async def _read_records(evidence: Evidence, message_id: str) -> None:
 
 
 async def _pauses(store: Store) -> Sequence[Pause]:
-    return list((await pauses_of(store)).values())
+    return list((await optional.pauses(store)).values())
 
 
 async def _rows(sources: Sources, message_id: str) -> list[tuple[Database, Entry]]:
