@@ -1,6 +1,7 @@
 """Decode messages into events, upcasting older revisions to the current class."""
 
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar, cast
@@ -8,12 +9,19 @@ from typing import Any, TypeVar, cast
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     MAX_DECOMPRESSED,
+    NEAR_NEXT_SECOND,
     candidates,
     may_be_json,
     plain_json,
     without_rounding,
 )
-from postroom.codecs.revisions import known_revision, revision_of, upcast_payload
+from postroom.codecs.revisions import (
+    REVISION,
+    has_revisions,
+    known_revision,
+    revision_of,
+    upcast_payload,
+)
 from postroom.codecs.serializers import reader
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message, is_sensitive
@@ -44,34 +52,30 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
     """
     if cls is bytes:
         return cast("T", message.payload)
-    if not may_be_json(message.content_type):
+    if message.content_type != JSON and not may_be_json(message.content_type):
         raise Undecodable(
             f"{message.type} has content type {message.content_type!r}, not {JSON}; handle it as "
             "bytes"
         )
-    received, known = revision_of(message), known_revision(message, cls)
+    kind: Any = cls
+    received = revision_of(message) if REVISION in message.headers else 1
+    known = known_revision(message, cls) if has_revisions(kind) else 1
 
     def read(payload: bytes) -> T:
-        if not payload:
-            raise ValueError(
-                "the payload is empty, as in a Kafka tombstone; handle it as bytes or as a Message"
-            )
         if received < known:
             payload = upcast_payload(
                 replace(message, payload=payload), cls, since=received, until=known
             )
-        return cast("T", reader(cast("Any", cls))(without_rounding(payload, cls)))
+        if NEAR_NEXT_SECOND in payload:
+            payload = without_rounding(payload, cls)
+        return cast("T", reader(kind)(payload))
 
     try:
-        document = without_lone_surrogates(plain_json(message, max_bytes))
-        first, *others = candidates(document, message.content_type, cls)
-        try:
-            return read(first)
-        except JSON_ERRORS:
-            for other in others:
-                with suppress(*JSON_ERRORS):
-                    return read(other)
-            raise
+        payload = message.payload
+        is_plain = payload.startswith((b'{"', b"{}")) and payload.isascii()
+        if is_plain and message.content_type == JSON and not _SURROGATE.search(payload):
+            return read(payload)  # nothing to convert, as in most messages that Postroom puts
+        return _read_converted(message, cls, max_bytes, read)
     except JSON_ERRORS as error:
         detail = type(error).__name__ if is_sensitive(message) else error
         if received > known:
@@ -80,6 +84,23 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
                 f"{known}: {detail}"
             ) from error
         raise Undecodable(f"{message.type} as {cls.__qualname__}: {detail}") from error
+
+
+def _read_converted(message: Message, cls: type, max_bytes: int, read: Callable[[bytes], T]) -> T:
+    """Convert another system's payload to plain JSON, and read it or the event inside it."""
+    document = without_lone_surrogates(plain_json(message, max_bytes))
+    first, *others = candidates(document, message.content_type, cls)
+    if not first:
+        raise ValueError(
+            "the payload is empty, as in a Kafka tombstone; handle it as bytes or as a Message"
+        )
+    try:
+        return read(first)
+    except JSON_ERRORS:
+        for other in others:
+            with suppress(*JSON_ERRORS):
+                return read(other)
+        raise
 
 
 def without_lone_surrogates(document: bytes) -> bytes:

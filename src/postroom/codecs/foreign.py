@@ -37,6 +37,8 @@ _BOMS = (
     (codecs.BOM_UTF16_BE, "utf-16"),
 )
 _NOT_CHARSETS = {"idna", "punycode", "unicode-escape", "raw-unicode-escape"}
+NEAR_NEXT_SECOND = b".999999"
+"""Only a payload with this text needs `without_rounding`."""
 _ROUNDS_UP = re.compile(rb"(:\d\d\.999999)\d+")
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _string = msgspec.json.Decoder(str).decode
@@ -211,8 +213,6 @@ def without_rounding(payload: bytes, cls: Any) -> bytes:
 
     Rounding could move the value to the next day.
     """
-    if b".999999" not in payload:
-        return payload
     try:
         return _truncated(payload.strip(), types.type_info(cls))
     except JSON_ERRORS:

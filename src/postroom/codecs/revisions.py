@@ -1,6 +1,7 @@
 """Read a message's revision, and upcast older payloads to the current one."""
 
 import re
+from functools import cache
 from typing import Any, get_origin
 
 from postroom.codecs.serializers import reader, to_json
@@ -27,11 +28,16 @@ def known_revision(message: Message, cls: type) -> int:
 
     Revisions apply only to the class's own type names; any other type is not upcast.
     """
+    declared = message_type(cls) if has_revisions(cls) else None
+    return 1 if declared is None or message.type not in declared.names else declared.revision
+
+
+@cache
+def has_revisions(cls: Any) -> bool:
+    """Return whether the class declares a revision above 1."""
     is_class = isinstance(get_origin(cls) or cls, type) and hasattr(cls, "__dict__")
     declared = message_type(cls) if is_class else None
-    if declared is None or declared.revision == 1 or message.type not in declared.names:
-        return 1
-    return declared.revision
+    return declared is not None and declared.revision > 1
 
 
 def upcast_payload(message: Message, cls: type, *, since: int, until: int) -> bytes:

@@ -117,7 +117,7 @@ class BaseTask(Generic[P, R]):
             sensitive=self._rules.sensitive,
         )
         self._check()
-        self._register(self._rules.message_type, function, lambda _stored: ())
+        self._register(self._rules.message_type, function)
         consumer.handlers.tasks[self._rules.message_type] = self._rules
         update_wrapper(self, function, updated=())
 
@@ -162,7 +162,7 @@ class BaseTask(Generic[P, R]):
                 f"def hook({', '.join([*leading, *names])})"
             ) from None
         hook_type = f"{self._rules.message_type}:failed"
-        self._register(hook_type, hook, lambda stored: (stored.headers.get(ERROR, ""),))
+        self._register(hook_type, hook)
         self._rules.hook_type = hook_type
         self.consumer.handlers.tasks[hook_type] = TaskRules(
             name=f"{self.name}:failed",
@@ -232,23 +232,20 @@ class BaseTask(Generic[P, R]):
                 f"the driver of {type(store).__name__}"
             )
 
-    def _register(
-        self,
-        message_type: str,
-        function: Callable[..., Any],
-        leading_arguments: Callable[[Message], tuple[object, ...]],
-    ) -> None:
+    def _register(self, message_type: str, function: Callable[..., Any]) -> None:
         """Add a handler that calls the function with a message's arguments."""
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise SettingsError(f"task {self.name} would never run as a generator; remove `yield`")
         transaction = self._options.get("transaction", True)
         has_context = takes_context(function)
-        is_hook = function is not self._function
+        is_hook = message_type != self._rules.message_type
 
         def handler(stored: Message, context: object) -> Any:
-            contexts = (context,) if has_context else ()
+            leading: tuple[object, ...] = (context,) if has_context else ()
+            if is_hook:
+                leading += (stored.headers.get(ERROR, ""),)
             values = self._arguments_of(stored, with_defaults=is_hook)
-            return function(*contexts, *leading_arguments(stored), **values)
+            return function(*leading, **values)
 
         async def async_handler(stored: Message, context: object) -> Any:
             return await handler(stored, context)
