@@ -13,19 +13,33 @@ T = TypeVar("T")
 class Observers:
     """Passes every event to every observer; an observer's exception is logged and ignored."""
 
+    _latest = object()
+    """Identifies the current state of all `Subscribers` and `_ignores`."""
+
     def __init__(self, observers: Iterable[Observer] = ()) -> None:
         """Take the observers in the order in which they are called."""
         self._observers = tuple(observers)
         self._by_type: dict[type[Event], list[Observer]] = {}
+        self._version = Observers._latest
+
+    @staticmethod
+    def refresh() -> None:
+        """Make all instances look again at which observers get which events."""
+        Observers._latest = object()
 
     def emit(self, event: Event) -> None:
         """Call each observer with the event, in order.
 
         An observer can define `_ignores(kind)` to never get the events of some types.
         """
-        kind, by_type = type(event), self._by_type
+        kind = type(event)
+        version = Observers._latest
+        if self._version is not version:
+            self._by_type = {}
+            self._version = version
+        by_type = self._by_type
         if (observers := by_type.get(kind)) is None:
-            observers = [observer for observer in self._observers if not _ignores(observer, kind)]
+            observers = [observer for observer in self._flattened() if not _ignores(observer, kind)]
             by_type[kind] = observers
         for observer in observers:
             try:
@@ -94,13 +108,15 @@ class Subscribers(Observers):
     @contextmanager
     def added(self, observer: Observer) -> Iterator[None]:
         """Pass events to the observer during the block."""
-        self._observers, self._by_type = (*self._observers, observer), {}
+        self._observers = (*self._observers, observer)
+        Observers.refresh()
         try:
             yield
         finally:
             remaining = list(self._observers)
             remaining.remove(observer)
-            self._observers, self._by_type = tuple(remaining), {}
+            self._observers = tuple(remaining)
+            Observers.refresh()
 
 
 def naming(outbox: str) -> Observer:

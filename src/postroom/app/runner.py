@@ -8,6 +8,7 @@ from functools import partial
 from secrets import token_hex
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
+from postroom._internal.observers import Observers
 from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.app.resources import Resources
@@ -189,10 +190,11 @@ class _FirstCommit(asyncio.Event):
     def __call__(self, event: Event) -> None:
         if isinstance(event, Committed) and self._handlers.uses_inbox(event.message):
             self.set()
+            Observers.refresh()
 
     def _ignores(self, kind: type[Event]) -> bool:
         """See `Observers.emit`."""
-        return kind is not Committed
+        return kind is not Committed or self.is_set()
 
     def _tally(self, first: Event, _count: int) -> bool:
         """See `Observers.emit_each`."""

@@ -392,7 +392,9 @@ class Health:
                 self._end(f"consumer {name}", error)
 
     def _note_message(self, event: Any) -> None:
-        part = self._part(f"consumer {event.consumer}")
+        part = self._parts.get(f"consumer {event.consumer}")
+        if part is None:
+            return
         if isinstance(event, events.Handling):
             part.handlers[event.message.id] = self._elapsed(), event
             return
