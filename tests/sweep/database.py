@@ -14,7 +14,6 @@ from sqlalchemy.util import await_only
 
 from postroom.connections import clients
 from postroom.connections.at_once import Awaited
-from postroom.connections.transaction import _awaited
 from postroom.errors import StoreError, StoreUnavailable
 from tests.sweep.backends import Memory
 from tests.sweep.faults import process
@@ -221,7 +220,7 @@ def intercepting(*databases):
             return awaited._replace(run=run, require=require)
         return client._replace(run=lambda *args: await_only(run(*args)))
 
-    for cached in (clients.sync_client, clients.async_client, _awaited):
+    for cached in (clients.sync_client, clients.async_client):
         cached.cache_clear()
     with patch.object(clients, "_client", wrapped):
         yield

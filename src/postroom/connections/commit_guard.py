@@ -132,7 +132,10 @@ class CommitGuard:
     def _has_setting(self) -> bool:
         """Whether the client sees the setting; a pooler may not forward it."""
         expected = self.expected
-        return expected is not None and _reported(self.joined, expected.name) == expected.value
+        if expected is None:
+            return False
+        connection, client = self.joined
+        return client.reported_setting(connection, expected.name) == expected.value
 
     def _autoflush(self) -> None:
         """Flush as the marker's query would: within the handler's timeout, not in the commit."""
@@ -288,14 +291,12 @@ def _undone(statement: Statement, savepoints: SavepointSql) -> Statement:
 
 def _changed_setting(joined: JoinedTransaction) -> _Setting | None:
     """Return a setting that the server reports, with a value other than its current one."""
-    iterations = _reported(joined, _ITERATIONS)
+    connection, client = joined
+    iterations = client.reported_setting(connection, _ITERATIONS)
     if iterations is not None:
         return _Setting(_ITERATIONS, str(int(iterations) + 1))
-    return _Setting(_READ_ONLY, "on") if _reported(joined, _READ_ONLY) == "off" else None
-
-
-def _reported(joined: JoinedTransaction, name: str) -> str | None:
-    return joined.client.reported_setting(joined.connection, name)
+    is_writable = client.reported_setting(connection, _READ_ONLY) == "off"
+    return _Setting(_READ_ONLY, "on") if is_writable else None
 
 
 @cache

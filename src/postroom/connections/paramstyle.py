@@ -27,12 +27,11 @@ STYLES = ("named", "pyformat", "numeric", "numeric_dollar", "qmark", "format")
 
 def bind(statement: Statement, style: str) -> tuple[str, Sequence[Any]]:
     """Return the statement's SQL and rows in `style` (a PEP 249 style, or `numeric_dollar`)."""
-    if style == "named":
-        return statement.sql, [_as_dict(row) for row in statement.rows]
-    if style == "pyformat":
-        return translate(statement.sql, style)[0], [_as_dict(row) for row in statement.rows]
+    if style in ("named", "pyformat"):
+        sql = statement.sql if style == "named" else translate(statement.sql, style)[0]
+        return sql, list(map(dict, statement.rows))
     sql, values = _placed(statement.sql, style)
-    return sql, [values(row) for row in statement.rows]
+    return sql, list(map(values, statement.rows))
 
 
 def positional(sql: str, values: Row, style: str) -> tuple[Any, ...]:
@@ -82,7 +81,3 @@ def _place(names: list[str], name: str, style: str) -> str:
     if style == "format":
         return "%s"
     raise ValueError(f"unknown parameter style {style!r}")
-
-
-def _as_dict(row: Row) -> dict[str, Any]:
-    return row if isinstance(row, dict) else dict(row)

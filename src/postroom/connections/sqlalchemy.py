@@ -58,7 +58,6 @@ def run(caller: Caller, statement: Statement) -> int:
     """
     if not statement.rows:
         return 0
-    caller = _unscoped(caller)
     autoflush(caller)
     connection = _connection(caller)
     if statement.name in _AFTER_QUEUED and (write := sessions.queued_writes.get(connection)):
@@ -75,14 +74,14 @@ def run(caller: Caller, statement: Statement) -> int:
 
 def autoflush(caller: Caller) -> None:
     """Write a session's pending changes, as a query would."""
-    caller = _unscoped(caller)
+    caller = _session_of(caller) if isinstance(caller, scoped_session) else caller
     if isinstance(caller, Session) and caller.autoflush and not getattr(caller, "_flushing", False):
         caller.flush()
 
 
 def require(caller: Caller) -> None:
     """Raise `NoTransaction`, with a suggested fix, unless a usable transaction is open."""
-    connection = _connection(_unscoped(caller))
+    connection = _connection(caller)
     transaction = connection.get_nested_transaction() or connection.get_transaction()
     if transaction is None:
         raise NoTransaction(
@@ -173,7 +172,7 @@ def reported_setting(caller: Caller, setting: str) -> str | None:
     Returns None outside of a healthy transaction, and with asyncpg, which cannot detect a failed
     one.
     """
-    caller = _unscoped(caller)
+    caller = _session_of(caller) if isinstance(caller, scoped_session) else caller
     if not caller.in_transaction():
         return None
     connection = _connection(caller)
@@ -200,8 +199,7 @@ def database(cls: type[Caller | AsyncCaller]) -> Callable[[Any], str]:
 
 def driver_connections(caller: Caller) -> list[Any]:
     """Return the open DB-API connections behind a connection or session."""
-    caller = _unscoped(caller)
-    opened = {caller} if isinstance(caller, Connection) else sessions.connections_of(caller)
+    opened = _opened(caller)
     return [
         one.connection.driver_connection for one in opened if not (one.closed or one.invalidated)
     ]
@@ -220,8 +218,7 @@ def joined_connection(caller: Caller | AsyncCaller) -> Connection | None:
     if isinstance(caller, AsyncConnection | AsyncSession | async_scoped_session):
         joined = _joined(caller)
         inner = joined.sync_session if isinstance(joined, AsyncSession) else joined.sync_connection
-    inner = _unscoped(inner)
-    opened = {inner} if isinstance(inner, Connection) else sessions.connections_of(inner)
+    opened = _opened(inner)
     return opened.pop() if len(opened) == 1 else None
 
 
@@ -272,7 +269,7 @@ def _require_healthy(caller: Caller) -> None:
 
     Releasing the savepoint would raise it too, but SQLAlchemy would then consider it released.
     """
-    connection = _connection(_unscoped(caller))
+    connection = _connection(caller)
     if connection.dialect.name == "postgresql":
         connection.exec_driver_sql("select 1").close()
     elif connection.dialect.name in sqlalchemy_steps.DRIVERS:
@@ -287,14 +284,18 @@ def _execute(connection: Connection, statement: Statement) -> int:
     return result.rowcount
 
 
-def _unscoped(caller: Caller) -> Connection | Session:
-    if isinstance(caller, scoped_session):
-        session: Session = caller()
-        return session
-    return caller
+def _session_of(scoped: scoped_session[Any]) -> Session:
+    session: Session = scoped()
+    return session
 
 
-def _connection(caller: Connection | Session) -> Connection:
+def _opened(caller: Caller) -> set[Connection]:
+    caller = _session_of(caller) if isinstance(caller, scoped_session) else caller
+    return {caller} if isinstance(caller, Connection) else sessions.connections_of(caller)
+
+
+def _connection(caller: Caller) -> Connection:
+    caller = _session_of(caller) if isinstance(caller, scoped_session) else caller
     if isinstance(caller, Connection):
         if caller.closed:
             raise NoTransaction("the connection is closed; put the message before closing it")

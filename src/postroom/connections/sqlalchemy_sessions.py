@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache
+from operator import itemgetter
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -44,6 +45,8 @@ class _Usage:
     """The application named this connection."""
     written: bool
     """It has business writes too."""
+    is_routed: bool
+    """The session's own `get_bind` has chosen it."""
 
     def note(self, *, statement: str, context: Any, **_: object) -> None:
         if not self.written and not (context and context.execution_options.get(INTERNAL)):
@@ -104,9 +107,9 @@ def joined_before(session: Session) -> Connection | None:
     joined = None if transaction is None else _joined.get(transaction)
     if transaction is None or not joined or len(joined) > 1 or not transaction.is_active:
         return None
-    if getattr(transaction, "_current_fn", None) is not None or _overrides_get_bind(session):
+    ((connection, usage),) = joined.items()
+    if usage.is_routed or getattr(transaction, "_current_fn", None) is not None:
         return None
-    (connection,) = joined
     return connection if connection.engine is session.bind else None
 
 
@@ -114,13 +117,14 @@ def connections_of(session: Session) -> set[Connection]:
     """Return the connections that the session's transaction has opened."""
     transaction = session.get_transaction()
     opened = () if transaction is None else tuple(transaction._connections.values())  # noqa: SLF001
-    return {entry[0] for entry in opened}
+    return set(map(itemgetter(0), opened))
 
 
 def _usage(session: Session, connection: Connection, *, explicit: bool) -> _Usage:
     if not _may_span(session):
-        return _Usage(explicit, written=True)  # saves the usual session a round trip
-    usage = _Usage(explicit, written=_has_written(connection) is not False)
+        return _Usage(explicit, written=True, is_routed=False)  # saves a round trip
+    written = _has_written(connection) is not False
+    usage = _Usage(explicit, written, is_routed=_overrides_get_bind(session))
     if not usage.written:
         event.listen(connection, "before_cursor_execute", usage.note, named=True)
     return usage
@@ -302,5 +306,6 @@ def _overrides_get_bind(session: Session) -> bool:
 
 def _is_committing(session: Session) -> bool:
     """Return whether this runs inside a state change, such as a `before_commit` listener."""
-    transactions = session.get_transaction(), session.get_nested_transaction()
-    return any(getattr(one, "_current_fn", None) is not None for one in transactions)
+    outer = getattr(session.get_transaction(), "_current_fn", None)
+    nested = getattr(session.get_nested_transaction(), "_current_fn", None)
+    return outer is not None or nested is not None

@@ -1,11 +1,16 @@
 """Wrap the caller's transaction in one async interface for sync and async clients."""
 
 from contextlib import AbstractAsyncContextManager
-from functools import cache
 from typing import Any, NamedTuple
 
 from postroom.connections import AsyncConnection, SyncConnection, explain
-from postroom.connections.clients import AsyncClient, async_client, require_database, sync_client
+from postroom.connections.clients import (
+    AsyncClient,
+    SyncClient,
+    async_client,
+    require_database,
+    sync_client,
+)
 from postroom.connections.detect import unwrapped
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
@@ -20,11 +25,13 @@ class JoinedTransaction(NamedTuple):
     """The caller's connection, with async methods regardless of its client."""
 
     connection: Any
-    client: AsyncClient
+    client: SyncClient | AsyncClient
 
     async def run(self, statement: Statement) -> int:
         """Run the statement as `connections.run` does."""
         try:
+            if isinstance(self.client, SyncClient):
+                return self.client.run(self.connection, statement)
             return await self.client.run(self.connection, statement)
         except Exception as error:
             explain(error, statement)
@@ -37,10 +44,13 @@ class JoinedTransaction(NamedTuple):
         check must precede the effect. `store` is the name of the store's driver. Raises PutRefused
         if the connection is to another kind of database.
         """
-        if store:
+        if store and self.client.database(self.connection) != store:
             require_database(self.client, self.connection, store)
         try:
-            await self.client.require(self.connection)
+            if isinstance(self.client, SyncClient):
+                self.client.require(self.connection)
+            else:
+                await self.client.require(self.connection)
         except NoTransaction as error:
             if error.opening is None:
                 raise
@@ -48,21 +58,17 @@ class JoinedTransaction(NamedTuple):
 
     def savepoint(self) -> AbstractAsyncContextManager[object]:
         """Return a context manager that rolls back only the block's changes if it raises."""
-        return self.client.savepoint(self.connection)
+        client = self.client.awaited() if isinstance(self.client, SyncClient) else self.client
+        return client.savepoint(self.connection)
 
 
 def join(connection: SyncConnection) -> JoinedTransaction:
     """Join the transaction of a synchronous client; see `at_once`."""
     connection = unwrapped(connection)
-    return JoinedTransaction(connection, _awaited(type(connection)))
+    return JoinedTransaction(connection, sync_client(type(connection)))
 
 
 def join_async(connection: AsyncConnection) -> JoinedTransaction:
     """Join the transaction of an asynchronous client."""
     connection = unwrapped(connection)
     return JoinedTransaction(connection, async_client(type(connection)))
-
-
-@cache
-def _awaited(cls: type) -> AsyncClient:
-    return sync_client(cls).awaited()

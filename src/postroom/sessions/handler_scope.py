@@ -40,12 +40,12 @@ def handler_transaction(factory: Any) -> Iterator[Session]:
         if async_session(reader) is None:
             end_reading(reader)
     if not isinstance(factory, scoped_session):
-        with factory.begin() as session, _nothing_uncommitted():
+        with factory.begin() as session, UsedSessions():
             yield session
         return
     with _own_sessions(factory) as own:
         session = own.transactional = factory()
-        with session.begin(), _nothing_uncommitted():
+        with session.begin(), UsedSessions():
             yield session
 
 
@@ -55,13 +55,13 @@ async def async_handler_transaction(factory: Any) -> AsyncIterator[Any]:
     for reader in sqlite_readers():
         await greenlet_spawn(end_reading, reader)
     if not isinstance(factory, async_scoped_session):
-        async with factory.begin() as session, _nothing_uncommitted_async():
+        async with factory.begin() as session, UsedSessions():
             yield session
         return
     async with _own_sessions_async(factory) as own:
         session = factory()
         own.transactional = session.sync_session
-        async with session.begin(), _nothing_uncommitted_async():
+        async with session.begin(), UsedSessions():
             yield session
 
 
@@ -73,9 +73,10 @@ def call_sessions(factory: Any, awaited: bool) -> CallSessions:
 @contextmanager
 def _sync_call(factory: Any) -> Iterator[None]:
     scoped = _own_sessions(factory) if isinstance(factory, scoped_session) else nullcontext()
-    with _thread.busy, scoped as own, _nothing_uncommitted():
+    with _thread.busy, scoped as own, UsedSessions():
         yield
-        require_unchanged(own.finished() if own else [])
+        if own:
+            require_unchanged(own.finished())
 
 
 @asynccontextmanager
@@ -84,7 +85,7 @@ async def _async_call(factory: Any) -> AsyncIterator[CallScope]:
     scoped = _own_sessions_async(factory) if is_scoped else nullcontext()
     threads = _CallThreads(factory)
     try:
-        async with scoped as own, _nothing_uncommitted_async() as used:
+        async with scoped as own, UsedSessions() as used:
             used.finished_threads = threads.finished
             yield threads.scope
             require_unchanged(own.finished() if own else [])
@@ -111,29 +112,6 @@ async def _own_sessions_async(scoped: Any) -> AsyncIterator[OwnSessions]:
             yield own
     finally:
         await greenlet_spawn(close_all, own.finished())
-
-
-@contextmanager
-def _nothing_uncommitted() -> Iterator[None]:
-    used = UsedSessions()
-    try:
-        with used.recording():
-            yield
-    finally:
-        used.end_transactions(can_await=False)
-    used.require_committed()
-
-
-@asynccontextmanager
-async def _nothing_uncommitted_async() -> AsyncIterator[UsedSessions]:
-    used = UsedSessions()
-    try:
-        with used.recording():
-            yield used
-    finally:
-        if used:
-            await greenlet_spawn(used.end_transactions, can_await=True)
-    used.require_committed()
 
 
 class _CallThreads:

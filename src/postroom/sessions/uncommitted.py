@@ -2,16 +2,17 @@
 
 import re
 import threading
-from collections.abc import Iterator
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from contextvars import ContextVar
+from typing import Self
 from weakref import WeakKeyDictionary, WeakSet
 
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.ext.asyncio import async_session
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
+from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections.await_check import running_task_or_thread
 from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection
@@ -51,26 +52,39 @@ class UsedSessions:
         self._handler = running_task_or_thread()
         self._last_users: dict[Session, object] = {}
 
-    def __bool__(self) -> bool:
-        """Return whether the run has used any."""
-        return bool(self._last_users)
-
-    @contextmanager
-    def recording(self) -> Iterator[None]:
+    def __enter__(self) -> Self:
         """Collect the sessions that the block uses."""
-        token = _current.set(self)
-        try:
-            yield
-        finally:
-            self.has_ended = True
-            _current.reset(token)
+        self._token = _current.set(self)
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """End their transactions, and fail the attempt if that discards changes."""
+        self.has_ended = True
+        _current.reset(self._token)
+        if self._last_users:
+            self._end_transactions(can_await=False)
+        if kind is None and self.dropped_changes:
+            _refuse(self.dropped_changes)
+
+    async def __aenter__(self) -> Self:
+        """The async form, which also ends the transactions of async sessions."""
+        return self.__enter__()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """See `__exit__`."""
+        self.has_ended = True
+        _current.reset(self._token)
+        if self._last_users:
+            await greenlet_spawn(self._end_transactions, can_await=True)
+        if kind is None and self.dropped_changes:
+            _refuse(self.dropped_changes)
 
     def add(self, session: Session) -> None:
         """Record that the running task or thread uses the session."""
         self._last_users[session] = current_worker(self._handler)
         _users.setdefault(session, set()).add(id(self))
 
-    def end_transactions(self, *, can_await: bool) -> None:
+    def _end_transactions(self, *, can_await: bool) -> None:
         """End those that nothing else uses; `can_await` means that this is in `greenlet_spawn`."""
         for session, user in list(self._last_users.items()):
             users = _users[session]
@@ -95,10 +109,6 @@ class UsedSessions:
                     end_reading(session)
                 finally:
                     busy.release()
-
-    def require_committed(self) -> None:
-        """Fail the attempt if changes were discarded."""
-        _refuse(self.dropped_changes)
 
 
 def require_unchanged(sessions: list[Session]) -> None:
