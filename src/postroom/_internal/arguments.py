@@ -16,7 +16,9 @@ def check_fields(declared: Any, error: type[Exception] = ValueError) -> None:
     """Raise `error` for the first field of a dataclass that does not match its type hint."""
     hints = _hints(declared.__class__)
     for each in fields(declared):
-        _require(each.name, getattr(declared, each.name), hints[each.name], error)
+        value = getattr(declared, each.name)
+        if value is not each.default:
+            _require(each.name, value, hints[each.name], error)
 
 
 def check_arguments(

@@ -130,12 +130,16 @@ async def empty_outbox(
     own = for_outbox(postroom, consumers)
     prepared = [await _prepare_to_empty(postroom, consumer) for consumer in own]
     all_sent, all_handled = outbox_empty(postroom), queues_empty(postroom, prepared)
+    last_progress = _progress(counter)
 
     async def empty() -> bool:
+        nonlocal last_progress
+        if last_progress != _progress(counter):  # no query is needed while messages move
+            last_progress = _progress(counter)
+            return False
         # A handler's message can pass through the outbox between two of the checks.
-        before = _progress(counter)
         idle = await all_sent() and await all_handled() and await all_sent()
-        return idle and _progress(counter) == before
+        return idle and _progress(counter) == last_progress
 
     subscribed = AllSubscribed(postroom, prepared)
     runner = partial(run_together, postroom, prepared)

@@ -68,7 +68,7 @@ class InFlight:
         """
         if self._by_row or self._max_rounds == 1:
             return free
-        part = -(-sum(lane.number in self._busy for lane in owned) // self._max_rounds)
+        part = -(-self._count_busy(owned) // self._max_rounds)
         busy = sorted((self._busy[lane.number], lane) for lane in free if lane.number in self._busy)
         left = {lane for _, lane in busy[part:]}
         return [lane for lane in free if lane not in left] if left else free
@@ -98,7 +98,10 @@ class InFlight:
         If none had, assume a few rather than one. A store that is asked for a whole batch per lane
         takes half a second to choose the rows when all lanes have a backlog.
         """
-        return sum(lane.number in self._busy for lane in lanes) or assumed_busy(lanes)
+        return self._count_busy(lanes) or assumed_busy(lanes)
+
+    def _count_busy(self, lanes: Sequence[Lane]) -> int:
+        return len([lane for lane in lanes if lane.number in self._busy]) if self._busy else 0
 
     def record_read(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
         """Record which of these lanes had rows in a read."""
