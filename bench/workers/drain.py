@@ -88,7 +88,7 @@ async def drain(
 ) -> list[Sample]:
     """Let a contestant handle a backlog. Raises RunFailed if it exits, stalls or repeats."""
     log = directory / "worker.log"
-    async with _database(server) as (url, connection):
+    async with new_database(server) as (url, connection):
         await connection.execute("create table effect (n int)")
         match contestant:
             case "hand-written":
@@ -110,7 +110,8 @@ async def drain(
 
 
 @asynccontextmanager
-async def _database(server: str) -> AsyncIterator[tuple[str, Any]]:
+async def new_database(server: str) -> AsyncIterator[tuple[str, Any]]:
+    """Yield the URL of an empty database, and a connection to it."""
     name = f"postroom_bench_workers_{uuid4().hex[:8]}"
     parts = urlsplit(server)
     url = f"postgresql://{parts.netloc}/{name}?{parts.query}".removesuffix("?")
@@ -141,11 +142,12 @@ async def _defer_tasks(url: str, work: Work, count: int) -> None:
     async with opened(PostgresqlStore(url)) as store:
         await store.migrate()
     command = [sys.executable, "-m", _TASK_APP, str(count)]
-    env = _environment(url, "postroom-task", work)
+    env = environment(url, "postroom-task", work)
     await asyncio.to_thread(subprocess.run, command, env=env, check=True)
 
 
-def _environment(url: str, contestant: str, work: Work) -> dict[str, str]:
+def environment(url: str, contestant: str, work: Work) -> dict[str, str]:
+    """Return the environment variables of a contestant's processes."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("POSTROOM_")}
     return env | {
         "PYTHONPATH": os.pathsep.join(str(Path(entry).absolute()) for entry in sys.path),
@@ -160,7 +162,7 @@ def _environment(url: str, contestant: str, work: Work) -> dict[str, str]:
 
 @contextmanager
 def _worker(url: str, contestant: str, work: Work, log: Path) -> Iterator[psutil.Popen]:
-    env = _environment(url, contestant, work)
+    env = environment(url, contestant, work)
     consume = ["postroom", "consume", "bench.workers.app:consumer"]
     if contestant == "postroom-task":
         arguments = ["postroom", "--app", f"{_TASK_APP}:app", "run"]

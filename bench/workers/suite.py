@@ -12,6 +12,7 @@ from statistics import median
 
 from bench.postgresql.server import described, server
 from bench.report import Measure, Result, compared
+from bench.workers import call_counts
 from bench.workers.drain import Run, RunFailed, Work, drain, summarize
 
 _POSTROOM = ("postroom", "postroom-batch")
@@ -27,7 +28,7 @@ RACES = {
     "django": (Work(client="django"), _SYNC),
     "task": (Work(client="sqlalchemy"), ("postroom-task", "hand-written", "procrastinate")),
 }
-NAMES = (*RACES, "backlog")
+NAMES = (*RACES, "backlog", "call-count")
 _RATIOS = (
     ("quick", "postroom", "hand-written", 0.9),
     ("quick", "postroom-own-begin", "hand-written", None),
@@ -63,6 +64,7 @@ def opened(
     with server(address, folder) as (url, origin):
         measurements = {name: partial(race, name, url, options) for name in RACES}
         measurements["backlog"] = partial(_backlog, url, options)
+        measurements["call-count"] = partial(call_counts.measure, url, options.messages or 1_600)
         yield f"{peers}, {asyncio.run(described(url, origin))}", measurements
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from bench.workers import suite
+from bench.workers import call_counts, suite
 from bench.workers.drain import Run, RunFailed, Sample, Work, drain, summarize
 
 
@@ -66,3 +66,11 @@ async def test_the_task_worker_drains_its_backlog(postgresql, tmp_path):
 async def test_a_worker_that_exits_fails_the_run_with_its_output(postgresql, tmp_path):
     with pytest.raises(RunFailed, match=r"(?s)exited with code 1.*with_unknown"):
         await drain(postgresql, tmp_path, "hand-written", Work(client="unknown"), 10)
+
+
+@pytest.mark.soak
+def test_the_calls_of_both_kinds_of_task_are_counted(postgresql, tmp_path):
+    results = list(call_counts.measure(postgresql, 200, tmp_path))
+
+    assert [result.goal for result in results] == [170, 40, 120, 30]
+    assert all(result.value > 10 for result in results)

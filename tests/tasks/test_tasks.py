@@ -3,6 +3,8 @@
 import asyncio
 import gc
 import json
+import threading
+import traceback
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -367,3 +369,22 @@ def test_flask_tasks_run_in_each_applications_context(tmp_path):
             outbox.drain()
 
     assert done == [("north", 0), ("south", 1)]
+
+
+@pytest.mark.parametrize("transaction", [True, False])
+async def test_a_task_runs_at_most_nine_frames_below_its_thread(app, transaction):
+    stacks = []
+
+    @app.task(transaction=transaction)
+    def look():
+        stacks.append(traceback.extract_stack())
+
+    with app.begin() as session:
+        look.defer(session)
+
+    await run_all(app)
+
+    (stack,) = stacks
+    names = [frame.name for frame in stack if frame.filename != threading.__file__]
+    assert names[-1] == "look"
+    assert len(names) <= 9, names
