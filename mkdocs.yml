@@ -130,6 +130,7 @@ nav:
       - reference/compatibility.md
   - For contributors:
       - explain/architecture.md
+      - contributing/invariants.md
       - contributing/testing.md
       - contributing/lab.md
       - contributing/benchmarks.md

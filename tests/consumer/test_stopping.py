@@ -4,6 +4,7 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -11,6 +12,9 @@ import pytest
 from postroom import events
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer import Consumer
+from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.store import Kept, Query
 from tests.consumer.conftest import Billing, OrderPlaced, _message
 
@@ -121,3 +125,28 @@ async def test_an_error_to_ignore_does_not_end_a_consumer_that_stops(simple: Bil
 async def _set(stop: asyncio.Event) -> None:
     stop.set()
     await asyncio.sleep(0)  # the consumer hears of it before the handler ends
+
+
+async def test_a_pause_during_the_wait_for_a_connection_keeps_the_handler_from_starting(simple):
+    is_paused = False
+    consumer = simple.consumer()
+
+    def begin():
+        nonlocal is_paused
+        is_paused = True
+        return consumer.begin()
+
+    parts = SharedParts(replace(consumer, begin=begin), "", stepping=True)
+    assert await parts.database.verify_begin() is None
+    is_paused = False
+    message = ORDERS[0]
+    attempt = Attempt(message, consumer.handlers.find(message), 1, Admission(lambda: not is_paused))
+
+    try:
+        outcome = await parts.attempts.run(attempt)
+    finally:
+        parts.database.executor.close()
+
+    assert outcome is NOT_ADMITTED
+    assert not simple.effects()
+    assert await simple.store.unmarked(consumer.name, [message.id])

@@ -356,6 +356,9 @@ BUGS = {
     ),
     "repair-does-not-warn": Bug("operations/reconcile/repair.py", '"out_of_order"', '"skipped"'),
     # Unique puts
+    "settle-ignores-the-epoch": Bug(
+        "stores/memory/tables.py", "row.owner is not None and row.epoch == lane.epoch", "True"
+    ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
         "self.claims[digest] = now + window",

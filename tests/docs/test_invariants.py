@@ -1,0 +1,61 @@
+"""Each invariant names a function, a test and a planted bug that exist and belong together."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.docs.generated import ROOT
+from tests.sweep.planted import BUGS, SOURCE
+
+ROWS = [
+    re.findall(r"`(.+?)`", line)
+    for line in (ROOT / "docs/contributing/invariants.md").read_text("utf-8").splitlines()
+    if line.startswith("| ") and not line.startswith("| Invariant")
+]
+CONFORMANCE_TESTS = "".join(
+    path.read_text("utf-8") for path in SOURCE.glob("testing/conformance/*.py")
+)
+
+
+def test_the_names_exist():
+    assert len(ROWS) >= 12
+    for function, file, test, bug in ROWS:
+        test_file, _, test_name = test.partition("::")
+        for name in function.split("."):
+            assert re.search(rf"(class|def) {name}\b", (SOURCE / file).read_text("utf-8"))
+        own_tests = (ROOT / "tests" / test_file).read_text("utf-8")
+        assert f"def {test_name}(" in own_tests + CONFORMANCE_TESTS
+        assert BUGS[bug].file == file
+
+
+@pytest.mark.soak
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("test", "bug"), [row[2:] for row in ROWS], ids=[row[3] for row in ROWS])
+def test_the_bug_fails_the_test(test, bug, tmp_path):
+    BUGS[bug].plant(tmp_path)
+    file, _, name = test.partition("::")
+
+    result = subprocess.run(
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-x",
+            "-m",
+            "",
+            "--timeout=30",
+            f"tests/{file}",
+            "-k",
+            name,
+        ],
+        cwd=ROOT,
+        env=os.environ | {"PYTHONPATH": str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert "1 failed" in result.stdout, result.stdout + result.stderr
