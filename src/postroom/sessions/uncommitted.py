@@ -5,8 +5,9 @@ import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Self
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary, WeakSet, ref
 
 from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import SQLAlchemyError
@@ -19,12 +20,22 @@ from postroom.connections.sqlalchemy_sessions import connections_of, joins_conne
 from postroom.sessions.pending import PendingMessages
 from postroom.sessions.workers import current_worker, has_finished
 
+_LITERALS_AND_COMMENTS = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
 _WRITE = re.compile(
-    r"(?:\s|--[^\n]*|/\*.*?\*/)*+"  # comments
+    r"(?:^|;)\s*"
     r"(?:with\b.*?[()]\s*)?"  # common table expressions
-    r"(?:insert|update|delete|merge|replace|truncate|call|exec)\s",
+    r"(?:insert|update|delete|merge|replace|truncate|load|call|exec|execute)\s",
     re.IGNORECASE | re.DOTALL,
 )
+_OTHER_WRITE = re.compile(
+    r"(?:^|;)\s*(?:"
+    r"(?:alter|drop|grant|revoke|refresh|notify|do)\s"
+    r"|copy\s+[^\s(]+\s*(?:\([^)]*\)\s*)?from\s"
+    r"|create\s+(?!(?:global\s+|local\s+)?temp|table\s+#|\s)"
+    r")",
+    re.IGNORECASE,
+)
+"""On MySQL, these commit by themselves or write nothing."""
 _UNCOMMITTED = (
     "the handler left uncommitted changes in a session ({}), which were discarded. With "
     "transaction=False, call commit() or rollback() where you made them; in a transaction, write "
@@ -205,12 +216,28 @@ def _watch_writes(
     if joins_connection(session) or connection._is_autocommit_isolation():  # noqa: SLF001
         return
 
-    def note(*, statement: str, **_: object) -> None:
-        _note_use(session)
-        if _WRITE.match(statement):
+    # Weak, because a joined transaction's connection is kept for as long as the transaction is.
+    event.listen(
+        connection, "after_cursor_execute", partial(_note_statement, ref(transaction)), named=True
+    )
+
+
+def _note_statement(
+    reference: ref[SessionTransaction], *, conn: Connection, statement: str, **_: object
+) -> None:
+    transaction = reference()
+    if transaction is not None:
+        _note_use(transaction.session)
+        if transaction not in _written and _is_write(statement, conn.dialect.name):
             _written.add(transaction)
 
-    event.listen(connection, "after_cursor_execute", note, named=True)
+
+def _is_write(sql: str, dialect: str) -> bool:
+    """Return whether the SQL needs a commit, as far as the first words of its statements tell."""
+    code = _LITERALS_AND_COMMENTS.sub(" ", sql)
+    if _WRITE.search(code):
+        return True
+    return dialect not in ("mysql", "mariadb") and _OTHER_WRITE.search(code) is not None
 
 
 event.listen(Session, "after_transaction_create", _note_use)
