@@ -1,5 +1,8 @@
 """Each message gets a clean connection from an asyncpg pool."""
 
+import asyncio
+import gc
+import weakref
 from contextlib import asynccontextmanager, suppress
 from urllib.parse import urlsplit
 
@@ -8,6 +11,7 @@ import pytest
 
 from postroom import Consumer, Message
 from postroom.connections import asyncpg_transactions
+from postroom.connections.asyncpg import Pools
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -165,3 +169,19 @@ async def test_a_rollback_is_noticed_behind_a_pooler(place):
             assert await pool.fetchval("show default_transaction_read_only") == "off"
     assert succeeded == [True, False, False, True]
     assert len(place.query("select 1 from postroom_inbox")) == 2
+
+
+def test_the_pool_of_an_event_loop_that_has_ended_is_dropped():
+    class Pool:
+        acquire = None
+
+        def __init__(self):
+            self.loop = asyncio.get_running_loop()
+
+    pools = Pools(Pool)
+
+    first = weakref.ref(asyncio.run(pools.opened()))
+    asyncio.run(pools.opened())
+    gc.collect()
+
+    assert first() is None

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
-from weakref import WeakKeyDictionary
 
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
@@ -213,16 +212,18 @@ class Pools:
 
     def __init__(self, pool: AsyncpgPool | Callable[[], AsyncpgPool]) -> None:
         self._pool = pool
-        self._locks: WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock]
-        self._locks = WeakKeyDictionary()
-        self._opened: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncpgPool]
-        self._opened = WeakKeyDictionary()
+        self._locks: dict[asyncio.AbstractEventLoop, asyncio.Lock] = {}
+        self._opened: dict[asyncio.AbstractEventLoop, AsyncpgPool] = {}
 
     async def opened(self) -> AsyncpgPool:
         """Return the pool of the running loop."""
         loop = asyncio.get_running_loop()
         if (pool := self._opened.get(loop)) is not None:
             return pool
+        # A pool refers to its loop, so a weak key would keep its connections open for ever.
+        for ended in [other for other in list(self._locks) if other.is_closed()]:
+            self._locks.pop(ended, None)
+            self._opened.pop(ended, None)
         async with self._locks.setdefault(loop, asyncio.Lock()):
             if (pool := self._opened.get(loop)) is None:
                 pool = self._pool() if callable(self._pool) else self._pool
