@@ -11,6 +11,7 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from postroom import Postroom, Route, Settings
+from postroom._internal.captures import captures
 from postroom.errors import SettingsError
 from postroom.integrations.asgi import Lifespan
 from postroom.stores.memory import MemoryStore
@@ -191,3 +192,17 @@ def test_the_fixture_is_refused_outside_pytest(monkeypatch):
     monkeypatch.delenv("PYTEST_VERSION")
     with pytest.raises(SettingsError, match="only in conftest"):
         fixtures.app_fixture(Postroom())
+
+
+def test_the_harnesses_of_two_applications_may_end_in_any_order(tmp_path):
+    first, second = (
+        Postroom.from_url(f"sqlite:///{tmp_path}/{name}.db", broker="memory:") for name in "ab"
+    )
+
+    with ExitStack() as first_test:
+        first_test.enter_context(Harness(first))
+        with Harness(second):
+            first_test.close()
+            assert set(captures) == {id(second.store)}
+
+    assert not captures

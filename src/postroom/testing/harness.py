@@ -128,7 +128,13 @@ class Harness(PutAssertions):
         # An outer harness may also capture the store that its `engine` replaced.
         outer = [key for key, puts in captures.items() if puts is captures.get(id(original))]
         stores = (id(original), id(app.store), *outer)
-        undo.enter_context(patch.dict(captures, dict.fromkeys(stores, self._puts)))
+        # Only its own entries are restored, because another application's harness may end later.
+        for store in set(stores):
+            if store in captures:
+                undo.callback(captures.__setitem__, store, captures[store])
+            else:
+                undo.callback(captures.pop, store, None)
+            captures[store] = self._puts
         if resources.database is not None:
             undo.enter_context(resources.database.on_any_loop())
 
