@@ -49,4 +49,6 @@ def translate(error: sqlite3.Error, path: Path, busy: timedelta) -> StoreError:
         return StoreError(f"{path} is not an SQLite database; is the path right?")
     if code == sqlite3.SQLITE_CORRUPT:
         return StoreError(f"{path} is corrupt: restore it from a backup ({error})")
+    if str(error).startswith("no such index"):
+        return StoreError(f"{path}: {error}; create it again, as `postroom schema` prints it")
     return StoreError(f"{path}: {error}")
