@@ -19,7 +19,7 @@ SOURCE = Path(postroom.__file__).parent
 LAZY_PACKAGES = sorted(
     ".".join(path.parent.relative_to(SOURCE.parent).parts)
     for path in SOURCE.rglob("__init__.py")
-    if "lazy_exports" in path.read_text("utf-8")
+    if "lazy_exports" in (source := path.read_text("utf-8")) and "__all__" in source
 )
 ONLY_FOR_RUNNING = (
     *("app.runner", "checks.", "desk", "inbox", "outboxes", "relay.relay", "relay.publisher"),
@@ -131,3 +131,32 @@ def test_a_retired_path_has_the_classes_of_its_successor(retired, current):
 
     assert classes
     assert all(old[name] is new[name] for name in classes)
+
+
+def test_a_patch_leaves_no_mock_in_a_lazy_export():
+    modules_after("""
+import postroom
+from unittest.mock import patch
+
+with patch("postroom.relay.relay.Relay"):
+    postroom.Relay
+assert isinstance(postroom.Relay, type)
+assert postroom.observe.logs.LogObserver
+""")
+
+
+def test_a_fork_waits_until_another_thread_has_loaded_the_runner():
+    modules_after("""
+import os, signal, sys, threading, time
+from postroom import Postroom, Settings
+
+app = Postroom(Settings(store="memory:", broker="memory:"))
+threading.Thread(target=app.relay).start()
+while "postroom.app.runner" not in sys.modules:
+    time.sleep(0.001)
+if not (child := os.fork()):
+    signal.alarm(20)
+    app.relay()
+    os._exit(0)
+assert os.waitpid(child, 0)[1] == 0
+""")

@@ -155,6 +155,8 @@ class _ForkLock:
 
     def open(self) -> None:
         """Resume in the parent."""
+        if not self._forks:
+            return  # this module was imported while the fork waited for that import
         self._forks -= 1
         self.changed.notify_all()
         self.changed.release()

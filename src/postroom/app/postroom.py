@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from datetime import datetime
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 from types import MethodType, TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar, Unpack, cast, overload
@@ -19,6 +19,7 @@ from weakref import WeakSet
 from postroom import checks
 from postroom import relay as relays
 from postroom._internal.arguments import check_arguments
+from postroom._internal.lazy import delaying_forks
 from postroom._internal.tasks import in_background, unless_stopped
 from postroom.broker import Broker, Introduced
 from postroom.codecs import PutOptions
@@ -149,15 +150,19 @@ class Postroom(DeclaresTasks):
         applications.add(self)
 
     def _declare_on(self, resources: "Resources") -> None:
+        self._loaded_runner: Runner | None = None
         self._resources = resources
         self._consumers: list[Consumer] = []
         self._middleware: list[Middleware] = []
 
-    @cached_property
+    @property
     def _runner(self) -> "Runner":
-        from postroom.app.runner import Runner
-
-        return Runner(self._resources)
+        # Not a `cached_property`, whose lock a fork would inherit before Python 3.12.
+        if self._loaded_runner is None:
+            with delaying_forks():
+                from postroom.app.runner import Runner
+            self._loaded_runner = self._loaded_runner or Runner(self._resources)
+        return self._loaded_runner
 
     @classmethod
     def from_engine(

@@ -4,6 +4,7 @@ import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from postroom._internal.lazy import delaying_forks
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
@@ -56,6 +57,7 @@ class Consumer(ConsumerOptions):
 
 def _load_runtime() -> "type[Runtime]":
     """Import it late, because a process that only declares its consumers needs none of it."""
-    from postroom.consumer.runtime import Runtime  # noqa: PLC0415
+    with delaying_forks():
+        from postroom.consumer.runtime import Runtime  # noqa: PLC0415
 
     return Runtime
