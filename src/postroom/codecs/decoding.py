@@ -59,7 +59,7 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
         )
     kind: Any = cls
     received = revision_of(message) if REVISION in message.headers else 1
-    known = known_revision(message, cls) if has_revisions(kind) else 1
+    known = 1
 
     def read(payload: bytes) -> T:
         if received < known:
@@ -71,6 +71,8 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
         return cast("T", reader(kind)(payload))
 
     try:
+        if has_revisions(kind):
+            known = known_revision(message, cls)
         payload = message.payload
         is_plain = payload.startswith((b'{"', b"{}")) and payload.isascii()
         if is_plain and message.content_type == JSON and not _SURROGATE.search(payload):
