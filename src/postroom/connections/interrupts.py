@@ -13,6 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from postroom.connections import mysql
+from postroom.connections.at_once import at_once
 from postroom.connections.clients import sync_client
 from postroom.connections.detect import client_name, unwrapped
 from postroom.connections.outages import wrong_server
@@ -172,17 +173,17 @@ def connection_ids(joined: JoinedTransaction) -> tuple[int, ...]:
     return tuple(id(getattr(driver, "_con", driver)) for driver in drivers)
 
 
-def mysql_connections(joined: JoinedTransaction) -> list[Any]:
-    """Return the MySQL client's connections behind a transaction."""
+def driver_connections(joined: JoinedTransaction) -> list[Any]:
+    """Return the client's connections behind a transaction; call it in that one's own task."""
     with suppress(Exception):
-        drivers = map(unwrapped, joined.client.driver_connections(joined.connection))
-        return [driver for driver in drivers if mysql.is_driver(driver)]
+        return list(map(unwrapped, joined.client.driver_connections(joined.connection)))
     return []
 
 
 def closed_sessions(drivers: list[Any]) -> list[int]:
     """Return the sessions of those async MySQL connections that a cancellation has closed."""
-    return [driver.thread_id() for driver in drivers if not mysql.is_open(driver)]
+    connections = filter(mysql.is_driver, drivers)
+    return [driver.thread_id() for driver in connections if not mysql.is_open(driver)]
 
 
 def kill_query(session: int) -> Statement:
@@ -193,9 +194,9 @@ def kill_query(session: int) -> Statement:
     return Statement(f"KILL QUERY {session:d}", [{}])
 
 
-async def interrupt_async(connection: Any) -> None:
-    """Stop a statement of aiosqlite, which keeps running after its task is cancelled."""
-    connection = unwrapped(connection)
-    if _client_of(connection) == "aiosqlite":
-        with suppress(Exception):
-            await connection.interrupt()
+def interrupt_aiosqlite(drivers: list[Any]) -> None:
+    """Stop the statements of aiosqlite, which keep running after their task is cancelled."""
+    for driver in drivers:
+        if _client_of(driver) == "aiosqlite":
+            with suppress(Exception):
+                at_once(driver.interrupt())  # it only calls sqlite3's

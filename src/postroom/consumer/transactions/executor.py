@@ -28,9 +28,9 @@ from postroom.connections.commit_guard import CommitGuard
 from postroom.connections.interrupts import (
     closed_sessions,
     discard_if_wrong_server,
-    interrupt_async,
+    driver_connections,
+    interrupt_aiosqlite,
     kill_query,
-    mysql_connections,
 )
 from postroom.connections.outages import tag_commit_error
 from postroom.connections.transaction import join, join_async
@@ -82,7 +82,7 @@ class Executor:
         self.options = options
         self.must_confirm = options.confirm_commits is True
         """Whether `begin` may hide a failed commit; known after the first transaction."""
-        self.on_mysql = driver_of(options.store) == "mysql"
+        self.store_driver = driver_of(options.store)
         self.outbox = Outbox(options.store, routes=options.routes, limits=options.limits)
         self.sync_outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
         self._is_guess = not kinds and options.handlers.has_calls
@@ -264,12 +264,13 @@ class Transaction:
         if registration and (limit := registration.timeout or self._executor.options.timeout):
             timeout = Timeout(registration.name, limit.total_seconds())
         job = self._job
+        store_driver = self._executor.store_driver
         if isinstance(job, ThreadJob):
-            return ThreadBlock(job, self.joined.connection, timeout, self._executor.on_mysql)
-        if self._executor.on_mysql:
-            job.mysql_connections = mysql_connections(self.joined)
+            return ThreadBlock(job, self.joined.connection, timeout, store_driver == "mysql")
+        if store_driver in ("mysql", "sqlite"):  # a cancellation does not stop their statements
+            job.drivers = driver_connections(self.joined)
         task = cast("asyncio.Task[Any]", self.scope.runner)
-        return TaskBlock(self.connection, job.parent, task, timeout)
+        return TaskBlock(job.drivers, job.parent, task, timeout)
 
     async def call(
         self, handler: Handler, event: object, context: object, guard: CommitGuard | None
@@ -335,15 +336,15 @@ class TaskJob:
     Python 3.13, a failed `asyncio.TaskGroup` can leave the task that it ran in marked as cancelled.
     """
 
-    __slots__ = ("_work", "error", "mysql_connections", "parent", "value")
+    __slots__ = ("_work", "drivers", "error", "parent", "value")
 
     def __init__(self, work: "Callable[[TaskJob], Awaitable[Any]]") -> None:
         self._work = work
         self.parent = asyncio.current_task()
         self.value: Any = None
         self.error: BaseException | None = None
-        self.mysql_connections: list[Any] = []
-        """Those of the running handler, collected before a cancellation closes them."""
+        self.drivers: list[Any] = []
+        """The running handler's connections, collected before a cancellation closes them."""
 
     async def run(self) -> None:
         """Do the work, and keep its result or error."""
@@ -355,14 +356,14 @@ class TaskJob:
     @property
     def disconnected(self) -> list[int]:
         """The MySQL sessions that a cancellation has disconnected."""
-        return closed_sessions(self.mysql_connections)
+        return closed_sessions(self.drivers)
 
 
 @dataclass(slots=True)
 class TaskBlock:
     """A block of a task's transaction that a timeout or a cancellation can end."""
 
-    connection: Any
+    drivers: list[Any]
     parent: asyncio.Task[Any] | None
     task: asyncio.Task[Any]
     timeout: Timeout | None
@@ -381,12 +382,12 @@ class TaskBlock:
         if self._timer is not None:
             self._timer.cancel()
         if self.parent is not None and self.parent.cancelling():
-            await interrupt_async(self.connection)
+            interrupt_aiosqlite(self.drivers)
             raise asyncio.CancelledError
         while self.task.cancelling():
             self.task.uncancel()  # by `interrupt`, or left over from the handler
         if self._error is not None:
-            await interrupt_async(self.connection)
+            interrupt_aiosqlite(self.drivers)
             raise self._error from None
 
     def interrupt(self, error: BaseException) -> None:
@@ -394,6 +395,7 @@ class TaskBlock:
         if self._error is None:
             self._error = error
             self.task.cancel()
+            interrupt_aiosqlite(self.drivers)  # now, because SQLAlchemy's cleanup waits for it
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Schedule a call on the event loop."""
