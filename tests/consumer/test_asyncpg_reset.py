@@ -55,7 +55,9 @@ async def handling(place, handler, url=None, **pool_options):
 
         def attempt():
             message = Message(type="order", payload=b"{}")
-            return attempts.run(Attempt(message, consumer.handlers.find(message), 1, Admission()))
+            return attempts.run(
+                Attempt(message, consumer.handlers.find(message), 1, Admission(lambda: True))
+            )
 
         yield attempt, pool
 

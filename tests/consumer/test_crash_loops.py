@@ -52,7 +52,9 @@ async def life(tmp_path: Path) -> Any:
 
 async def attempt_with(guard, name, work, *, suspect=True):
     """Take the steps of `Attempts.run` that concern the guard."""
-    attempt = Attempt(Message(id=name, type="t", payload=b""), None, 1, Admission(), suspect)
+    attempt = Attempt(
+        Message(id=name, type="t", payload=b""), None, 1, Admission(lambda: True), suspect
+    )
     try:
         outcome = await guard.take_turn(attempt) or await work()
         await guard.reset(attempt, outcome)

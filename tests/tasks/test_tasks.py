@@ -388,3 +388,48 @@ async def test_a_task_runs_at_most_nine_frames_below_its_thread(app, transaction
     names = [frame.name for frame in stack if frame.filename != threading.__file__]
     assert names[-1] == "look"
     assert len(names) <= 9, names
+
+
+@pytest.mark.parametrize("how", ["commit", "error after the commit", "rollback"])
+async def test_a_last_attempt_runs_its_hook_only_if_it_has_not_committed(app, how):
+    @app.task(retry=RetryPolicy(max_attempts=1))
+    def ship(context):
+        write(context, "shipped")
+        if how == "error after the commit":
+            sa.event.listen(context.connection, "after_transaction_end", fail_at_the_end)
+        else:
+            getattr(context.connection, how)()
+
+    def fail_at_the_end(_session, transaction):
+        if transaction.parent is None:
+            raise ValueError("a listener failed")
+
+    @ship.on_failure
+    def cancel(context, _error):
+        write(context, "cancelled")
+
+    with app.begin() as session:
+        ship.defer(session)
+
+    await run_all(app)
+
+    assert effects(app) == ["cancelled" if how == "rollback" else "shipped"]
+
+
+async def test_a_timeout_stops_a_statement_of_async_sqlalchemy_on_sqlite(tmp_path):
+    app = Postroom.from_url(f"sqlite+aiosqlite:///{tmp_path}/shop.db", broker="memory:")
+    app.consumer("tasks", broker=None, poll="20ms")
+    endless = "with recursive n(i) as (select 1 union all select i + 1 from n) select max(i) from n"
+
+    @app.task(timeout="200ms", retry=RetryPolicy(max_attempts=1))
+    async def report(context):
+        await context.connection.execute(sa.text(endless))
+
+    async with app:
+        await app.store.migrate()
+        async with app.begin() as session:
+            report.defer(session)
+
+    (dead,) = await run_all(app)
+
+    assert "exceeded its timeout" in dead.error

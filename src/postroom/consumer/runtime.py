@@ -49,7 +49,7 @@ class Runtime:
         self._identify = IdResolver(options.ids)
         self._acks = Acknowledger(options.name, parts.observers)
         self._catch_up = CatchUp(options)
-        admission = Admission() if stepping else Admission(self._may_start, parts.slots)
+        admission = Admission(lambda: True) if stepping else Admission(self._may_start, parts.slots)
         self._processor = DeliveryProcessor(parts, self._acks, admission)
 
     def _may_start(self) -> bool:

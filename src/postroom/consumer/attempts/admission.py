@@ -80,8 +80,8 @@ class RateToken:
 class Admission:
     """The permission of a task to run a handler."""
 
-    is_open: Callable[[], bool] = lambda: True
-    """Whether the handler may still start; handler threads call it too."""
+    is_open: Callable[[], bool]
+    """`InboxWorker._may_still_start` or `Runtime._may_start`; handler threads call it too."""
     slots: asyncio.Semaphore | None = None
     """The consumer's concurrency limit, of which the task holds one slot."""
     token: RateToken | None = None

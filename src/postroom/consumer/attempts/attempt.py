@@ -29,6 +29,7 @@ from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Una
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.versions import VersionGapError, VersionTracker
+from postroom.errors import NoTransaction
 from postroom.message import Message
 from postroom.tracing import NO_SPAN, ProcessSpan, tracer
 
@@ -82,7 +83,8 @@ class Attempts:
             if refusal is not None:
                 return await self._conclude(attempt, refusal)
 
-            # 2. Begin: `_commit` calls this in a new transaction, in the handler's task or thread.
+            # 2. Begin. `_commit` below has `Executor._transact` open a transaction, in the
+            # handler's task or thread, and call this in it.
             async def apply(
                 registration: Registration,
                 event: object,
@@ -113,7 +115,8 @@ class Attempts:
                 self._emit(events.Handled(consumer=self._options.name, message=message))
                 return Result.DONE
 
-            # 6. Commit. A handler without a transaction runs first, and commits only its inbox row.
+            # 6. Run steps 2 to 5, and commit. A handler without a transaction takes those of
+            # `Calls.apply` instead: look up the inbox row, call, then commit the row.
             outcome: AttemptOutcome
             try:
                 if attempt.registration is None or attempt.registration.transaction:
@@ -123,7 +126,7 @@ class Attempts:
             except BaseException as error:
                 outcome = await self.failures.classify(attempt, error)
 
-            # 7. Report the outcome.
+            # 7. Conclude: apply the policy `ignore`, and report the outcome.
             return await self._conclude(attempt, outcome)
         finally:
             self.crash_loops.end_turn(attempt)
@@ -175,6 +178,7 @@ class Attempts:
                 )
             except BaseException as error:
                 await self._deduplicator.note_rollback(progress, error)
+                attempt.may_have_committed = progress.handled or isinstance(error, NoTransaction)
                 failure = progress.attribute(error)
                 delay = conflict_delay(failure, tries, clock.elapsed() - attempt.began)
                 if delay is None:

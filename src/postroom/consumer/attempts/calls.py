@@ -115,7 +115,7 @@ class Calls:
                 is_new = await self._shared_lookup.run(message.id, success=True, alone=look_up)
             else:
                 is_new = is_plain and await look_up()
-            if not is_new and (checked := await self._record(attempt, None)) is not Result.DONE:
+            if not is_new and (checked := await self._look_up_in_transaction(attempt)):
                 return checked
             attempt.admission.start()
         result = None
@@ -150,11 +150,15 @@ class Calls:
                 self._inbox = None  # its role may not read the inbox
             return False
 
-    def _record(self, attempt: Attempt, puts: Puts | None) -> Awaitable[Result]:
-        """Commit the inbox row and the puts; start again after a deadlock.
+    async def _look_up_in_transaction(self, attempt: Attempt) -> Result | None:
+        """Write the inbox row and roll back; return a result if the handler must not run."""
+        try:
+            return await self._record(attempt, None)
+        except _MayRun:
+            return None
 
-        Before the handler, `puts` is None: DONE is then rolled back, and means that it may run.
-        """
+    def _record(self, attempt: Attempt, puts: Puts | None) -> Awaitable[Result]:
+        """Commit the inbox row and the puts; `puts` is None before the handler has run."""
         return persistently_async(partial(self._try_record, attempt, puts), self._options.clock)
 
     async def _try_record(self, attempt: Attempt, puts: Puts | None) -> Result:
@@ -186,7 +190,7 @@ class Calls:
                     work, message, attempt.span, lambda: [message] if progress.handled else []
                 )
         except _MayRun:
-            return Result.DONE
+            raise
         except Exception as error:
             raise progress.attribute(error)  # noqa: B904 - `attribute` sets the cause
 

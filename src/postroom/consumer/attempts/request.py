@@ -55,4 +55,6 @@ class Attempt:
     # Set as the attempt proceeds.
     span: ProcessSpan = NO_SPAN
     began: float = 0
+    may_have_committed: bool = False
+    """Whether it failed after its handler had returned, or because that ended the transaction."""
     outcome: AttemptOutcome | None = None

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from postroom import events
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -11,12 +12,14 @@ from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Spl
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.lanes import Takeovers
 from postroom.consumer.stored.read_ahead import Row
+from postroom.consumer.transactions.executor import statement_work
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError
-from postroom.message import Entry
+from postroom.message import Entry, Message
 from postroom.outcome import Dead, Outcome, Retry, Sent
 
 HANDLED = Sent()
+"""The outcome of a committed message. Compare with `is`: its settle must check the server."""
 
 
 class RowOutcomes:
@@ -24,6 +27,7 @@ class RowOutcomes:
 
     def __init__(self, parts: SharedParts, gaps: GapScheduler, takeovers: Takeovers) -> None:
         self._consumer = parts.options.name
+        self._store = parts.options.store
         self._policy = parts.options.failures
         self._tasks = parts.options.handlers.tasks
         self._database = parts.database
@@ -49,7 +53,7 @@ class RowOutcomes:
             return result
         if isinstance(result, Locked):
             return Retry(delay=result.delay, error=LOCKED, attempted=False)
-        return await self._of_failure(entry, result.error)
+        return await self._of_failure(entry, result.error, attempt.may_have_committed)
 
     async def of_batch(
         self, rows: Sequence[Row], admission: Admission
@@ -78,7 +82,9 @@ class RowOutcomes:
             self._takeovers.note_applied(rows[index])
         return HANDLED
 
-    async def _of_failure(self, entry: Entry, error: BaseException) -> Outcome | Unavailable:
+    async def _of_failure(
+        self, entry: Entry, error: BaseException, may_have_committed: bool
+    ) -> Outcome | Unavailable:
         if isinstance(error, VersionGapError):
             try:
                 return await self._gaps.wait(entry, error)
@@ -92,9 +98,21 @@ class RowOutcomes:
             policy = replace(policy, retry=task.retry)
         outcome = policy.store(error, attempt)
         if isinstance(outcome, Dead):
+            try:
+                # No retry would find the inbox row, and a failure hook would undo a whole effect.
+                if may_have_committed and await self._has_inbox_row(message):
+                    self._observers.emit(events.Duplicate(consumer=self._consumer, message=message))
+                    return HANDLED
+            except Exception as failure:
+                return Unavailable(pause_reason(failure))
             self._attempts.failures.forget(message)
             if task is not None:
                 return task.with_hook(outcome, self._consumer, message)
         elif not isinstance(error, AmbiguousError):
             self._observers.emit(retry_event(self._consumer, message, attempt, outcome, error))
         return outcome
+
+    async def _has_inbox_row(self, message: Message) -> bool:
+        """Write the row and roll back, because the store's role may not read the inbox."""
+        mark = self._store.mark(self._consumer, message.id)
+        return not await self._database.executor.dry_run(statement_work(mark))

@@ -3,10 +3,10 @@
 Invariant: a message starts only while its lane is owned, and after the previous message of its key
 has finished. Otherwise two processes, or two tasks, would apply one key in any order.
 
-One loop makes all calls to the store, one at a time: settle, sweep, read and hold. It never waits
-for a handler. Its tasks take rows from the `ReadAhead`, attempt them, and return their outcomes to
-it. A success is settled a little later; after a crash in between, its inbox row makes it a
-duplicate.
+One loop settles, sweeps, reads and holds, one step at a time. It never waits for a handler. Its
+tasks take rows from the `ReadAhead`, attempt them, and return their outcomes to it. A success is
+settled a little later; after a crash in between, its inbox row makes it a duplicate, and with
+`inbox=False` it runs again.
 """
 
 import asyncio
@@ -275,7 +275,6 @@ class InboxWorker(RouteWorker):
         """Take the next key whenever a slot is free, until no key is ready."""
         slot = Slot(self._slots)
         token = None if self._limiter is None else RateToken(self._limiter, self._take_token)
-        admission = Admission(slots=self._slots, token=token, stand_in=self._extra_task)
         backlog = Backlog(self._count_waiting, slot.free)
         try:
             while self._ahead.ready and self._may_take():
@@ -286,7 +285,7 @@ class InboxWorker(RouteWorker):
                 if self._reads.wakes_when_low and self._reads.is_low:
                     self._reads.wakes_when_low = False
                     self.wakeup.set()
-                await self._handle(rows, admission, backlog)
+                await self._handle(rows, token, backlog)
                 if token is not None:
                     token.give_back()
                 slot.free()
@@ -294,14 +293,15 @@ class InboxWorker(RouteWorker):
             slot.free()
             self._tasks.discard(asyncio.current_task())
 
-    async def _handle(self, taken: list[Row], admission: Admission, backlog: Backlog) -> None:
+    async def _handle(self, taken: list[Row], token: RateToken | None, backlog: Backlog) -> None:
         """Handle the rows in one transaction; if it fails, split them around the one at fault."""
         batches = deque([taken])
         while batches:
             rows = self._runnable(batches.popleft())
             if not rows:
                 continue
-            admission.is_open = partial(self._may_still_start, rows)
+            is_open = partial(self._may_still_start, rows)
+            admission = Admission(is_open, self._slots, token, stand_in=self._extra_task)
             outcome: Outcome | Unavailable | Split
             try:
                 if len(rows) > 1:
