@@ -16,10 +16,12 @@ from postroom.message import message
 from postroom.relay import RelayOptions
 from postroom.retry import Backoff, RetryAfter, RetryPolicy
 from postroom.route import Route
+from postroom.store import inbox_route
 from tests.sweep.checker import LEASE, MAX_ATTEMPTS, NOTICE, PATIENCE, RETRY_AFTER
 from tests.sweep.faults import process
 from tests.sweep.history import CONSUMER_OPTIONS, TASKS
 from tests.sweep.journal import Run
+from tests.sweep.lanes import lane_for
 from tests.sweep.tasks import PERIODIC, hook_label, tick_label
 
 LEDGER = "ledger"
@@ -27,7 +29,7 @@ LEDGER = "ledger"
 _THIRD = timedelta(seconds=LEASE / 3)
 _BACKOFF = Backoff(initial=timedelta(milliseconds=500), maximum=timedelta(seconds=3))
 _VERSIONS = {"ignore-stale": IgnoreStale(), "park-gaps": ParkGaps(patience=PATIENCE)}
-_FAILING = {"fails", "fails-once", "retry-after", "ignored"}
+_FAILING = {"fails", "fails-once", "fatal", "retry-after", "ignored"}
 
 
 @dataclass
@@ -44,6 +46,10 @@ class Effect:
 
 
 class IgnoredError(Exception):
+    pass
+
+
+class FatalError(Exception):
     pass
 
 
@@ -136,7 +142,7 @@ def _consumer(world, plan, routes, declare):
         broker=None if world.plan.routes[plan.route] == "local" else "default",
         routes=routes,
         retry=RetryPolicy(max_attempts=MAX_ATTEMPTS, backoff=_BACKOFF),
-        errors={IgnoredError: "ignore"},
+        errors={IgnoredError: "ignore", FatalError: "dead"},
         probe=_BACKOFF,
         lease=LEASE,
         poll=_THIRD,
@@ -251,6 +257,8 @@ class _Handler:
             raise
         finally:
             run.ended = min(run.ended, world.clock.elapsed())
+            lane = lane_for(inbox_route(run.consumer), context.message)
+            run.lease_ended = tenant.lanes.lease_ends.get((run.process, lane), 0)
 
     async def _work(self, tenant, run, message, secret):
         is_watched = self._plan.handler["inbox"] and (run.is_call or not self._plan.puts)
@@ -282,7 +290,7 @@ class _Handler:
         if put is None or put.consumer != self._plan.name:
             return
         behaviour = "works" if put.label in tenant.fixed else put.behaviour
-        if behaviour not in {"fails", "kills", "ignored"}:
+        if behaviour not in {"fails", "fatal", "kills", "ignored"}:
             tenant.fixed.add(put.label)
         seconds = 11 if behaviour == "hangs-once" else put.seconds
         # On a database, an open transaction also keeps the leases from being renewed.
@@ -295,6 +303,8 @@ class _Handler:
                 raise RuntimeError(f"{put.label} fails with {secret!r}")
             case "retry-after":
                 raise RetryAfter(RETRY_AFTER)
+            case "fatal":
+                raise FatalError(f"{put.label} fails with {secret!r}")
             case "ignored":
                 raise IgnoredError
             case "kills" | "kills-once":

@@ -108,7 +108,10 @@ class FaultyBroker(MemoryBroker):
                 subject=delivery.message.id,
                 lasting_effect=False,
             )
-            yield _Delivery(delivery, self._call)
+            yield _Delivery(delivery, self._call, partial(self._on_ack, subscription.group.name))
+
+    async def _on_ack(self, group, message):
+        pass
 
 
 class SimulatedBroker(FaultyBroker):
@@ -127,18 +130,26 @@ class SimulatedBroker(FaultyBroker):
             return await MemoryBroker.publish(self, messages, timeout=timeout)
         records = list(map(self._record, messages))
         answers = await super().publish(messages, timeout=timeout)
-        for record, answer in zip(records, answers, strict=True):
+        for message, record, answer in zip(messages, records, answers, strict=True):
+            record.kept_lane = self._is_leased(message)
             record.answer = "confirmed" if answer is None else type(answer).__name__
         return answers
+
+    async def _on_ack(self, group, message):
+        tenant, _ = self._put_of(message)
+        await tenant.note_acknowledged(group.partition("@")[0], message)
 
     def _put_of(self, message):
         tenant = next(t for t in self._world.tenants.values() if message.id in t.journal.puts)
         return tenant, tenant.journal.puts[message.id]
 
+    def _is_leased(self, message):
+        tenant, put = self._put_of(message)
+        return tenant.lanes.is_leased(lane_for(put.route, message))
+
     def _record(self, message):
         tenant, put = self._put_of(message)
-        is_leased = tenant.lanes.is_leased(lane_for(put.route, message))
-        record = Publish(put.label, process.get(), self._clock.elapsed(), is_leased)
+        record = Publish(put.label, process.get(), self._clock.elapsed(), self._is_leased(message))
         tenant.journal.publishes.append(record)
         return record
 
@@ -171,7 +182,8 @@ class SimulatedBroker(FaultyBroker):
 
 
 class _Delivery:
-    def __init__(self, delivery, call):
+    def __init__(self, delivery, call, on_ack):
+        self._on_ack = on_ack
         self._delivery = delivery
         self._call = call
         for name in ("message", "attempt", "redelivered", "native_id"):
@@ -180,6 +192,8 @@ class _Delivery:
             setattr(self, name, partial(self._reply, name))
 
     async def _reply(self, name, *args):
+        if name == "ack":
+            await self._on_ack(self.message)
         work = partial(getattr(self._delivery, name), *args)
         errors = _ERRORS | (_REFUSED if name == "reject" else _LOST)
         try:

@@ -18,6 +18,8 @@ _CLAIM_TOLERANCE = 0.01
 _ROUND = 2.5
 """Seconds for which a relay may go on publishing what it has read."""
 _EXPIRY_GRACE = 1.1
+_LEASE_CHECK = 1.1
+_SHORTEST_TIMEOUT = 7.9
 _UNCOUNTED = 10
 """Seconds for which an error that may be an outage counts no attempt."""
 _STALLS = {"delay", "freeze", "timeout"}
@@ -45,6 +47,8 @@ def _problems_of_tenant(plan, journal, all_runs):
     yield from (
         f"call without a lease: {label} in {name}" for name, label in journal.unleased_calls
     )
+    yield from (f"no warning: {label} in {name}" for name, label in sorted(journal.unwarned))
+    yield from _acknowledgements(journal)
     yield from _publishes(plan, journal)
     yield from _unique_puts(journal)
     if plan.tasks:
@@ -54,6 +58,7 @@ def _problems_of_tenant(plan, journal, all_runs):
         yield from () if left else rules.losses()
         for rule in (rules.repeats, rules.order, rules.dead_letters, rules.starts, rules.pauses):
             yield from rule()
+        yield from rules.cancellations()
         for rule in (rules.follow_ups, rules.commits, rules.reruns, rules.attempts, rules.versions):
             yield from rule()
         if plan.unique and consumer.puts:
@@ -77,8 +82,15 @@ def _may_be_forgotten(journal, start, end):
         return True
     if any(start <= at <= end for _, at in journal.crashes):
         return True
-    failures = {"outage", "deadlock", "refusal", *_STALLS}
+    failures = {"outage", "deadlock", "refusal", "timeout"}
     return all(_is_disturbed(journal, start, end, kinds) for kinds in ({"restart"}, failures))
+
+
+def _acknowledgements(journal):
+    for (name, label), at in journal.unrecorded_acks:
+        is_undone = _is_disturbed(journal, at - 3 * LEASE, at, {"failover"})
+        if not (is_undone or journal.has_deleted_records):
+            yield f"acknowledged without a record: {label} in {name}"
 
 
 def _publishes(plan, journal):
@@ -87,7 +99,8 @@ def _publishes(plan, journal):
     for publish in journal.publishes:
         label, at = publish.label, publish.at
         put = puts[label]
-        if not publish.is_leased:
+        may_lose_lane = _is_disturbed(journal, at - LEASE, at + LEASE, _LEASE_LOSSES)
+        if not (publish.is_leased and (publish.kept_lane or may_lose_lane)):
             yield f"published without a lease: {label} at {at:.1f} s"
         is_repeat = label in confirmed_at and label not in journal.resent
         if is_repeat and not _may_be_forgotten(journal, confirmed_at[label], at):
@@ -104,6 +117,14 @@ def _publishes(plan, journal):
     for label in sorted(journal.dead_in_outbox):
         if failures[label] < plan.publish_attempts and puts[label].refusal != "too-large":
             yield f"false dead letter: {label} in the outbox"
+
+
+def _skips_delay(last, run):
+    if last.outcome == "retry-after":
+        return run.began < last.ended + RETRY_AFTER - 0.01
+    if last.outcome == "fatal":
+        return run.outcome == "fatal"  # a replay would have fixed it
+    return last.outcome == "fails-once" and run.attempt <= last.attempt == 1
 
 
 def _is_long_after(journal, start, at):
@@ -201,6 +222,18 @@ class _ConsumerRules:
             if run.follows_commit and not stalled:
                 yield f"called after its commit: {run.label} in {self._name}"
 
+    def cancellations(self):
+        """An awaited call ends with its lease, and before that only by its timeout."""
+        journal = self._journal
+        for run in self._runs if self._plan.is_async else ():
+            if not run.is_call or _is_disturbed(journal, run.began - LEASE, run.ended, {"freeze"}):
+                continue
+            if run.ended > run.lease_ended + _LEASE_CHECK:
+                yield f"call outlasted its lease: {run.label} in {self._name}"
+            is_early = run.outcome == "cancelled" and run.ended - run.began < _SHORTEST_TIMEOUT
+            if is_early and not _is_disturbed(journal, run.began - LEASE, run.ended, _LEASE_LOSSES):
+                yield f"call cancelled: {run.label} in {self._name}"
+
     def reruns(self):
         """A message runs again only for a reason, and not before its delay is over."""
         journal, last_runs = self._journal, {}
@@ -215,10 +248,11 @@ class _ConsumerRules:
                 gave_up = is_disturbed and run.began > last.ended + 3 * LEASE
                 if not (sees_duplicates or gave_up or journal.reprocessed[self._name, run.label]):
                     yield f"called again: {run.label} in {self._name}"
-            if last.outcome == "retry-after" and run.began < last.ended + RETRY_AFTER - 0.01:
+            if _skips_delay(last, run):
                 has_copy = kind == "broker" and self._may_arrive_twice(run.label)
                 is_hurried = self._name in journal.hurried or self._options["batch"] > 1
-                if not (has_copy or is_hurried or is_disturbed):
+                is_outage = any(last.began <= at <= run.began for at in journal.reported_outages)
+                if not (has_copy or is_hurried or is_disturbed or is_outage):
                     yield f"retried early: {run.label} in {self._name}"
 
     def _may_arrive_twice(self, label):
@@ -239,7 +273,7 @@ class _ConsumerRules:
             failures[run.label] += run.outcome not in {"returned", None}
 
     def versions(self):
-        if not self._options["versions"] or self._journal.has_forgotten_versions:
+        if not self._options["versions"] or self._journal.has_deleted_records:
             return
         applied = Counter()
         began = {run.label: run.began for run in self._runs}
@@ -312,7 +346,7 @@ class _ConsumerRules:
         if "table of claims" in reason or "SchemaMismatch" in reason:
             # That table is optional, so a missing grant fails only the handlers that need it.
             return any(kind == "claim refused" for kind, _, _ in journal.faults)
-        return self._behaviour(put) == "fails"
+        return self._behaviour(put) in {"fails", "fatal"}
 
     def _behaviour(self, put):
         return put.behaviour if put.consumer == self._name else "works"

@@ -110,19 +110,30 @@ class Operator:
             selection = Selection(consumer=consumer, ids=ids)
             letters = await self._tenant.world.broker.dead_letters(self._tenant.groups[consumer])
             is_risky = self._is_pruned(dead.died_at for dead in letters if dead.message.id in ids)
+            # No warning excuses a parked message: its key has waited for it, unless released.
+            parks = self._plans[consumer].options["on_dead"] == "park" and not letters
+            excusable = set() if parks else pairs
             try:
                 if by_token:
                     preview = await operations.preview("replay", selection)
-                    self._read_warnings(preview, pairs)
+                    self._read_warnings(preview, excusable)
                     await operations.apply(preview.token, actor=_ACTOR)
                     await operations.outcome(preview.token)
                 else:
-                    await self._apply(operations.replay_dead(selection), pairs)
+                    await self._apply(operations.replay_dead(selection), excusable)
             except DuplicateRisk:
                 self._journal.given_up |= pairs
                 return
-            if is_risky and not by_token and not await self._tenant.dead_ids(consumer):
+            if by_token or await self._tenant.dead_ids(consumer):
+                return  # it may have done nothing
+            if is_risky:
                 self._journal.unrefused.append("a replay of dead letters from before a prune")
+            if self._plans[consumer].options["on_dead"] == "continue":
+                keyed = self._tenant.pairs((i for i in ids if self._has_key(i)), consumer)
+                self._journal.unwarned |= keyed - self._journal.unordered
+
+    def _has_key(self, message_id):
+        return message_id in self._journal.puts and self._journal.puts[message_id].key
 
     async def replay_refused(self, consumer):
         """Make the broker accept the dead letters of the consumer's route, and replay them."""
@@ -135,7 +146,7 @@ class Operator:
             selection = Selection(route=tenant.route_of(consumer), ids=ids)
             rows = await tenant.store.find(Query(route=selection.route, ids=ids), limit=len(ids))
             try:
-                await self._apply(operations.replay_dead(selection), pairs)
+                await operations.replay_dead(selection).apply(actor=_ACTOR)
             except DuplicateRisk:
                 self._give_up(pairs)
                 return
@@ -204,7 +215,7 @@ class Operator:
         async with self._command() as operations:
             handled = await self._tenant.stored_ids(consumer, State.SENT)
             if ids := from_position(handled, position)[:1]:
-                self._journal.has_forgotten_versions = True
+                self._journal.has_deleted_records = True
                 self._journal.reprocessed.update(self._tenant.pairs(ids, consumer))
                 selection = Selection(consumer=consumer, ids=ids)
                 await operations.reprocess(selection).apply(actor=_ACTOR)
@@ -232,7 +243,7 @@ class Operator:
 
     async def erase(self, key, unsent):
         async with self._command() as operations:
-            self._journal.has_forgotten_versions = True
+            self._journal.has_deleted_records = True
             try:
                 await operations.erase(f"key-{key}", unsent=unsent).apply(actor=_ACTOR)
             finally:

@@ -20,7 +20,7 @@ from tests.sweep.backends import Memory
 from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.run import run_repeatably
 
-_CPU_SECONDS = 60
+_CPU_SECONDS = 30
 """A history that needs more is in a busy loop."""
 _REACHED = object()
 
@@ -112,7 +112,10 @@ def _first_problem(seed):
 
 
 def _seeds_by_bug(bugs, seeds, functions):
-    """Count by seed how often each bug would change a value, or replace code that runs."""
+    """Count by seed how often each bug would change a value, or replace code that runs.
+
+    Also returns the seeds that fail without a bug; they prove nothing, and are left out.
+    """
     deciding = {name: Counter() for name in bugs}
 
     def note_guard(name, value, planted=_REACHED):
@@ -125,15 +128,19 @@ def _seeds_by_bug(bugs, seeds, functions):
         tree = ast.parse((SOURCE / file).read_text())
         in_file = {name: bug for name, bug in bugs.items() if bug.file == file}
         _load(file, ast.fix_missing_locations(_Instrumenter(tree, in_file).visit(tree)), functions)
+    failing = []
     for seed in seeds:
-        problem = _first_problem(seed)
-        assert problem is None, f"seed {seed} fails without a planted bug: {problem}"
-    return deciding
+        if problem := _first_problem(seed):
+            print(f"seed {seed} fails without a planted bug: {problem}", flush=True)
+            failing.append(seed)
+            for counts in deciding.values():
+                del counts[seed]
+    return deciding, failing
 
 
 def _search(bug, seeds, functions):
     _load(bug.file, bug.planted_source(), functions)
-    for seed in sorted(seeds, key=lambda seed: (seed != bug.seed, -seeds[seed])):
+    for seed in sorted(seeds, key=lambda seed: (seed != bug.seed, -min(seeds[seed], 3))):
         if problem := _first_problem(seed):
             return f"seed {seed}, {problem[:80]}"
     return None
@@ -177,7 +184,7 @@ def main():
     gc.freeze()
     gc.disable()
     seeds = range(options.seed, options.seed + options.count)
-    deciding = _in_fork(_seeds_by_bug, played, seeds, functions)
+    deciding, failing = _in_fork(_seeds_by_bug, played, seeds, functions)
     found = set()
     for name, bug in played.items():
         if result := _in_fork(_search, bug, deciding[name], functions):
@@ -189,7 +196,7 @@ def main():
     print(
         f"{len(bugs)} bugs: {len(found)} found, {len(covered)} covered otherwise, {missed} missed"
     )
-    return missed > len(played) / 10
+    return bool(failing) or missed > len(played) / 10
 
 
 if __name__ == "__main__":

@@ -15,6 +15,7 @@ from sqlalchemy.util import await_only
 from postroom.connections import clients
 from postroom.connections.at_once import Awaited
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.store import Query
 from tests.sweep.backends import Memory
 from tests.sweep.faults import process
 from tests.sweep.loop import ProcessLock
@@ -89,6 +90,11 @@ class FaultyDatabase:
     async def has_inbox_row(self, consumer, message_id):
         """Look at once, without a fault or a wait for the open transaction."""
         return consumer in await self._backend.perform(self._store.handled(message_id))
+
+    async def has_row(self, route, message_id):
+        """Likewise, in the outbox."""
+        query = Query(route=route, ids=[message_id])
+        return bool(await self._backend.perform(self._store.find(query, limit=1)))
 
     async def disconnect(self, name):
         """Roll back the transaction of a killed process."""

@@ -10,6 +10,8 @@ from typing import NamedTuple
 KINDS = ("outage", "timeout", "deadlock", "refusal")
 WHILE = 25
 """Seconds for which a lasting fault fails every call of its name; longer than a lease."""
+IN_TRANSACTION = ("begin", "sql.", "commit")
+"""The prefixes of the calls on a connection of `begin`."""
 _REPEATS = 2
 """Identical calls, such as idle polls, are each failed only the first times that they occur."""
 
@@ -129,11 +131,12 @@ class _Breakpoint:
     reached: asyncio.Future
 
 
-class _Outage(NamedTuple):
+class Outage(NamedTuple):
+    """Fails this share of the matching calls; if not all of them, then in random ways."""
+
     process_prefix: str
     call_prefixes: tuple
     share: float
-    ends_at: float
 
 
 class PlannedInjector(Injector):
@@ -146,16 +149,13 @@ class PlannedInjector(Injector):
         self._on_fault = on_fault
         self._planned = {}
         """By the name of a call: the kind, `when` and end of its fault."""
-        self._outages = []
+        self.outages = []
+        self.slow_calls = []
+        """Tuples with the prefixes of the calls that have a high latency."""
         self._breakpoints = []
 
     def plan(self, name, kind, when, seconds):
         self._planned[name] = kind, when, self._clock.elapsed() + seconds
-
-    def cut_off(self, process_prefix, call_prefixes, share, seconds):
-        """Fail this share of the matching calls; if not all of them, then in random ways."""
-        ends_at = self._clock.elapsed() + seconds
-        self._outages.append(_Outage(process_prefix, call_prefixes, share, ends_at))
 
     async def wait_for_call(self, name, when, *, skip, delay, timeout):
         """Return the name of the process that makes the call, and delay it; None if none does."""
@@ -166,7 +166,12 @@ class PlannedInjector(Injector):
         return point.reached.result() if point.reached.done() else None
 
     async def reach(self, name, when):
-        for point in list(self._breakpoints) if process.get() != "operator" else ():
+        if not (self._breakpoints or self.slow_calls) or process.get() == "operator":
+            return
+        # A late reading of the store's clock would make messages expire late, as documented.
+        if name != "store.now" and any(map(name.startswith, self.slow_calls)):
+            await asyncio.sleep(random.uniform(0, 0.03 if name.startswith(IN_TRANSACTION) else 0.3))
+        for point in list(self._breakpoints):
             if point.place == (name, when) and not point.reached.done():
                 point.skip -= 1
                 if point.skip < 0:
@@ -179,17 +184,15 @@ class PlannedInjector(Injector):
     def _fault_of(self, call, errors):
         if self.closed:
             raise asyncio.CancelledError
-        for outage in self._outages:
-            is_cut_off = (
-                self._clock.elapsed() < outage.ends_at
-                and call.process.startswith(outage.process_prefix)
-                and call.name.startswith(outage.call_prefixes)
-            )
+        for outage in self.outages:
+            is_in_process = call.process.startswith(outage.process_prefix)
+            is_cut_off = is_in_process and call.name.startswith(outage.call_prefixes)
             if is_cut_off and outage.share == 1 and "outage" in errors:
                 return Fault(call, "outage", "while")
             if is_cut_off and random.random() < outage.share:
-                kind = random.choice([kind for kind in errors if kind != "refusal"])
-                return Fault(call, kind, random.choice(("once", "after")))
+                kind = random.choice(list(errors))
+                is_late = kind in {"outage", "timeout"} and random.random() < 0.5
+                return Fault(call, kind, "after" if is_late else "once")
         if call.name not in self._planned:
             return None
         kind, when, end = self._planned[call.name]

@@ -27,10 +27,13 @@ CONSUMER_OPTIONS = {
 RELAY_OPTIONS = {"batch": (500, 1, 4), "overlap": (2, 1)}
 HANDLER_OPTIONS = {"transaction": (True, False), "inbox": (True, False), "timeout": (None, 8)}
 """The first value of each option is its default, and is chosen more often."""
-BEHAVIOURS = ("fails-once", "fails", "retry-after", "ignored", "hangs-once", "kills-once", "kills")
+BEHAVIOURS = (
+    *("fails-once", "fails", "fatal", "retry-after", "ignored"),
+    *("hangs-once", "kills-once", "kills"),
+)
 REFUSALS = ("refused-once", "refused", "too-large", "unconfirmed-once", "closes-connection")
 FAULTS = (
-    *("kill", "freeze", "restart", "fail", "cut_off", "delay"),
+    *("kill", "freeze", "restart", "fail", "cut_off", "delay", "slow"),
     *("duplicate", "purge", "restore", "fail_over"),
 )
 COMMANDS = (
@@ -55,15 +58,24 @@ _PROFILES = (
 )
 """The first consumer takes one. Independent choices would seldom leave it on these paths."""
 _INCIDENTS = {
-    "errors": ("fail", "fail", "fail", "cut_off", "delay", "duplicate"),
-    "takeovers": ("freeze", "freeze", "cut_off", "cut_off", "restart", "restart", "kill", "delay"),
-    "failovers": ("fail_over", "fail_over", "delay"),
+    "errors": ("cut_off", "fail", "fail", "fail", "cut_off", "duplicate"),
+    "takeovers": ("freeze", "cut_off", "cut_off", "restart", "restart", "kill", "delay", "slow"),
+    "failovers": ("fail_over", "slow", "slow", "delay"),
     "pauses": ("pause", "pause", "delay"),
-    "failing handlers": ("delay", "delay", "fail", "duplicate", "replay_dead"),
-    "refusals": ("delay", "fail", "replay_refused"),
+    "failing handlers": ("slow", "delay", "fail", "duplicate", "replay_dead"),
+    "refusals": ("slow", "delay", "fail", "cut_off", "replay_refused"),
     "late replays": ("replay_sent", "replay_sent", "prune", "replay_dead"),
 }
-"""The actions that may meet a burst of messages."""
+"""The actions that may meet a burst of messages; most bursts get the first."""
+_FOCUSES = (*_INCIDENTS, "errors", "takeovers", "takeovers", "failovers", "failing handlers")
+"""A seed keeps mostly to one kind, because each fault excuses something that another would show."""
+_NEED_BROKER = {"refusals", "late replays"}
+_BURST_BEHAVIOURS = {
+    "takeovers": ("works", "works", "hangs-once"),
+    "failing handlers": (*BEHAVIOURS, "fails", "fatal", "fatal", "fails-once", "retry-after"),
+    "late replays": ("works", "works", "fatal"),
+}
+_BURST_SECONDS = {"takeovers": (0.01, 0.4, 1.5, 3), "pauses": (0.01, 0.4, 1.5, 3)}
 _THEMES = (
     ("kill", "freeze", "restart", "fail", "pause"),
     ("kills", "kills-once", "pause"),
@@ -172,14 +184,17 @@ class Step(NamedTuple):
 def generate(seed):
     """Return a plan and its steps."""
     rng = random.Random(seed)
-    plan = _plan(rng)
-    theme = [name for name in rng.choice(_THEMES) if rng.random() < 0.7]
-    actions = [name for name in (*FAULTS, *COMMANDS) if name in theme or rng.random() < 0.05]
-    behaviours = [name for name in BEHAVIOURS if name in theme or rng.random() < 0.1]
+    focus = rng.choice(_FOCUSES)
+    plan = _plan(rng, focus)
+    has_theme = rng.random() < 0.4
+    theme = [name for name in rng.choice(_THEMES) if has_theme and rng.random() < 0.7]
+    share = 0.08 if has_theme else 0.01
+    actions = [name for name in (*FAULTS, *COMMANDS) if name in theme or rng.random() < share]
+    behaviours = [name for name in BEHAVIOURS if name in theme or rng.random() < share]
     behaviours += ["works"] * rng.randint(1, 3)
     length = rng.choice((1, 3, 10, 20))
     steps = []
-    for _ in range(rng.randint(1, 4)):
+    for _ in range(rng.randint(1, 5) if has_theme else 1):
         at = round(rng.uniform(0, length), 2)
         steps.append(Step(at, "put", _put(rng, plan, behaviours), rng.choice(plan.tenants)))
     actions = [name for name in actions for _ in range(rng.randint(1, 6 if name == "fail" else 3))]
@@ -189,8 +204,9 @@ def generate(seed):
         steps.append(_step_near(anchor, rng, plan, action))
     at = rng.choice((0.5, 3, 5))
     for _ in range(rng.randint(2, 3)):
-        steps += _incident(rng, plan, at)
-        at += rng.uniform(3, 10)
+        kind = focus if rng.random() < 0.8 else rng.choice(("errors", "failing handlers", "pauses"))
+        steps += _incident(rng, plan, kind, at)
+        at += rng.uniform(3, 8) + (10 if kind == "takeovers" else 0)
     # A stream of its own, so that a change to the features leaves the other histories as they are.
     feature_rng = random.Random(f"features {seed}")
     if feature_rng.random() < 0.35:
@@ -200,49 +216,79 @@ def generate(seed):
     return plan, [step._replace(at=round(step.at + shift, 2)) for step in steps]
 
 
-def _incident(rng, plan, at):
-    """Return a burst of messages, and a few faults or commands at the calls that it causes."""
-    consumer = rng.choice((plan.consumers[0], rng.choice(plan.consumers)))
-    is_published = plan.routes[consumer.route] != "local"
-    needs_broker = {"refusals", "late replays"}
-    kind = rng.choice([name for name in _INCIDENTS if is_published or name not in needs_broker])
+def _incident(rng, plan, kind, at):
+    """Return two bursts of messages, and a few faults or commands at the calls that they cause."""
+    consumer = plan.consumers[0]
+    if kind not in _NEED_BROKER and rng.random() < 0.3:
+        consumer = rng.choice(plan.consumers)
     tenant = rng.choice(plan.tenants)
-    behaviours = ("works", "works", "works", "fails-once")
-    if kind in {"failing handlers", "late replays"}:
-        behaviours = (*BEHAVIOURS, "fails", "fails", "retry-after")
-    steps = []
-    for offset in (0, rng.uniform(0, 3)):
-        count = rng.choice((3, 5, 8))
-        arguments = _put(rng, replace(plan, consumers=[consumer]), behaviours) | {
-            "count": count,
-            "interval": rng.choice((0, 0, 0, 0.005, 0.3)),
-            "keys": rng.choice(("a", "a", "ab", "ab", "abcdef", "")),
-            "behaviour": (rng.randrange(count // 2 + 1), rng.choice(behaviours)),
-            "seconds": rng.choice((0, 0.01, 0.01, 0.4, 0.4, 3 if count < 8 else 1)),
-            "variant": rng.choice(("plain",) * 7 + ("expiring",)),
-        }
-        if kind == "refusals":
-            arguments["refusal"] = rng.randrange(count - 1), rng.choice(REFUSALS)
-        steps.append(Step(at + offset, "put", arguments, tenant))
+    bursts = [
+        Step(start, "put", _burst(rng, plan, kind, consumer), tenant)
+        for start in (at, at + rng.choice((0.3, 1, 3)) * rng.random())
+    ]
+    steps = list(bursts)
+    if kind in {"pauses", "takeovers"}:  # one more, when the process has noticed
+        arguments = _burst(rng, plan, "errors", consumer) | {"count": 4, "interval": 0.5}
+        steps.append(Step(at + rng.uniform(4, 8), "put", arguments, tenant))
     if kind == "late replays":
         for action in (*rng.choices(_INCIDENTS[kind], k=2), "prune", "replay_sent"):
-            at += rng.uniform(1, 7)
+            at += rng.choice((0.5, 1, 4, 8))
             steps.append(Step(at, action, _arguments(rng, plan, action, consumer.name), tenant))
         return steps
     calls = _calls_of(plan, consumer)
-    for action in rng.choices(_INCIDENTS[kind], k=rng.randint(1, 3)):
+    usual = _INCIDENTS[kind][:1] if rng.random() < 0.6 else ()
+    for action in (*usual, *rng.choices(_INCIDENTS[kind], k=rng.randint(1, 2))):
         arguments = _arguments(rng, plan, action, consumer.name)
         trigger = _trigger(rng, calls, is_delay=action == "delay")
         if action == "fail":
             name = rng.choice((trigger.name, rng.choice(calls))).replace("handler", "begin")
             kinds = ["outage", "outage", "timeout", "refusal", "kill"]
-            kinds += [] if name.startswith(("store.", "broker.")) else ["deadlock"] * 2
+            kinds += [] if name.startswith(("store.", "broker.")) else ["deadlock"] * 3
             arguments |= {"name": name, "kind": rng.choice(kinds)}
+        if action == "cut_off" and kind == "errors":
+            connection = rng.choice(("store", "begin", "begin", "broker", "all"))
+            arguments |= {"connection": connection, "share": rng.choice((0.1, 0.2)), "seconds": 4}
         if action in {"freeze", "cut_off"} and kind == "takeovers":
-            arguments["seconds"] = 11
-        start = rng.choice(steps[:2]).at - rng.choice((0.01, 0.01, 1))
-        steps.append(Step(start, action, arguments, tenant, trigger))
+            arguments["seconds"] = rng.choice((None, None, 11))
+            arguments |= {"share": 1} if action == "cut_off" else {}
+        start = rng.choice(bursts).at - rng.choice((0.01, 0.01, 1))
+        is_lasting = action == "slow" or arguments.get("share", 1) < 1
+        steps.append(Step(start, action, arguments, tenant, None if is_lasting else trigger))
+    return steps + _late_failures(rng, kind, consumer, at, tenant)
+
+
+def _late_failures(rng, kind, consumer, at, tenant):
+    """Return failures of the calls that follow a handler."""
+    steps = []
+    if kind == "errors" and rng.random() < 0.6:  # once a handler has run, a retry has more to undo
+        failure = {"name": "commit", "kind": rng.choice(("deadlock", "outage")), "when": "once"}
+        trigger = Trigger("handler", "after", rng.choice((0, 1, 3)), 0)
+        steps.append(Step(at, "fail", failure | {"seconds": 3}, tenant, trigger))
+    if consumer.options["mode"] == "broker" and kind in {"failing handlers", "late replays"}:
+        reply = {"name": rng.choice(("broker.reject",) * 2 + ("broker.retry",)), "when": "once"}
+        failure = {"kind": rng.choice(("refusal", "refusal", "outage")), "seconds": 8}
+        steps.append(Step(at, "fail", reply | failure, tenant))
     return steps
+
+
+def _burst(rng, plan, kind, consumer):
+    behaviours = _BURST_BEHAVIOURS.get(kind, ("works", "works", "works", "fails-once"))
+    seconds = rng.choice(_BURST_SECONDS.get(kind, (0, 0.01, 0.01, 0.01, 0.4, 0.4, 1.5)))
+    count = rng.choice((3, 5, 8) if seconds > 0.1 else (3, 3, 5, 5, 8, 8, 20))
+    expiring = ("expiring",) * (4 if kind == "pauses" else 1)
+    arguments = _put(rng, replace(plan, consumers=[consumer]), behaviours) | {
+        "count": count,
+        "interval": rng.choice((0, 0, 0, 0.005, 0.1, 0.3)),
+        "keys": rng.choice(("a", "a", "ab", "ab", "abcdef", "abcdef", "")),
+        "behaviour": (rng.randrange(min(count, 4)), rng.choice(behaviours)),
+        "seconds": seconds,
+        "variant": rng.choice(("plain",) * 9 + expiring),
+    }
+    if kind == "refusals":
+        arguments["refusal"] = rng.randrange(min(count - 1, 4)), rng.choice(REFUSALS)
+    if kind == "late replays" and rng.random() < 0.2:
+        arguments["refusal"] = count - 1, "too-large"
+    return arguments
 
 
 def _calls_of(plan, consumer):
@@ -345,12 +391,14 @@ def _step_near(anchor, rng, plan, action):
     return Step(at, action, arguments, anchor.tenant, trigger)
 
 
-def _plan(rng):
+def _plan(rng, focus):
     holds_keys = rng.random() < 0.5
     routes = {name: rng.choice(("broker", "broker", "local", "both")) for name in ("r0", "r1")}
     tenants = rng.choice([(None,)] * 5 + [("acme", "globex")])
-    profile = rng.choice(_PROFILES)
+    profile = rng.choice(_PROFILES + _PROFILES[2:5] * (2 if focus == "takeovers" else 0))
     routes["r0"] = profile.get("route", routes["r0"])
+    if focus in _NEED_BROKER and routes["r0"] == "local":
+        routes["r0"] = "broker"
     holds_keys |= profile.get("mode") == "broker"
     consumers = []
     for number in range(rng.choice((1, 1, 1, 1, 1, 2, 2, 3))):
@@ -359,7 +407,7 @@ def _plan(rng):
         chosen = {} if number else profile
         consumers.append(_consumer(rng, f"c{number}", route, may_use_broker_mode, chosen))
     return Plan(
-        processes=rng.choice((1, 1, 1, 2, 2, 2, 2, 3)),
+        processes=rng.choice((2, 2, 2, 3) if focus == "takeovers" else (1, 1, 1, 1, 2, 2, 3)),
         is_async=rng.random() < 0.5,
         holds_keys=holds_keys,
         routes={consumer.route: routes[consumer.route] for consumer in consumers},
@@ -439,14 +487,17 @@ def _arguments(rng, plan, action, consumer_name):
             "connection": rng.choice(("store", "store", "begin", "database", "broker", "all")),
             "share": rng.choice((1, 1, 0.2)),
         },
+        "slow": {"connection": rng.choice(("store", "store", "database", "broker")), **seconds},
         "delay": {},
         "misuse": {},
         "duplicate": message,
         "restore": seconds,
         "fail_over": {"seconds": rng.choice((0.05, 0.3, 1, 4))},
-        "pause": {**consumer, **seconds, "whole_route": rng.random() < 0.2},
+        "pause": {**consumer, **seconds, "whole_route": rng.random() < 0.3},
         "replay_dead": {**consumer, "by_token": rng.random() < 0.5},
-        "replay_sent": {**message, "count": rng.choice((1, 3, 30))},
+        "replay_sent": rng.choice(
+            ({**message, "count": 1}, {**message, "count": 3}, {"position": 0, "count": 30})
+        ),
         "reprocess": {**consumer, **message},
         "prune": {"seconds": rng.choice((3, 7, 12)), "keeps_sent": rng.random() < 0.5},
         "erase": {"key": rng.choice("ab"), "unsent": rng.choice(("keep", "discard"))},

@@ -55,6 +55,8 @@ class Run:
     """Whether the message's inbox row was already committed."""
     committed_without_lane: bool = False
     has_committed_put: bool = False
+    lease_ended: float = math.inf
+    """The end of the lease on its lane, as it stood when the run ended."""
 
 
 @dataclass
@@ -65,6 +67,8 @@ class Publish:
     process: str
     at: float
     is_leased: bool
+    kept_lane: bool = True
+    """Whether the lane was still leased at the answer."""
     answer: str | None = None
     """`confirmed`, or the name of the error."""
 
@@ -110,6 +114,8 @@ class Journal:
     publishes: list = field(default_factory=list)
     unleased_calls: list = field(default_factory=list)
     """Calls that began without a lease on their lane."""
+    unrecorded_acks: list = field(default_factory=list)
+    """The pair and the time of each acknowledgement without an inbox row or a stored row."""
     dead: dict = field(default_factory=dict)
     """By pair: the first reason."""
     dead_in_outbox: set = field(default_factory=set)
@@ -118,11 +124,15 @@ class Journal:
     """The labels that an operator or the broker has sent again."""
     hurried: set = field(default_factory=set)
     """The consumers whose waiting messages an operator has retried."""
-    has_forgotten_versions: bool = False
-    """Whether a command may have deleted or lowered the version of a key."""
+    has_deleted_records: bool = False
+    """Whether a command may have deleted inbox rows or the versions of keys."""
     unrefused: list = field(default_factory=list)
     """Commands that a guard should have refused."""
+    unwarned: set = field(default_factory=set)
+    """Dead letters that were replayed without a warning, although their keys had continued."""
     pauses: list = field(default_factory=list)
+    reported_outages: list = field(default_factory=list)
+    """Their times; a long wait for the only connection is one too."""
     samples: list = field(default_factory=list)
     faults: list = field(default_factory=list)
     """The kind, start and end of each fault that no handler caused."""

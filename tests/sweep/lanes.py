@@ -21,6 +21,8 @@ class LaneRecorder:
     def __init__(self, database, clock):
         self.owners = {}
         """By route and lane number: the relay. It mirrors the database."""
+        self.lease_ends = {}
+        """By process and lane: the end of the last lease that included it."""
         self._clock = clock
         self._leases = {}
         """By relay: its last renewal, which a failover does not undo for the relay."""
@@ -41,7 +43,8 @@ class LaneRecorder:
 
     def _renewed(self, granted, relay):
         lanes = {(lane.route, lane.number) for lane in granted}
-        self._leases[relay] = _Lease(process.get(), lanes, self._clock.elapsed() + LEASE)
+        lease = self._leases[relay] = _Lease(process.get(), lanes, self._clock.elapsed() + LEASE)
+        self.lease_ends |= {(lease.process, lane): lease.ends_at for lane in lanes}
         others = {lane: owner for lane, owner in self.owners.items() if owner != relay}
         self.owners = others | dict.fromkeys(lanes, relay)
 

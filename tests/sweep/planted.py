@@ -70,7 +70,10 @@ BUGS = {
         "consumer/attempts/batches.py", "not self._versions.applies_to(message)", "True"
     ),
     "own-commit-of-a-failed-handler-counts-as-done": Bug(
-        "consumer/attempts/deduplication.py", "if guard is not None and guard.exposed:", "if False:"
+        "consumer/attempts/deduplication.py",
+        "if guard is not None and guard.exposed:",
+        "if False:",
+        covered_by="No simulated handler commits by itself: tests/consumer/test_commit_guard.py",
     ),
     # Handlers without a transaction
     "call-commits-without-its-lane": Bug(
@@ -308,7 +311,11 @@ BUGS = {
         "relay/dispatcher.py", "self._unsettled.append(_Unsettled(batch, rest))", "pass"
     ),
     "second-settle-undoes-a-replay": Bug(
-        "relay/route_worker.py", "isinstance(outcome, Dead) and outcome.blocks", "False"
+        "relay/route_worker.py",
+        "isinstance(outcome, Dead) and outcome.blocks",
+        "False",
+        covered_by="No history replays between two tries of a settle: "
+        "tests/relay/test_replay_during_settle.py",
     ),
     "relay-ignores-a-pause": Bug("relay/leases.py", "or self.is_paused(route):", "or False:"),
     "busy-lane-is-handed-over": Bug("relay/leases.py", "busy=busy,", "busy=(),"),
@@ -355,7 +362,7 @@ BUGS = {
         "redeliver(consumer.name, messages[1:],",
     ),
     "repair-does-not-warn": Bug("operations/reconcile/repair.py", '"out_of_order"', '"skipped"'),
-    # Unique puts
+    # Stores
     "settle-ignores-the-epoch": Bug(
         "stores/memory/tables.py", "row.owner is not None and row.epoch == lane.epoch", "True"
     ),

@@ -75,12 +75,13 @@ class Processes:
             target = self._current[number]
         if not target.is_running:
             return
-        world.note_fault("freeze", seconds)
+        began = world.clock.elapsed()
         target.is_frozen = True
         loop.suspend(target.name)
-        if seconds > _HEARTBEAT_TIMEOUT:
+        if seconds is None or seconds > _HEARTBEAT_TIMEOUT:
             loop.call_later(_HEARTBEAT_TIMEOUT, world.broker.disconnect, target.name)
-        await asyncio.sleep(seconds)
+        await world.wait(seconds)
+        world.faults.append(("freeze", began, world.clock.elapsed()))
         target.is_frozen = False
         if target.is_running:
             loop.resume(target.name)
@@ -132,6 +133,8 @@ class Processes:
             if not _REFUSAL.search(event.error):
                 world.errors.append(event.error)
             world.note_fault("kill", event.delay.total_seconds())
+        if isinstance(event, events.ConsumerPaused):
+            tenant.journal.reported_outages.append(world.clock.elapsed())
         if isinstance(event, events.Handling):
             tenant.note_handling(event.consumer, event.message)
         if isinstance(event, events.Dead):

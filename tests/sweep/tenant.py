@@ -393,7 +393,10 @@ class Tenant:
         return sorted(row.message.id for row in rows if row.message.expires_at is None)
 
     def route_of(self, consumer):
-        return next(plan.route for plan in self.plan.consumers if plan.name == consumer)
+        return self._plan_of(consumer).route
+
+    def _plan_of(self, consumer):
+        return next(plan for plan in self.plan.consumers if plan.name == consumer)
 
     # The journal
 
@@ -406,8 +409,17 @@ class Tenant:
             if plan.route == put.route and consumer in {None, plan.name}
         }
 
+    async def note_acknowledged(self, consumer, message):
+        database = self.database
+        if self._plan_of(consumer).handler["inbox"] and not (
+            await database.has_inbox_row(consumer, message.id)
+            or await database.has_row(inbox_route(consumer), message.id)
+        ):
+            (pair,) = self.pairs([message.id], consumer)
+            self.journal.unrecorded_acks.append((pair, self.clock.elapsed()))
+
     def note_handling(self, consumer, message):
-        plan = next(plan for plan in self.plan.consumers if plan.name == consumer)
+        plan = self._plan_of(consumer)
         has_transaction = plan.handler["transaction"] or (
             plan.is_mixed and message.type == second_type(plan.route)
         )
@@ -437,7 +449,7 @@ class Tenant:
     def note_pruned(self):
         self._pruned_ids = {message.id for message in self.published()}
         self.journal.given_up |= self.journal.purged
-        self.journal.has_forgotten_versions = True
+        self.journal.has_deleted_records = True
 
     def end_pauses(self, consumer, process_name):
         for pause in self.journal.pauses:

@@ -10,8 +10,9 @@ from tempfile import TemporaryDirectory
 
 from tests.sweep.backends import Memory
 from tests.sweep.broker import SimulatedBroker
+from tests.sweep.checker import LEASE
 from tests.sweep.database import intercepting
-from tests.sweep.faults import PlannedInjector, process
+from tests.sweep.faults import IN_TRANSACTION, Outage, PlannedInjector, process
 from tests.sweep.loop import LoopClock, virtual_time
 from tests.sweep.processes import Processes
 from tests.sweep.tasks import missing_ticks_early
@@ -20,11 +21,10 @@ from tests.sweep.tenant import Tenant
 _DEADLINE = 2000
 _TRIGGER_SECONDS = 6
 """How long a step waits for the call that triggers it."""
-_TRANSACTION_CALLS = ("begin", "sql.", "commit")
 _CONNECTIONS = {
     "store": ("store.",),
-    "begin": _TRANSACTION_CALLS,
-    "database": ("store.", *_TRANSACTION_CALLS),
+    "begin": IN_TRANSACTION,
+    "database": ("store.", *IN_TRANSACTION),
     "broker": ("broker.",),
     "all": ("",),
 }
@@ -116,7 +116,7 @@ class World:
             if caller and "number" in arguments:
                 arguments["number"] = int(caller[1])
         self.trace("STEP", step.action, step.arguments, step.tenant or "")
-        if step.action in {"fail", "cut_off", "delay"}:
+        if step.action in {"fail", "cut_off", "delay", "slow"}:
             action = getattr(self, f"_{step.action}")
         elif step.action in {"kill", "freeze", "restart"}:
             action = getattr(self.processes, step.action)
@@ -126,7 +126,7 @@ class World:
 
     async def _wait_for_call(self, trigger):
         name, when, skip, delay = trigger
-        if name.startswith(_TRANSACTION_CALLS) and not self.in_memory:
+        if name.startswith(IN_TRANSACTION) and not self.in_memory:
             delay = 0  # interrupting a statement needs a real thread
         caller = await self.injector.wait_for_call(
             name, when, skip=skip, delay=delay, timeout=_TRIGGER_SECONDS
@@ -142,8 +142,25 @@ class World:
         """Its trigger has done that."""
 
     async def _cut_off(self, number, connection, share, seconds):
-        self.injector.cut_off(f"p{number}.", _CONNECTIONS[connection], share, seconds)
+        outage = Outage(f"p{number}." if share == 1 else "p", _CONNECTIONS[connection], share)
+        self.injector.outages.append(outage)
+        await self.wait(seconds)
+        self.injector.outages.remove(outage)
+
+    async def _slow(self, connection, seconds):
+        prefixes = _CONNECTIONS[
+            "store" if connection == "database" and not self.in_memory else connection
+        ]
+        self.note_fault("delay", seconds + 1)
+        self.injector.slow_calls.append(prefixes)
         await asyncio.sleep(seconds)
+        self.injector.slow_calls.remove(prefixes)
+
+    async def wait(self, seconds):
+        """Without seconds, wait until a lease has ended and its successor starts a handler."""
+        await asyncio.sleep(seconds or LEASE)
+        if seconds is None:
+            await self.injector.wait_for_call("handler", "before", skip=0, delay=0, timeout=LEASE)
 
     async def _fail(self, name, kind, when, seconds):
         self.injector.plan(name, kind, when, seconds)
