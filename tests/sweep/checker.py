@@ -49,6 +49,7 @@ def _problems_of_tenant(plan, journal, all_runs):
     )
     yield from (f"no warning: {label} in {name}" for name, label in sorted(journal.unwarned))
     yield from _acknowledgements(journal)
+    yield from _settles(journal)
     yield from _publishes(plan, journal)
     yield from _unique_puts(journal)
     if plan.tasks:
@@ -91,6 +92,12 @@ def _acknowledgements(journal):
         is_undone = _is_disturbed(journal, at - 3 * LEASE, at, {"failover"})
         if not (is_undone or journal.has_deleted_records):
             yield f"acknowledged without a record: {label} in {name}"
+
+
+def _settles(journal):
+    for at in journal.unowned_settles:
+        if not _is_disturbed(journal, 0, at, {"failover"}):  # a standby grants an epoch again
+            yield f"settled without its lane: at {at:.1f} s"
 
 
 def _publishes(plan, journal):

@@ -196,7 +196,8 @@ def main():
     print(
         f"{len(bugs)} bugs: {len(found)} found, {len(covered)} covered otherwise, {missed} missed"
     )
-    return bool(failing) or missed > len(played) / 10
+    found_before = {name for name, bug in played.items() if bug.problem and bug.seed in seeds}
+    return bool(failing) or len(found_before - found) > len(found_before) / 10
 
 
 if __name__ == "__main__":

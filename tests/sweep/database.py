@@ -5,6 +5,7 @@ Transactions run one at a time, because a wait for a real lock would stop the on
 
 import asyncio
 import inspect
+from collections import defaultdict
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import partial
 from types import SimpleNamespace
@@ -55,8 +56,8 @@ class FaultyDatabase:
         self.lock = ProcessLock()
         self.transactions = 0
         """How many have begun."""
-        self.after_call = {}
-        """By store method: gets its result and arguments, even if the reply is then lost."""
+        self.after_call = defaultdict(list)
+        """By store method: each gets its result and arguments, even if the reply is then lost."""
         self.on_statement = lambda _is_first: None
         self.around_commit = nullcontext
         self._open_blocks = {}
@@ -116,8 +117,8 @@ class FaultyDatabase:
             has_transaction = name == "redeliver" or not isinstance(self._backend, Memory)
             async with self.lock if has_transaction else nullcontext():
                 result = await self._backend.perform(getattr(store, name)(*args, **options))
-            if name in self.after_call:
-                self.after_call[name](result, *args)
+            for observe in self.after_call[name]:
+                observe(result, *args)
             if name in _WAKING and result != 0:
                 self._wake()
             return result

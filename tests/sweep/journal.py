@@ -114,6 +114,8 @@ class Journal:
     publishes: list = field(default_factory=list)
     unleased_calls: list = field(default_factory=list)
     """Calls that began without a lease on their lane."""
+    unowned_settles: list = field(default_factory=list)
+    """The times at which a process settled a row in a lane that it did not own."""
     unrecorded_acks: list = field(default_factory=list)
     """The pair and the time of each acknowledgement without an inbox row or a stored row."""
     dead: dict = field(default_factory=dict)

@@ -18,15 +18,19 @@ def lane_for(route, message):
 
 
 class LaneRecorder:
-    def __init__(self, database, clock):
+    def __init__(self, database, clock, journal):
         self.owners = {}
         """By route and lane number: the relay. It mirrors the database."""
         self.lease_ends = {}
         """By process and lane: the end of the last lease that included it."""
         self._clock = clock
+        self._journal = journal
         self._leases = {}
         """By relay: its last renewal, which a failover does not undo for the relay."""
-        database.after_call |= {"lease": self._renewed, "give": self._given, "leave": self._left}
+        database.after_call["lease"].append(self._renewed)
+        database.after_call["give"].append(self._given)
+        database.after_call["leave"].append(self._left)
+        database.after_call["settle"].append(self._settled)
 
     def is_leased(self, lane):
         """Return whether the calling process may assume that it has the lane."""
@@ -55,6 +59,11 @@ class LaneRecorder:
         for lease in self._leases.values():
             if lease.process == process.get():
                 lease.lanes.difference_update(lanes)
+
+    def _settled(self, done, _lanes, settled):
+        lanes = {(row.entry.route, row.entry.lane) for row in settled if row.entry.seq in done}
+        if lanes - self.owned():
+            self._journal.unowned_settles.append(self._clock.elapsed())
 
     def _left(self, _result, relay):
         self._renewed((), relay)

@@ -39,151 +39,256 @@ BUGS = {
         "consumer/attempts/deduplication.py",
         "if not handlers.skips_inbox or handlers.uses_inbox(message):",
         "if False:",
+        "repeated",
+        seed=1,
     ),
     "delivery-passes-a-stored-message": Bug(
-        "consumer/attempts/deduplication.py", "key = None if is_head else message.key", "key = None"
+        "consumer/attempts/deduplication.py",
+        "key = None if is_head else message.key",
+        "key = None",
+        "reordered",
+        seed=9,
     ),
     "delivery-behind-a-stored-message-is-dropped": Bug(
-        "consumer/attempts/deduplication.py", "await self._inbox.keep(joined, message)", "False"
+        "consumer/attempts/deduplication.py",
+        "await self._inbox.keep(joined, message)",
+        "False",
+        "acknowledged without a record",
+        seed=9,
     ),
     "batch-passes-a-stored-message": Bug(
-        "consumer/attempts/deduplication.py", "in_turn=is_head", "in_turn=True"
+        "consumer/attempts/deduplication.py", "in_turn=is_head", "in_turn=True", "reordered", seed=9
     ),
     "handler-without-inbox-passes-a-stored-message": Bug(
         "consumer/attempts/deduplication.py",
         "unblocked(self._options.name, key)",
         "unblocked(self._options.name, None)",
+        "reordered",
+        seed=80,
     ),
     "batch-with-a-duplicate-counts-as-done": Bug(
-        "consumer/attempts/batches.py", "reason = _NOT_ALL_NEW", "return Result.DONE"
+        "consumer/attempts/batches.py",
+        "reason = _NOT_ALL_NEW",
+        "return Result.DONE",
+        "acknowledged without a record",
+        seed=9,
     ),
     "batch-reorders-a-key-across-handlers": Bug(
-        "consumer/attempts/batches.py", "if item.message.key is not None:", "if False:"
+        "consumer/attempts/batches.py",
+        "if item.message.key is not None:",
+        "if False:",
+        "reordered",
+        seed=25,
     ),
     "batch-retry-reuses-changed-events": Bug(
         "consumer/attempts/batches.py", "if batch.tries > 1:", "if False:"
     ),
     "stale-version-is-applied": Bug(
-        "consumer/attempts/deduplication.py", "return Result.STALE", "pass"
+        "consumer/attempts/deduplication.py",
+        "return Result.STALE",
+        "pass",
+        "stale version",
+        seed=14,
     ),
     "batch-skips-the-version-check": Bug(
-        "consumer/attempts/batches.py", "not self._versions.applies_to(message)", "True"
+        "consumer/attempts/batches.py",
+        "not self._versions.applies_to(message)",
+        "True",
+        "stale version",
+        seed=16,
     ),
     "own-commit-of-a-failed-handler-counts-as-done": Bug(
         "consumer/attempts/deduplication.py",
         "if guard is not None and guard.exposed:",
         "if False:",
-        covered_by="No simulated handler commits by itself: tests/consumer/test_commit_guard.py",
+        covered_by="tests/consumer/test_committing.py; no simulated handler commits by itself",
     ),
     # Handlers without a transaction
     "call-commits-without-its-lane": Bug(
         "consumer/attempts/calls.py",
         "run(owned) < len(lanes):",
         "run(owned) < len(lanes) and len(rows) > 1:",
+        "committed without its lane",
+        seed=46,
     ),
     "call-commits-after-a-failover": Bug(
-        "consumer/attempts/calls.py", "if any(row.is_forgotten for row in rows):", "if False:"
+        "consumer/attempts/calls.py",
+        "if any(row.is_forgotten for row in rows):",
+        "if False:",
+        "never committed",
+        seed=42,
     ),
     "shared-commit-ignores-its-lanes": Bug(
         "consumer/attempts/calls.py",
         "run(owned) < len(lanes):",
         "run(owned) < len(lanes) and len(rows) == 1:",
+        "committed without its lane",
+        seed=46,
     ),
     "failed-shared-commit-counts-as-done": Bug(
         "consumer/attempts/calls.py",
         "except Exception:\n            return False",
         "except Exception:\n            return True",
+        covered_by="tests/consumer/test_shared_steps.py",
     ),
-    "duplicate-is-called": Bug("consumer/attempts/calls.py", "return checked", "pass"),
+    "duplicate-is-called": Bug(
+        "consumer/attempts/calls.py", "return checked", "pass", "called after its commit", seed=24
+    ),
     "lookup-misses-a-duplicate": Bug(
         "consumer/attempts/calls.py",
         "not await self._groups.count_marked(self._options.name, ids)",
         "True",
+        "called after its commit",
+        seed=120,
     ),
     "failed-commit-repeats-the-call": Bug(
-        "consumer/attempts/calls.py", "self.unrecorded[row.entry.seq, message.id] = puts", "pass"
+        "consumer/attempts/calls.py",
+        "self.unrecorded[row.entry.seq, message.id] = puts",
+        "pass",
+        "called again",
+        seed=127,
     ),
     "failed-call-counts-as-done": Bug(
-        "consumer/attempts/calls.py", "if error is not None:", "if False:"
+        "consumer/attempts/calls.py",
+        "if error is not None:",
+        "if False:",
+        "effect of a failed run",
+        seed=13,
     ),
     "call-outlasts-its-lease": Bug(
-        "consumer/attempts/calls.py", "if leased else math.inf", "if False else math.inf"
+        "consumer/attempts/calls.py",
+        "if leased else math.inf",
+        "if False else math.inf",
+        "overlap",
+        seed=53,
     ),
     "key-continues-beside-a-timed-out-call": Bug(
         "consumer/attempts/calls.py",
         "_THREAD_FIX))\n                await asyncio.wait((task,))",
         "_THREAD_FIX))\n                raise CallFailedError from state.interruption",
+        "overlap",
+        seed=28,
     ),
     "lease-ends-before-the-last-call": Bug(
-        "consumer/stored/messages.py", "await self._worker.finish_calls()", "pass"
+        "consumer/stored/messages.py",
+        "await self._worker.finish_calls()",
+        "pass",
+        covered_by="tests/consumer/test_calls.py",
     ),
     # Pauses, expiry and the rate limit
     "no-check-before-the-handler": Bug(
-        "consumer/attempts/admission.py", "if not self.is_open():", "if False:"
+        "consumer/attempts/admission.py",
+        "if not self.is_open():",
+        "if False:",
+        "started in a pause",
+        seed=51,
     ),
     "batch-starts-in-a-pause": Bug(
         "consumer/attempts/batches.py", "batch.admission.start()", "pass"
     ),
     "call-starts-without-a-last-check": Bug(
-        "consumer/attempts/calls.py", "attempt.admission.start()", "pass"
+        "consumer/attempts/calls.py",
+        "attempt.admission.start()",
+        "pass",
+        "over the rate limit",
+        seed=25,
     ),
     "stored-message-ignores-a-pause": Bug(
-        "consumer/stored/worker.py", "database.pause.current is not None", "False"
+        "consumer/stored/worker.py",
+        "database.pause.current is not None",
+        "False",
+        "started in a pause",
+        seed=39,
     ),
     "subscription-ignores-a-pause": Bug(
-        "consumer/receiving/subscription.py", "self._state.end(_BY_OPERATOR)", "pass"
+        "consumer/receiving/subscription.py",
+        "self._state.end(_BY_OPERATOR)",
+        "pass",
+        covered_by="`Admission.start` still refuses each handler",
     ),
     "expired-message-starts": Bug(
         "consumer/stored/worker.py", "expiry <= self.sweeper.now() - _EXPIRY_GRACE", "False"
     ),
     "delayed-tokens-start-at-once": Bug(
-        "consumer/attempts/admission.py", "self._limiter.count_start(self._acquired_at)", "True"
+        "consumer/attempts/admission.py",
+        "self._limiter.count_start(self._acquired_at)",
+        "True",
+        "over the rate limit",
+        seed=60,
     ),
     # Failures and crashes
     "outage-counts-as-an-attempt": Bug(
-        "consumer/attempts/classification.py", "if outage_reason is not None:", "if False:"
+        "consumer/attempts/classification.py",
+        "if outage_reason is not None:",
+        "if False:",
+        "attempt without a failure",
+        seed=50,
     ),
     "error-before-the-handler-counts-as-an-attempt": Bug(
         "consumer/attempts/deduplication.py",
         "if self.marked or isinstance",
         "if True or isinstance",
+        "false dead letter",
+        seed=64,
     ),
     "dead-letter-does-not-park": Bug(
         "consumer/failures.py",
         "decide(attempt, reason, blocks=self.park)",
         "decide(attempt, reason, blocks=False)",
+        "lost",
+        seed=116,
     ),
     "error-quotes-a-secret": Bug(
-        "consumer/failures.py", "if any(map(is_sensitive, messages)):", "if False:"
+        "consumer/failures.py",
+        "if any(map(is_sensitive, messages)):",
+        "if False:",
+        "secret shown",
+        seed=5,
     ),
     "redelivery-is-no-suspect": Bug(
-        "consumer/receiving/delivery.py", "suspect=delivery.redelivered", "suspect=False"
+        "consumer/receiving/delivery.py",
+        "suspect=delivery.redelivered",
+        "suspect=False",
+        "stuck",
+        seed=20,
     ),
     "no-suspects-after-a-takeover": Bug(
-        "consumer/stored/lanes.py", "seq <= takeover.last_seq", "False"
+        "consumer/stored/lanes.py", "seq <= takeover.last_seq", "False", "stuck", seed=20
     ),
     "batch-counts-no-starts": Bug(
-        "consumer/attempts/batches.py", "run_batch(suspects, work,", "run_batch({}, work,"
+        "consumer/attempts/batches.py",
+        "run_batch(suspects, work,",
+        "run_batch({}, work,",
+        "stuck",
+        seed=20,
     ),
     "suspects-take-no-turns": Bug(
         "consumer/attempts/crash_loops.py",
         "_turns.take(attempt, turn,",
         "_turns.take(attempt, Turn.SHARED,",
+        "false dead letter",
+        seed=168,
     ),
     "dead-task-has-no-hook": Bug(
-        "consumer/task_rules.py", "if self.hook_type is None:", "if True:"
+        "consumer/task_rules.py", "if self.hook_type is None:", "if True:", "lost", seed=52
     ),
     "skipped-ticks-are-not-audited": Bug(
         "consumer/scheduler.py",
         "advance_schedule(changed, ticks, due.skipped)",
         "advance_schedule(changed, ticks, ())",
+        "wrong ticks",
+        seed=36,
     ),
     # Failovers
     "memory-survives-a-failover": Bug(
-        "consumer/transactions/server_fence.py", "self.on_change()", "pass"
+        "consumer/transactions/server_fence.py", "self.on_change()", "pass", "reordered", seed=21
     ),
     "transactions-pass-to-another-server": Bug(
-        "consumer/transactions/server_fence.py", "if connection not in trusted:", "if False:"
+        "consumer/transactions/server_fence.py",
+        "if connection not in trusted:",
+        "if False:",
+        "reordered",
+        seed=21,
     ),
     "transaction-ignores-the-failover-pause": Bug(
         "consumer/transactions/server_fence.py", "pause.actor == PAUSE_ACTOR", "False"
@@ -192,6 +297,8 @@ BUGS = {
         "consumer/transactions/server_fence.py",
         "Settled(entry, HandledOn(self.server, has_inbox_row))",
         "sent(entry)",
+        "lost",
+        seed=27,
     ),
     "read-survives-a-failover": Bug(
         "consumer/stored/worker.py", "() if self._is_read_outdated else", "() if False else"
@@ -201,44 +308,78 @@ BUGS = {
         "consumer/stored/read_ahead.py",
         "isinstance(outcome, Retry) and outcome.blocks",
         "isinstance(outcome, Retry) and False",
+        "reordered",
+        seed=23,
     ),
     "key-continues-after-a-dead-letter": Bug(
-        "consumer/stored/read_ahead.py", "return outcome is not EXPIRED", "return False"
+        "consumer/stored/read_ahead.py",
+        "return outcome is not EXPIRED",
+        "return False",
+        "reordered",
+        seed=168,
     ),
     "read-passes-dropped-rows": Bug(
-        "consumer/stored/read_ahead.py", "self._stopped.add(key)", "pass"
+        "consumer/stored/read_ahead.py",
+        "self._stopped.add(key)",
+        "pass",
+        covered_by="tests/consumer/test_read_ahead.py",
     ),
     "read-passes-an-unsettled-failure": Bug(
         "consumer/stored/read_ahead.py",
         "self.finished.items() if stops_key(outcome)",
         "self.finished.items() if False",
+        "reordered",
+        seed=58,
     ),
     "stored-key-runs-twice-at-once": Bug(
-        "consumer/stored/read_ahead.py", "if key not in self.running:", "if True:"
+        "consumer/stored/read_ahead.py", "if key not in self.running:", "if True:", "stuck", seed=6
     ),
     "lane-moves-with-rows-in-memory": Bug(
-        "consumer/stored/lanes.py", "if lane.number not in used}", "if True}"
+        "consumer/stored/lanes.py",
+        "if lane.number not in used}",
+        "if True}",
+        "called again",
+        seed=5,
     ),
     "blocked-rows-are-not-held": Bug(
         "consumer/stored/worker.py", "_hold(read.lanes, blocked)", "_hold(read.lanes, ())"
     ),
     "stored-message-runs-beside-its-delivery": Bug(
-        "consumer/stored/worker.py", "if delivery_task is None or", "if True or"
+        "consumer/stored/worker.py",
+        "if delivery_task is None or",
+        "if True or",
+        covered_by="the inbox row makes the second run a duplicate",
     ),
-    "gap-is-skipped-at-once": Bug("consumer/stored/gaps.py", "used >= patience", "True"),
-    "gap-is-never-skipped": Bug("consumer/stored/gaps.py", "used >= patience", "False"),
+    "gap-is-skipped-at-once": Bug(
+        "consumer/stored/gaps.py", "used >= patience", "True", "gap skipped early", seed=63
+    ),
+    "gap-is-never-skipped": Bug(
+        "consumer/stored/gaps.py", "used >= patience", "False", "stuck", seed=6
+    ),
     "gap-skips-a-stored-version": Bug(
-        "consumer/stored/gaps.py", "await self._lowest(entry)", "entry"
+        "consumer/stored/gaps.py", "await self._lowest(entry)", "entry", "lost", seed=6
     ),
     # Deliveries
     "acknowledge-in-an-outage": Bug(
-        "consumer/receiving/ack.py", "delivery.release()", "delivery.ack()"
+        "consumer/receiving/ack.py",
+        "delivery.release()",
+        "delivery.ack()",
+        "acknowledged without a record",
+        seed=2,
     ),
     "lost-acknowledgement-keeps-the-subscription": Bug(
-        "consumer/receiving/ack.py", "if isinstance(error, BrokerUnavailable):", "if False:"
+        "consumer/receiving/ack.py",
+        "if isinstance(error, BrokerUnavailable):",
+        "if False:",
+        "stuck",
+        seed=11,
     ),
     "divided-batch-is-acknowledged": Bug(
-        "consumer/receiving/delivery.py", "if outcome is Result.DONE:", "if True:"
+        "consumer/receiving/delivery.py",
+        "if outcome is Result.DONE:",
+        "if True:",
+        "acknowledged without a record",
+        seed=9,
     ),
     "copy-bypasses-its-stored-row": Bug(
         "consumer/receiving/delivery.py", "if self._is_copy(message):", "if False:"
@@ -247,43 +388,71 @@ BUGS = {
         "consumer/receiving/delivery.py",
         "await self._acks.send(delivery, delivery.retry(delay, reason))",
         "pass",
+        covered_by="tests/consumer/test_outages.py",
     ),
     "store-first-acknowledges-in-an-outage": Bug(
-        "consumer/receiving/delivery.py", "if outage(error) is not None:", "if False:"
+        "consumer/receiving/delivery.py",
+        "if outage(error) is not None:",
+        "if False:",
+        "false dead letter",
+        seed=175,
     ),
     "delivered-key-runs-twice-at-once": Bug(
-        "consumer/receiving/ordering.py", "if behind_running is None:", "if True:"
+        "consumer/receiving/ordering.py",
+        "if behind_running is None:",
+        "if True:",
+        "reordered",
+        seed=9,
     ),
     "key-continues-after-a-requeue": Bug(
         "consumer/receiving/delivery.py",
         "return result not in (Result.FAILED, Result.RETURNED)",
         "return True",
+        "reordered",
+        seed=40,
     ),
     "new-subscription-ignores-running-handlers": Bug(
         "consumer/receiving/ordering.py",
         "for job in self._active.jobs:\n            # Still",
         "for job in ():\n            # Still",
+        covered_by="tests/consumer/test_hung_handlers.py",
     ),
     "waiting-deliveries-are-stored-ahead-of-the-running-one": Bug(
         "consumer/receiving/stalls.py",
         "for delivery in (*running, *waiting)]",
         "for delivery in waiting]",
+        "reordered",
+        seed=25,
     ),
     # The relay
     "relay-deletes-before-publishing": Bug(
-        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:"
+        "relay/dispatcher.py", "if self.route.at_most_once:", "if True:", "lost", seed=7
     ),
     "relay-publishes-newest-first": Bug(
-        "relay/dispatcher.py", "send(todo.send, batch.lanes)", "send(todo.send[::-1], batch.lanes)"
+        "relay/dispatcher.py",
+        "send(todo.send, batch.lanes)",
+        "send(todo.send[::-1], batch.lanes)",
+        "reordered",
+        seed=7,
     ),
-    "rows-pass-a-waiting-head": Bug("relay/plan.py", "if entry.behind or (", "if False or ("),
-    "rows-pass-a-suspect": Bug("relay/plan.py", "stopped.add(message.key)", "pass"),
-    "expired-message-is-published": Bug("relay/plan.py", "message.expires_at <= now", "False"),
+    "rows-pass-a-waiting-head": Bug(
+        "relay/plan.py", "if entry.behind or (", "if False or (", "reordered", seed=7
+    ),
+    "rows-pass-a-suspect": Bug(
+        "relay/plan.py", "stopped.add(message.key)", "pass", "reordered", seed=71
+    ),
+    "expired-message-is-published": Bug(
+        "relay/plan.py", "message.expires_at <= now", "False", "published after its expiry", seed=15
+    ),
     "key-continues-after-a-refusal": Bug(
-        "relay/publisher.py", "if queue and head.seq in passed", "if queue and True"
+        "relay/publisher.py",
+        "if queue and head.seq in passed",
+        "if queue and True",
+        "reordered",
+        seed=47,
     ),
     "key-is-published-without-waiting-for-confirms": Bug(
-        "relay/publisher.py", "or self._carrier.stops_key:", "or True:"
+        "relay/publisher.py", "or self._carrier.stops_key:", "or True:", "reordered", seed=7
     ),
     "relay-publishes-without-its-lease": Bug(
         "relay/publisher.py",
@@ -291,36 +460,60 @@ BUGS = {
         "timeout <= 0:\n            ours, timeout = tuple(entries), 2",
     ),
     "unknown-outcome-counts-as-sent": Bug(
-        "relay/results.py", "self._suspect(entry, error)", "settled.append(sent(entry))"
+        "relay/results.py",
+        "self._suspect(entry, error)",
+        "settled.append(sent(entry))",
+        "lost",
+        seed=47,
     ),
     "unattempted-message-counts-as-sent": Bug(
         "relay/results.py",
         "case NotAttempted():\n                    pass",
         "case NotAttempted():\n                    settled.append(sent(entry))",
+        "lost",
+        seed=96,
     ),
     "refused-message-does-not-park": Bug(
-        "relay/results.py", '  blocks=self._route.on_dead == "park",', "  blocks=False,"
+        "relay/results.py",
+        '  blocks=self._route.on_dead == "park",',
+        "  blocks=False,",
+        "reordered",
+        seed=47,
     ),
     "suspect-is-never-published-alone": Bug(
-        "relay/results.py", "if record.unknown >= self._after", "if False"
+        "relay/results.py", "if record.unknown >= self._after", "if False", "stuck", seed=16
     ),
     "rounds-share-a-lane": Bug(
-        "relay/in_flight.py", "if lane.number not in self._lanes]", "if True]"
+        "relay/in_flight.py",
+        "if lane.number not in self._lanes]",
+        "if True]",
+        "published again",
+        seed=5,
     ),
     "failed-settle-publishes-again": Bug(
-        "relay/dispatcher.py", "self._unsettled.append(_Unsettled(batch, rest))", "pass"
+        "relay/dispatcher.py",
+        "self._unsettled.append(_Unsettled(batch, rest))",
+        "pass",
+        "published again",
+        seed=83,
     ),
     "second-settle-undoes-a-replay": Bug(
         "relay/route_worker.py",
         "isinstance(outcome, Dead) and outcome.blocks",
         "False",
-        covered_by="No history replays between two tries of a settle: "
-        "tests/relay/test_replay_during_settle.py",
+        covered_by="tests/relay/test_replay_during_settle.py",
     ),
-    "relay-ignores-a-pause": Bug("relay/leases.py", "or self.is_paused(route):", "or False:"),
-    "busy-lane-is-handed-over": Bug("relay/leases.py", "busy=busy,", "busy=(),"),
+    "relay-ignores-a-pause": Bug(
+        "relay/leases.py", "or self.is_paused(route):", "or False:", "published in a pause", seed=4
+    ),
+    "busy-lane-is-handed-over": Bug(
+        "relay/leases.py", "busy=busy,", "busy=(),", "called again", seed=5
+    ),
     "busy-lane-is-given-up-at-a-stop": Bug(
-        "relay/leases.py", "if lane not in self._busy)", "if True)"
+        "relay/leases.py",
+        "if lane not in self._busy)",
+        "if True)",
+        covered_by="tests/relay/test_running.py",
     ),
     "lease-counts-from-the-reply": Bug(
         "relay/leases.py",
@@ -328,47 +521,70 @@ BUGS = {
         "self._valid_until = self._clock.elapsed() +",
     ),
     "lane-is-used-after-a-failed-renewal": Bug(
-        "relay/leases.py", "self._unconfirmed |= set(self._lanes.values()).difference(busy)", "pass"
+        "relay/leases.py",
+        "self._unconfirmed |= set(self._lanes.values()).difference(busy)",
+        "pass",
+        covered_by="tests/relay/test_lanes.py",
     ),
-    "sensitive-row-is-kept": Bug("relay/route_worker.py", "if keep and any(", "if False and any("),
+    "sensitive-row-is-kept": Bug(
+        "relay/route_worker.py", "if keep and any(", "if False and any(", "secret shown", seed=5
+    ),
     # Replays and repairs
     "replay-ignores-a-prune": Bug(
-        "operations/changes/guard.py", "if cutoff <= assumed:", "if True:"
+        "operations/changes/guard.py", "if cutoff <= assumed:", "if True:", "not refused", seed=159
     ),
-    "old-dead-letter-is-replayed": Bug("operations/changes/guard.py", "if not old:", "if True:"),
+    "old-dead-letter-is-replayed": Bug(
+        "operations/changes/guard.py", "if not old:", "if True:", "not refused", seed=152
+    ),
     "old-sent-message-is-replayed": Bug(
         "operations/changes/guard.py",
         "    postroom = sources.postroom\n    window = await duplicate_window(sources)",
         '    postroom = sources.postroom\n    window = DuplicateWindow(NEVER, "")',
+        "repeated",
+        seed=148,
     ),
     "resent-message-is-replayed-after-a-prune": Bug(
         "operations/changes/guard.py", "if due_before == NEVER:", "if True:"
     ),
-    "inbox-is-pruned-before-sent-rows": Bug("operations/changes/guard.py", "inbox >= sent", "True"),
+    "inbox-is-pruned-before-sent-rows": Bug(
+        "operations/changes/guard.py", "inbox >= sent", "True", "not refused", seed=19
+    ),
     "whole-history-is-replayed": Bug(
-        "operations/changes/guard.py", "selection.since is None", "False"
+        "operations/changes/guard.py", "selection.since is None", "False", "not refused", seed=152
     ),
     "all-waiting-messages-are-discarded": Bug(
-        "operations/changes/guard.py", "not any(filters)", "False"
+        "operations/changes/guard.py", "not any(filters)", "False", "not refused", seed=19
     ),
     "replay-does-not-warn": Bug(
         "operations/changes/guard.py",
         "if ref.key is not None and not ref.blocks]",
         "if False and not ref.blocks]",
+        "no warning",
+        seed=41,
     ),
     "repair-skips-a-message": Bug(
         "operations/reconcile/repair.py",
         "redeliver(consumer.name, messages,",
         "redeliver(consumer.name, messages[1:],",
+        "lost",
+        seed=102,
     ),
-    "repair-does-not-warn": Bug("operations/reconcile/repair.py", '"out_of_order"', '"skipped"'),
+    "repair-does-not-warn": Bug(
+        "operations/reconcile/repair.py", '"out_of_order"', '"skipped"', "reordered", seed=350
+    ),
     # Stores
     "settle-ignores-the-epoch": Bug(
-        "stores/memory/tables.py", "row.owner is not None and row.epoch == lane.epoch", "True"
+        "stores/memory/tables.py",
+        "row.owner is not None and row.epoch == lane.epoch",
+        "True",
+        "settled without its lane",
+        seed=137,
     ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
         "self.claims[digest] = now + window",
         "self.tables.claims[digest] = now + window",
+        "suppressed",
+        seed=5,
     ),
 }

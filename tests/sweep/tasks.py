@@ -45,9 +45,9 @@ class TaskRecorder:
         self._tenant = tenant
         self._plan = tenant.plan.tasks
         self._journal = tenant.journal
-        tenant.database.after_call["advance_schedule"] = self._note_ticks
+        tenant.database.after_call["advance_schedule"].append(self._note_ticks)
         if self._plan.hook_behaviour:
-            tenant.database.after_call["settle"] = self._note_hooks
+            tenant.database.after_call["settle"].append(self._note_hooks)
 
     def _note_ticks(self, is_written, _record, ticks, _skipped):
         journal = self._journal

@@ -68,7 +68,7 @@ class Tenant:
         self.store = self.database.store()
         suffix = f"@{name}" if name else ""
         self.groups = {consumer.name: consumer.name + suffix for consumer in self.plan.consumers}
-        self.lanes = LaneRecorder(self.database, self.clock)
+        self.lanes = LaneRecorder(self.database, self.clock, self.journal)
         self.commits = CommitRecorder(self.database, self.journal, self.lanes)
         self.last_handled_in = None
         """The number of the last transaction in which a handler ran."""

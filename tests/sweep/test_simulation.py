@@ -19,7 +19,25 @@ from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
 
 FIXED_SEEDS = range(1, 61, 15)
-SHRUNK_BUGS = ("relay-publishes-newest-first", "dead-task-has-no-hook", "error-quotes-a-secret")
+SHRUNK_BUGS = (
+    "relay-deletes-before-publishing",
+    "relay-publishes-newest-first",
+    "rows-pass-a-waiting-head",
+    "delivery-passes-a-stored-message",
+    "no-inbox-row",
+    "acknowledge-in-an-outage",
+    "no-suspects-after-a-takeover",
+    "no-check-before-the-handler",
+    "memory-survives-a-failover",
+    "transactions-pass-to-another-server",
+    "repair-skips-a-message",
+    "repair-does-not-warn",
+    "dead-task-has-no-hook",
+    "skipped-ticks-are-not-audited",
+    "claim-survives-a-rollback",
+    "sensitive-row-is-kept",
+    "error-quotes-a-secret",
+)
 NOT_VARIED = {
     "begin": "is the database",
     "store": "is the database",
