@@ -42,9 +42,11 @@ def pause(at, seconds=20):
     return Step(at, "pause", {"consumer": "mail", "seconds": seconds, "whole_route": False})
 
 
-def play(consumers, steps, *, route="local", processes=1, seed=1):
+def play(consumers, steps, *, route="local", processes=1, seed=1, unique=False):
     routes = {plan.route: route for plan in consumers}
-    plan = Plan(processes, is_async=True, holds_keys=True, routes=routes, consumers=consumers)
+    plan = Plan(
+        processes, is_async=True, holds_keys=True, routes=routes, consumers=consumers, unique=unique
+    )
     journals = world.play(Memory(), seed, plan, steps, verbose="--trace" in sys.argv)
     problems = list(checker.problems_in(plan, journals))
     assert not problems, problems[:3]
@@ -159,6 +161,18 @@ def a_stalled_process_gives_its_waiting_lanes_to_an_idle_one():
 def equally_slow_messages_keep_both_processes_busy():
     journal = play([consumer(concurrency=1)], [put(6, 24, seconds=5)], processes=2)
     assert journal.runs[-1].ended < 6 + 15 * 5, journal.runs[-1]
+
+
+@case
+def a_timeout_of_a_unique_or_derived_put_counts_no_attempt():
+    for name, options in (
+        ("sql.has-row", {"derive_ids": True}),
+        ("sql.has-row", {"derive_ids": True, "transaction": True}),
+        ("sql.claim", {"transaction": True}),
+    ):
+        fault = Step(0.9, "fail", {"name": name, "kind": "timeout", "when": "while", "seconds": 12})
+        journal = play([consumer(**options)], [fault, put(1)], unique=name == "sql.claim")
+        assert not journal.dead, name
 
 
 def main():

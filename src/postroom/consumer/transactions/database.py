@@ -2,12 +2,14 @@
 
 import asyncio
 import math
+import os
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import TypeVar, cast
 
+from postroom._internal.derived_ids import RowCheck
 from postroom._internal.observers import Observers
 from postroom._internal.reserved_rows import probe_id
 from postroom.abilities.failover import OtherServerError
@@ -51,7 +53,15 @@ from postroom.inbox import Inbox
 from postroom.lane import Lane
 from postroom.message import Message
 from postroom.statement import Statement
-from postroom.store import Addressed, HandlerChecks, Kept, Retaining, Writer, inbox_route
+from postroom.store import (
+    Addressed,
+    HandlerChecks,
+    Kept,
+    Retaining,
+    UniqueClaims,
+    Writer,
+    inbox_route,
+)
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
@@ -93,6 +103,10 @@ _PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
     "has-epoch": lambda store, name: checks_of(store).owned(Lane(inbox_route(name), 0, 0)),
     "unblocked": lambda store, name: checks_of(store).unblocked(name, probe_id()),
     "hurry": lambda store, name: store.hurry(name, probe_id(), up_to=1),
+    "has-row": lambda store, name: cast("RowCheck", store).has_row(inbox_route(name), probe_id()),
+    "claim": lambda store, _: cast("UniqueClaims", store).claim(
+        os.urandom(32), timedelta(seconds=1)
+    ),
 }
 """By name: each statement with values that belong to no message."""
 _REPEAT_SECONDS = 60.0
@@ -158,6 +172,8 @@ class ConsumerDatabase:
         name = failed_statement(error)
         if name is None or name not in {*_PROBES, *_GUARD_CHECKS, "here", "commit"}:
             return False
+        if name == "claim" and not caused_by_server(error):
+            return False  # its table is optional, so a missing grant fails only that handler
         self._failed[name] = time.monotonic()
         return True
 
