@@ -255,3 +255,39 @@ async def test_a_relay_without_lanes_rests(stage: Stage) -> None:
 
     assert relays[1]._workers[0].next_in == math.inf
     assert relays[0]._workers[0].next_in <= stage.options.sweep.total_seconds()
+
+
+async def test_a_lease_counts_from_its_request(clock, monkeypatch):
+    store = MemoryStore(clock=clock)
+    stage = Stage(store, clock, store.begin)
+    relay, lease = stage.relay(), store.lease
+
+    async def answer_late(*arguments, **options):
+        lanes = await lease(*arguments, **options)
+        clock.advance(2)
+        return lanes
+
+    monkeypatch.setattr(store, "lease", answer_late)
+    await relay._leases.renew()
+
+    assert relay._leases.remaining == stage.options.lease.total_seconds() - 2
+
+
+async def test_rows_are_not_published_if_the_lease_expires_after_their_read(clock, monkeypatch):
+    store = MemoryStore(clock=clock)
+    stage = Stage(store, clock, store.begin)
+    relay = stage.relay()
+    await relay.step()
+    occupy = relay._leases.occupy
+
+    async def occupy_and_freeze(lanes):
+        occupied = await occupy(lanes)
+        clock.advance(stage.options.lease)
+        return occupied
+
+    monkeypatch.setattr(relay._leases, "occupy", occupy_and_freeze)
+    stage.commit(*notes(1, "a"))
+    step = await relay.step()
+
+    assert step.read == 1
+    assert not stage.broker.calls
