@@ -50,10 +50,10 @@ async def life(tmp_path: Path) -> Any:
     return begin
 
 
-async def attempt_with(guard, name, work, *, suspect=True):
+async def attempt_with(guard, name, work, *, is_recovered=True):
     """Take the steps of `Attempts.run` that concern the guard."""
     attempt = Attempt(
-        Message(id=name, type="t", payload=b""), None, 1, Admission(lambda: True), suspect
+        Message(id=name, type="t", payload=b""), None, 1, Admission(lambda: True), is_recovered
     )
     try:
         outcome = await guard.take_turn(attempt) or await work()
@@ -129,9 +129,9 @@ async def test_no_first_delivery_runs_beside_a_message_that_a_crash_ended(life, 
         return handle
 
     await asyncio.gather(
-        attempt_with(guard, "before", work("before"), suspect=False),
+        attempt_with(guard, "before", work("before"), is_recovered=False),
         attempt_with(guard, "crashed", work("crashed")),
-        attempt_with(guard, "after", work("after"), suspect=False),
+        attempt_with(guard, "after", work("after"), is_recovered=False),
     )
 
     assert log == ["before", "before", "crashed", "crashed", "after", "after"]

@@ -146,7 +146,7 @@ def batch_let_go_before_it_is_settled(patch: pytest.MonkeyPatch) -> None:
     settle = Dispatcher._settle_batch
 
     async def letting_go(self: Dispatcher, batch: Batch, settled: Sequence[Settled]) -> None:
-        self._release(batch)
+        self._vacate(batch)
         await settle(self, batch, settled)
 
     patch.setattr(Dispatcher, "_settle_batch", letting_go)

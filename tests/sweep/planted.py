@@ -81,7 +81,10 @@ BUGS = {
         seed=25,
     ),
     "batch-retry-reuses-changed-events": Bug(
-        "consumer/attempts/batches.py", "if batch.tries > 1:", "if False:"
+        "consumer/attempts/batches.py",
+        "if batch.tries > 1:",
+        "if False:",
+        covered_by="tests/consumer/test_last_checks.py",
     ),
     "stale-version-is-applied": Bug(
         "consumer/attempts/deduplication.py",
@@ -184,7 +187,10 @@ BUGS = {
         seed=51,
     ),
     "batch-starts-in-a-pause": Bug(
-        "consumer/attempts/batches.py", "batch.admission.start()", "pass"
+        "consumer/attempts/batches.py",
+        "batch.admission.start()",
+        "pass",
+        covered_by="tests/consumer/test_last_checks.py",
     ),
     "call-starts-without-a-last-check": Bug(
         "consumer/attempts/calls.py",
@@ -207,7 +213,10 @@ BUGS = {
         covered_by="`Admission.start` still refuses each handler",
     ),
     "expired-message-starts": Bug(
-        "consumer/stored/worker.py", "expiry <= self.sweeper.now() - _EXPIRY_GRACE", "False"
+        "consumer/stored/worker.py",
+        "expiry <= self.sweeper.now() - _EXPIRY_GRACE",
+        "False",
+        covered_by="tests/consumer/test_last_checks.py",
     ),
     "delayed-tokens-start-at-once": Bug(
         "consumer/attempts/admission.py",
@@ -247,8 +256,8 @@ BUGS = {
     ),
     "redelivery-is-no-suspect": Bug(
         "consumer/receiving/delivery.py",
-        "suspect=delivery.redelivered",
-        "suspect=False",
+        "is_recovered=delivery.redelivered",
+        "is_recovered=False",
         "stuck",
         seed=20,
     ),
@@ -257,7 +266,7 @@ BUGS = {
     ),
     "batch-counts-no-starts": Bug(
         "consumer/attempts/batches.py",
-        "run_batch(suspects, work,",
+        "run_batch(recovered, work,",
         "run_batch({}, work,",
         "stuck",
         seed=20,
@@ -291,7 +300,10 @@ BUGS = {
         seed=21,
     ),
     "transaction-ignores-the-failover-pause": Bug(
-        "consumer/transactions/server_fence.py", "pause.actor == PAUSE_ACTOR", "False"
+        "consumer/transactions/server_fence.py",
+        "pause.actor == PAUSE_ACTOR",
+        "False",
+        covered_by="tests/consumer/test_last_checks.py",
     ),
     "settle-trusts-a-lost-commit": Bug(
         "consumer/transactions/server_fence.py",
@@ -301,7 +313,10 @@ BUGS = {
         seed=27,
     ),
     "read-survives-a-failover": Bug(
-        "consumer/stored/worker.py", "() if self._is_read_outdated else", "() if False else"
+        "consumer/stored/worker.py",
+        "() if self._is_read_outdated else",
+        "() if False else",
+        covered_by="tests/consumer/test_last_checks.py",
     ),
     # Stored messages
     "key-continues-after-a-failure": Bug(
@@ -342,7 +357,10 @@ BUGS = {
         seed=5,
     ),
     "blocked-rows-are-not-held": Bug(
-        "consumer/stored/worker.py", "_hold(read.lanes, blocked)", "_hold(read.lanes, ())"
+        "consumer/stored/worker.py",
+        "_hold(read.lanes, blocked)",
+        "_hold(read.lanes, ())",
+        covered_by="tests/consumer/test_last_checks.py",
     ),
     "stored-message-runs-beside-its-delivery": Bug(
         "consumer/stored/worker.py",
@@ -382,7 +400,10 @@ BUGS = {
         seed=9,
     ),
     "copy-bypasses-its-stored-row": Bug(
-        "consumer/receiving/delivery.py", "if self._is_copy(message):", "if False:"
+        "consumer/receiving/delivery.py",
+        "if self._is_copy(message):",
+        "if False:",
+        covered_by="tests/operations/test_local_and_published.py",
     ),
     "failed-dead-lettering-is-not-retried": Bug(
         "consumer/receiving/delivery.py",
@@ -458,6 +479,7 @@ BUGS = {
         "relay/publisher.py",
         "timeout <= 0:\n            return []",
         "timeout <= 0:\n            ours, timeout = tuple(entries), 2",
+        covered_by="tests/relay/test_lanes.py",
     ),
     "unknown-outcome-counts-as-sent": Bug(
         "relay/results.py",
@@ -519,6 +541,7 @@ BUGS = {
         "relay/leases.py",
         "self._valid_until = sent_at +",
         "self._valid_until = self._clock.elapsed() +",
+        covered_by="tests/relay/test_lanes.py",
     ),
     "lane-is-used-after-a-failed-renewal": Bug(
         "relay/leases.py",
@@ -544,7 +567,10 @@ BUGS = {
         seed=148,
     ),
     "resent-message-is-replayed-after-a-prune": Bug(
-        "operations/changes/guard.py", "if due_before == NEVER:", "if True:"
+        "operations/changes/guard.py",
+        "if due_before == NEVER:",
+        "if True:",
+        covered_by="tests/operations/test_guards.py",
     ),
     "inbox-is-pruned-before-sent-rows": Bug(
         "operations/changes/guard.py", "inbox >= sent", "True", "not refused", seed=19

@@ -131,7 +131,7 @@ class Dispatcher(RouteWorker):
         if not lanes:
             return Step()
         done = Step(ready=await self.sweeper.sweep(lanes))
-        batch = await self._claim(lanes, await self._read(lanes))
+        batch = await self._occupy(lanes, await self._read(lanes))
         if not batch.entries:
             if self.idle:
                 self._size.reset()
@@ -141,14 +141,14 @@ class Dispatcher(RouteWorker):
             self.observers.emit(events.Read(route=self.route.name, entries=batch.entries))
             return await self._plan_round(batch, done)
         except BaseException:
-            self._release(batch)
+            self._vacate(batch)
             raise
 
     async def _retry_settles(self) -> None:
         for pending in tuple(self._unsettled):
             await self._settle_batch(pending.batch, pending.settled)
             self._unsettled.remove(pending)
-            self._release(pending.batch)
+            self._vacate(pending.batch)
 
     async def _read(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
         """Read this round's share of the free lanes, or the other free lanes if it is empty."""
@@ -182,7 +182,7 @@ class Dispatcher(RouteWorker):
         self._in_flight.record_read(lanes, entries)
         return entries
 
-    async def _claim(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Batch:
+    async def _occupy(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Batch:
         """Mark these entries as in flight, dropping those whose lane is no longer owned."""
         lanes_with_rows = {entry.lane for entry in entries}
         kept = await self.leases.occupy([lane for lane in lanes if lane.number in lanes_with_rows])
@@ -228,9 +228,9 @@ class Dispatcher(RouteWorker):
             return started.done + done
         finally:
             if all(pending.batch is not batch for pending in self._unsettled):
-                self._release(batch)
+                self._vacate(batch)
 
-    def _release(self, batch: Batch) -> None:
+    def _vacate(self, batch: Batch) -> None:
         self._in_flight.remove(batch)
         self.leases.vacate(batch.lanes.values())
 

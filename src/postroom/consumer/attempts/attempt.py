@@ -193,7 +193,7 @@ class Attempts:
     ) -> Awaitable[CommitGuard | Result]:
         self._database.require_running()
         # A peer may have stored it because its row is locked.
-        may_be_locked = attempt.suspect or (attempt.is_head and self._has_direct_deliveries)
+        may_be_locked = attempt.is_recovered or (attempt.is_head and self._has_direct_deliveries)
         return self._deduplicator.mark(
             transaction, attempt.message, is_head=attempt.is_head, may_be_locked=may_be_locked
         )
@@ -211,7 +211,7 @@ class Attempts:
             if message.version is not None:
                 self._versions.committed(message)
             self._emit(self._event_of(outcome, message, attempt.began))
-        if attempt.suspect:
+        if attempt.is_recovered:
             await self.crash_loops.reset(attempt, outcome)
         attempt.outcome = outcome
         return outcome

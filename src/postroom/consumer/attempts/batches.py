@@ -110,14 +110,14 @@ class Batches:
     async def run(
         self,
         messages: Sequence[Message | None],
-        suspects: Mapping[int, str],
+        recovered: Mapping[int, str],
         *,
         admission: Admission,
         is_head: bool,
     ) -> BatchOutcome:
         """Apply all the messages in one transaction.
 
-        None in `messages` stands for one that the caller wants attempted alone. `suspects` maps
+        None in `messages` stands for one that the caller wants attempted alone. `recovered` maps
         indexes to the ids of messages that may have crashed a process. Raises LockTimeoutError if
         another transaction has locked one of the inbox rows.
         """
@@ -129,10 +129,10 @@ class Batches:
             if item is None or item.message.id in items:
                 return Split(index)
             items[item.message.id] = item
-        may_be_locked = bool(suspects) or (is_head and options.mode != "broker")
+        may_be_locked = bool(recovered) or (is_head and options.mode != "broker")
         batch = _Batch([*items.values()], admission, is_head, may_be_locked)
         work = partial(self._commit_or_split, batch)
-        outcome = await self._crash_loops.run_batch(suspects, work, admission)
+        outcome = await self._crash_loops.run_batch(recovered, work, admission)
         if outcome is Result.DONE:
             seconds = options.clock.elapsed() - began
             done = [item.message for item in batch.items]

@@ -105,7 +105,7 @@ class Calls:
         row = attempt.leased and attempt.leased.row
         puts = self.unrecorded.get((row.entry.seq, message.id)) if row else None
         # Only a transaction of its own checks versions, and waits for a former owner's commit.
-        is_plain = row is not None and not attempt.suspect and self._options.versions is None
+        is_plain = row is not None and not attempt.is_recovered and self._options.versions is None
         # A record that has failed would also make each group fail.
         may_share = is_plain and self._groups is not None and puts is None
         if puts is None:
@@ -168,7 +168,7 @@ class Calls:
 
         async def work(transaction: Transaction) -> Result:
             guard = await self._deduplicator.mark(
-                transaction, message, is_head=is_head, may_be_locked=attempt.suspect
+                transaction, message, is_head=is_head, may_be_locked=attempt.is_recovered
             )
             if isinstance(guard, Result):
                 return guard

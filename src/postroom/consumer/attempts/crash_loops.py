@@ -64,12 +64,12 @@ class CrashLoopGuard:
         """
 
     async def take_turn(self, attempt: Attempt) -> Failed | Unavailable | None:
-        """Wait until the attempt may run, and count a suspect's start; `end_turn` must follow.
+        """Wait until the attempt may run, and count a recovered one; `end_turn` must follow.
 
         Returns its outcome if it was started too often, or if the start cannot be counted. Raises
         NotAdmittedError if its admission ends during the wait.
         """
-        if not attempt.suspect:
+        if not attempt.is_recovered:
             await self._process_turns.share(attempt)
             return None
         name = attempt.name or attempt.message.id
@@ -112,31 +112,31 @@ class CrashLoopGuard:
     def end_turn(self, attempt: Attempt) -> None:
         """Let the next turn begin."""
         self._counted.pop(attempt, None)
-        (self._turns if attempt.suspect else self._process_turns).end(attempt)
+        (self._turns if attempt.is_recovered else self._process_turns).end(attempt)
 
     async def run_batch(
         self,
-        suspects: Mapping[int, str],
+        recovered: Mapping[int, str],
         work: Callable[[], Awaitable[BatchOutcome]],
         admission: Admission,
     ) -> BatchOutcome:
-        """Run `work` in a shared turn, after counting the first start of the batch's suspects.
+        """Run `work` in a shared turn, after counting the first start of its recovered messages.
 
-        `suspects` maps their indexes in the batch to their names. If one of them was started
+        `recovered` maps their indexes in the batch to their names. If one of them was started
         before, `work` does not run, because that message must be tried alone.
         """
-        if suspects and self._max_starts == 1:
-            return Split(next(iter(suspects)))  # a single crash would dead-letter all of them
+        if recovered and self._max_starts == 1:
+            return Split(next(iter(recovered)))  # a single crash would dead-letter all of them
         try:
-            if not suspects:
+            if not recovered:
                 await self._process_turns.share(work)
                 return await work()
             await self._process_turns.take(work, Turn.SHARED, admission)
-            outcome = await self._count_first_starts(suspects, admission) or await work()
+            outcome = await self._count_first_starts(recovered, admission) or await work()
         finally:
             self._process_turns.end(work)
         if outcome is Result.DONE:
-            for name in suspects.values():
+            for name in recovered.values():
                 self._started.pop(name, None)
         return outcome
 
@@ -162,12 +162,12 @@ class CrashLoopGuard:
         yield Turn.ALONE, before_last + 1
 
     async def _count_first_starts(
-        self, suspects: Mapping[int, str], admission: Admission
+        self, recovered: Mapping[int, str], admission: Admission
     ) -> Split | None:
-        first_alone = Split(next(iter(suspects)))
+        first_alone = Split(next(iter(recovered)))
         if not admission.is_open():
             return first_alone
-        fresh = {index: name for index, name in suspects.items() if name not in self._started}
+        fresh = {index: name for index, name in recovered.items() if name not in self._started}
         starts = (
             self._store.start(self._consumer, name, _FIRST_ATTEMPT, most=1)
             for name in fresh.values()

@@ -40,12 +40,12 @@ class Attempt:
     """None if no handler takes the message."""
     number: int
     admission: Admission
-    suspect: bool = False
+    is_recovered: bool = False
     """Whether the message may have crashed a process before."""
     after_crash: bool = False
-    """Whether a suspect's previous owner has died."""
+    """Whether a recovered message's previous owner has died."""
     name: str | None = None
-    """Identifies a suspect across processes, if its id does not."""
+    """Identifies a recovered message across processes, if its id does not."""
     is_head: bool = True
     """If false, the inbox may hold an earlier message of its key; it is then stored behind that."""
     leased: LeasedRow | None = None

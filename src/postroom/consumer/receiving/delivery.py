@@ -80,16 +80,16 @@ class DeliveryProcessor:
         except StoreUnavailable:
             return Split(0)  # the single-message path reports the error
         messages = []
-        suspects = {}
+        recovered = {}
         for index, delivery in enumerate(deliveries):
             may_share = index not in known and self._may_share_batch(delivery)
             messages.append(delivery.message if may_share else None)
             if delivery.redelivered:
-                suspects[index] = delivery.message.id
+                recovered[index] = delivery.message.id
         with self._acks.subscription.ending_on_error():
             try:
                 outcome = await self._attempts.batches.run(
-                    messages, suspects, admission=self._admission, is_head=self._is_head
+                    messages, recovered, admission=self._admission, is_head=self._is_head
                 )
             except LockTimeoutError:
                 outcome = Result.DONE if await self._store_batch(deliveries) else Split(0)
@@ -134,7 +134,7 @@ class DeliveryProcessor:
             self._options.handlers.find(message),
             attempt,
             admission=self._admission,
-            suspect=delivery.redelivered,
+            is_recovered=delivery.redelivered,
             name=stable_name(delivery) if delivery.redelivered else None,
             is_head=self._is_head,
             backlog=backlog,

@@ -128,9 +128,9 @@ class KeyScheduler:
     async def _after(self, task: asyncio.Task[Any], slots: Collection[Hashable]) -> None:
         await asyncio.wait((task,))
         await self._offloaded(slots)
-        self._release(slots)
+        self._free(slots)
 
-    def _release(self, slots: Collection[Hashable]) -> None:
+    def _free(self, slots: Collection[Hashable]) -> None:
         for slot in slots:
             self._arrived.extendleft(reversed(self._queued.pop(slot)))
         self._schedule()
@@ -171,7 +171,7 @@ class KeyScheduler:
                 raise
             finally:
                 self._active.jobs.remove(job)
-                self._release(keys)
+                self._free(keys)
         finally:
             capacity.free()
 
@@ -237,7 +237,7 @@ class KeyScheduler:
         def resume(_: object) -> None:
             self._waits.remove(task)
             self._active.jobs.remove(job)
-            self._release(job.slots)
+            self._free(job.slots)
 
         self._waits.add(task)
         self._active.jobs.add(job)

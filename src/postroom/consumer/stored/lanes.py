@@ -79,11 +79,11 @@ class Takeovers:
         self._read_ahead = read_ahead
         self._lanes: dict[Lane, _Takeover] = {}
         self._applied = BoundedCache[tuple[Lane, Key], int]()
-        """How many suspects of each key this process has applied since it took the lane over."""
+        """How many recovered messages of each key this process has applied since the takeover."""
         self._epochs: dict[int, int] = {}
         """By lane number: the epoch at its last read."""
 
-    def mark_suspects(
+    def mark_recovered(
         self,
         lanes: Sequence[Lane],
         rows: Sequence[Row],
@@ -91,7 +91,7 @@ class Takeovers:
         abandoned: Collection[Lane],
         now: datetime,
     ) -> None:
-        """Set `suspect` on the rows of a read of `lanes`; `now` is the store's time after it."""
+        """Set `is_recovered` on the rows read from `lanes`; `now` is the store's time after it."""
         self._lanes = {
             lane: self._lanes.get(lane) or _Takeover(now, self._read_ahead) for lane in abandoned
         }
@@ -106,18 +106,18 @@ class Takeovers:
                 is_new = created is not None and takeover.at < created <= now
                 if takeover.remaining > 0 and not is_new:
                     takeover.last_seq = max(takeover.last_seq, seq)
-                row.suspect = seq <= takeover.last_seq
+                row.is_recovered = seq <= takeover.last_seq
         for lane in lanes:
             takeover = self._lanes.get(lane)
             if takeover is not None:
                 takeover.remaining = takeover.remaining - len(rows) if rows else 0
 
-    def is_suspect(self, row: Row) -> bool:
+    def may_have_started(self, row: Row) -> bool:
         """A dead owner cannot have got further in a key than its first uncommitted transaction."""
-        return row.suspect and self._applied.get((row.lane, row.key), 0) < self._options.batch
+        return row.is_recovered and self._applied.get((row.lane, row.key), 0) < self._options.batch
 
     def note_applied(self, row: Row) -> None:
-        """Record that a suspect has taken effect in this process."""
+        """Record that a recovered message has taken effect in this process."""
         # Without an inbox row, a message also runs if the dead owner had finished it.
         if self._options.handlers.uses_inbox(row.entry.message):
             self._applied[row.lane, row.key] = self._applied.get((row.lane, row.key), 0) + 1

@@ -45,7 +45,7 @@ class RowOutcomes:
         )
         if attempt.leased is not None and is_final:
             self._attempts.calls.unrecorded.pop((entry.seq, entry.message.id), None)
-        if attempt.suspect and result is Result.DONE:
+        if attempt.is_recovered and result is Result.DONE:
             self._takeovers.note_applied(row)
         if isinstance(result, Result):
             return HANDLED
@@ -63,14 +63,14 @@ class RowOutcomes:
         if reason is not None:
             return Unavailable(reason)
         messages = [row.entry.message for row in rows]
-        suspects = {
+        recovered = {
             index: row.entry.message.id
             for index, row in enumerate(rows)
-            if row.suspect and self._takeovers.is_suspect(row)
+            if row.is_recovered and self._takeovers.may_have_started(row)
         }
         try:
             outcome = await self._attempts.batches.run(
-                messages, suspects, admission=admission, is_head=True
+                messages, recovered, admission=admission, is_head=True
             )
         except LockTimeoutError:
             # Splitting the batch would cost a lock timeout for each part.
@@ -78,7 +78,7 @@ class RowOutcomes:
             return Retry(delay=delay, error=LOCKED, attempted=False)
         if isinstance(outcome, Split):
             return outcome
-        for index in suspects:
+        for index in recovered:
             self._takeovers.note_applied(rows[index])
         return HANDLED
 

@@ -31,7 +31,7 @@ class Row:
     key: Key
     is_running: bool = False
     """Whether it was taken, and has neither finished nor been dropped."""
-    suspect: bool = False
+    is_recovered: bool = False
     """Whether a dead process may have started it."""
     is_forgotten: bool = False
     """Whether its server was replaced while it ran; its outcome is then dropped."""

@@ -229,7 +229,7 @@ class InboxWorker(RouteWorker):
         rows = rows_of(todo.send, lanes)
         # A read of only blocked or expired rows says nothing about how far a dead owner got.
         if rows or not entries:
-            self._takeovers.mark_suspects(lanes, rows, abandoned=self.leases.abandoned, now=now)
+            self._takeovers.mark_recovered(lanes, rows, abandoned=self.leases.abandoned, now=now)
         for message_id in self._takeovers.contested_ids(lanes, rows):
             self._database.locks.contested[message_id] = None
         self._ahead.add(rows)
@@ -365,14 +365,14 @@ class InboxWorker(RouteWorker):
         message = row.entry.message
         registration = self._consumer.handlers.find(message)
         is_call = registration is not None and not registration.transaction
-        suspect = row.suspect and self._takeovers.is_suspect(row)
+        is_recovered = row.is_recovered and self._takeovers.may_have_started(row)
         return Attempt(
             message,
             registration,
             row.entry.attempts + 1,
             admission,
-            suspect,
-            after_crash=suspect,
+            is_recovered,
+            after_crash=is_recovered,
             leased=LeasedRow(row, self.leases.granted_for) if is_call else None,
             backlog=backlog,
         )
