@@ -107,7 +107,7 @@ async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_sour
 @pytest.mark.parametrize("site", needed(postgresql_servers()[:1], "PostgreSQL"), indirect=True)
 @pytest.mark.parametrize("release", [ROOT / "tests/compat/releases/0.3.0"], ids=["0.3.0"])
 @pytest.mark.parametrize("route", ["direct", "pgbouncer"])
-async def test_a_storm_on_kept_connections_beside_an_older_release(site, old_source, route):
+async def test_a_storm_on_an_asyncpg_pool_beside_an_older_release(site, old_source, route):
     kinds = {"old": (old_source, 1), "first": (ROOT / "src", 1), "second": (ROOT / "src", 1)}
 
     with pooled(site.store) if route == "pgbouncer" else nullcontext(site.store) as pool_url:
