@@ -475,12 +475,13 @@ class Lookups:
         self.errors = []
         count_marked = worker.store.count_marked
 
-        async def held_back(*arguments):
-            if worker.runs:
+        async def held_back(consumer, ids):
+            # The inbox worker's check of its grant may come after the first delivery.
+            if worker.runs and not ids[0].startswith("postroom-probe"):
                 await self.proceed.wait()
                 if self.errors:
                     raise self.errors.pop()
-            return await count_marked(*arguments)
+            return await count_marked(consumer, ids)
 
         monkeypatch.setattr(worker.store, "count_marked", held_back)
 
