@@ -35,7 +35,8 @@ def _wait_for_imports() -> None:
 
 
 if hasattr(os, "register_at_fork"):
-    # After `logging`, so that this runs before it takes the lock that the imports need.
+    # `before` hooks run in reverse order. This one must run before that of `logging`, which takes
+    # a lock that the awaited imports need.
     os.register_at_fork(
         before=_wait_for_imports, after_in_parent=_changed.release, after_in_child=_changed.release
     )

@@ -101,7 +101,9 @@ class InFlight:
         return self._count_busy(lanes) or assumed_busy(lanes)
 
     def _count_busy(self, lanes: Sequence[Lane]) -> int:
-        return len([lane for lane in lanes if lane.number in self._busy]) if self._busy else 0
+        if not self._busy:
+            return 0
+        return sum(lane.number in self._busy for lane in lanes)
 
     def record_read(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
         """Record which of these lanes had rows in a read."""

@@ -64,10 +64,10 @@ class CrashLoopGuard:
         """
 
     async def take_turn(self, attempt: Attempt) -> Failed | Unavailable | None:
-        """Wait until the attempt may run, and count a recovered one; `end_turn` must follow.
+        """Wait until the attempt may run; `end_turn` must follow.
 
-        Returns its outcome if it was started too often, or if the start cannot be counted. Raises
-        NotAdmittedError if its admission ends during the wait.
+        Counts the start of a recovered message. Returns the outcome if the message was started too
+        often, or if the count fails. Raises NotAdmittedError if admission ends during the wait.
         """
         if not attempt.is_recovered:
             await self._process_turns.share(attempt)

@@ -56,5 +56,5 @@ class Attempt:
     span: ProcessSpan = NO_SPAN
     began: float = 0
     may_have_committed: bool = False
-    """Whether it failed after its handler had returned, or because that ended the transaction."""
+    """Whether the commit raised an error, or the handler ended the transaction itself."""
     outcome: AttemptOutcome | None = None

@@ -99,7 +99,7 @@ class RowOutcomes:
         outcome = policy.store(error, attempt)
         if isinstance(outcome, Dead):
             try:
-                # No retry would find the inbox row, and a failure hook would undo a whole effect.
+                # There is no retry to find a committed inbox row, so look before any hook runs.
                 if may_have_committed and await self._has_inbox_row(message):
                     self._observers.emit(events.Duplicate(consumer=self._consumer, message=message))
                     return HANDLED
