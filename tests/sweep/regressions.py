@@ -42,10 +42,10 @@ def pause(at, seconds=20):
     return Step(at, "pause", {"consumer": "mail", "seconds": seconds, "whole_route": False})
 
 
-def play(consumers, steps, *, route="local", processes=1, seed=1, unique=False):
+def play(consumers, steps, *, route="local", processes=1, seed=1, **options):
     routes = {plan.route: route for plan in consumers}
     plan = Plan(
-        processes, is_async=True, holds_keys=True, routes=routes, consumers=consumers, unique=unique
+        processes, is_async=True, holds_keys=True, routes=routes, consumers=consumers, **options
     )
     journals = world.play(Memory(), seed, plan, steps, verbose="--trace" in sys.argv)
     problems = list(checker.problems_in(plan, journals))
@@ -173,6 +173,15 @@ def a_timeout_of_a_unique_or_derived_put_counts_no_attempt():
         fault = Step(0.9, "fail", {"name": name, "kind": "timeout", "when": "while", "seconds": 12})
         journal = play([consumer(**options)], [fault, put(1)], unique=name == "sql.claim")
         assert not journal.dead, name
+
+
+@case
+def a_consumer_that_restarts_within_its_process_obeys_a_pause_until_the_resume():
+    refusals = {"name": "begin", "kind": "refusal", "when": "while", "seconds": 8}
+    steps = [pause(1, 6), put(2), kill(3), Step(3, "fail", refusals)]
+    steps = [step._replace(tenant="acme") for step in steps]
+    journal = play([consumer(transaction=True)], steps, route="broker", tenants=("acme", "globex"))
+    assert first_start(journal, "m1") > 7, first_start(journal, "m1")
 
 
 def main():
