@@ -18,6 +18,7 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
+from postroom._internal import replacement
 from tests.support.servers import MISSING
 
 pytest_plugins = ["tests.support.progress", "tests.support.tiers"]
@@ -113,6 +114,12 @@ def pytest_collection():
 def _without_sqlmodel():
     """Once it is imported, `from_engine` creates SQLModel's sessions, which few tests expect."""
     sys.modules.pop("sqlmodel", None)
+
+
+@pytest.fixture(autouse=True)
+def _without_replacement_request():
+    """A request lasts as long as its process, whose liveness it fails."""
+    replacement._reset()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -10,6 +10,8 @@ from contextlib import contextmanager
 from types import FrameType
 from weakref import WeakSet
 
+from postroom._internal.replacement import note_stop_signal
+
 _DUPLICATE_WINDOW = 1.0
 """Seconds within which a second signal counts as a duplicate of the first."""
 _Handler = Callable[[int, FrameType | None], object]
@@ -61,6 +63,7 @@ def stopped_by_signals(
 def _request_stop(
     stop: asyncio.Event, notify: Callable[[signal.Signals], object], kind: signal.Signals
 ) -> None:
+    note_stop_signal()
     if not stop.is_set():
         try:
             notify(kind)

@@ -451,14 +451,14 @@ class Postroom(DeclaresTasks):
         A second signal within a second is ignored, because some senders signal both the process and
         its group; a later one has its usual effect. If the relay or a consumer fails, the others
         are cancelled and its error is raised. Raises SettingsError if two consumers of one broker
-        have the same name.
+        have the same name, and SystemExit with code 75 if the process must be replaced.
         """
         from postroom.app.runner import run_until_signal
 
         consumers = consumers or tuple(self.consumers)
         require_unique_names(consumers)
         consuming = [partial(self.run_consumer, consumer) for consumer in consumers]
-        await run_until_signal([self.run_relay, *consuming], self.stopping)
+        await run_until_signal([self.run_relay, *consuming], self.stopping, self.settings.grace)
 
     def stopping(self) -> None:
         """Report that shutdown is about to begin; `health` is not ready from then on.

@@ -9,6 +9,7 @@ from secrets import token_hex
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
 from postroom._internal.observers import Observers
+from postroom._internal.replacement import effective_grace, replaceable
 from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.app.resources import Resources
@@ -28,6 +29,8 @@ Run = Callable[[asyncio.Event], Coroutine[None, None, None]]
 """Works until the event is set."""
 
 _HOUR = 3600.0
+_GRACE_POLL = 0.25
+"""Seconds between two checks whether a stop without a time limit has got one."""
 _DRAIN = timedelta(seconds=5)
 """How long a stopping relay may continue, to send what its process has put."""
 _NOT_DRAINED = Finding(
@@ -143,18 +146,19 @@ class Runner:
     ) -> None:
         """Run the consumer, and cancel it if it still runs when the grace period is over."""
 
-        async def cancel_after(grace: timedelta) -> None:
+        async def cancel_after_grace() -> None:
             await stop.wait()
+            configured = self._resources.settings.grace
+            while (grace := effective_grace(configured)) is None:  # noqa: ASYNC110 - threads set it
+                await asyncio.sleep(_GRACE_POLL)
             await asyncio.sleep(grace.total_seconds())
             self._resources.warn(grace_exceeded(consumer.name, grace))
             running.cancel()
 
-        grace = self._resources.settings.grace
         async with task_group() as group:
             running = group.create_task(consumer.run(broker, stop))
-            if grace is not None:
-                timer = group.create_task(cancel_after(grace))
-                running.add_done_callback(lambda _: timer.cancel())
+            timer = group.create_task(cancel_after_grace())
+            running.add_done_callback(lambda _: timer.cancel())
 
     async def _warn_of(self, findings: AsyncIterator[Finding]) -> None:
         # The relay or consumer reports an error such as a database outage itself.
@@ -202,10 +206,15 @@ class _FirstCommit(asyncio.Event):
         return True
 
 
-async def run_until_signal(runs: Iterable[Run], on_signal: Callable[[], None]) -> None:
-    """Run all until SIGTERM or Ctrl-C; if one fails, cancel the others and raise its error."""
+async def run_until_signal(
+    runs: Iterable[Run], on_stop: Callable[[], None], grace: timedelta | None
+) -> None:
+    """Run all until SIGTERM or Ctrl-C; if one fails, cancel the others and raise its error.
+
+    Raises SystemExit if the process must be replaced.
+    """
     stop = asyncio.Event()
-    with stopped_by_signals(stop, lambda _kind: on_signal()):
+    with stopped_by_signals(stop, lambda _kind: on_stop()), replaceable(stop, on_stop, grace):
         async with task_group() as group:
             for run in runs:
                 group.create_task(run(stop))

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from enum import IntEnum
 
+from postroom._internal import replacement
 from postroom.errors import (
     BrokerUnavailable,
     ConsumerNotFound,
@@ -32,6 +33,8 @@ class Exit(IntEnum):
     """Nothing was changed, because the change was not confirmed."""
     BUG = 70
     """A bug in Postroom or in the imported code; `--debug` shows the traceback."""
+    REPLACE = replacement.EXIT_CODE
+    """The process has stopped so that a new one can take its place."""
 
 
 MEANINGS = {
@@ -42,6 +45,7 @@ MEANINGS = {
     Exit.NOT_FOUND: "no such message, or no such consumer group",
     Exit.NOT_CONFIRMED: "not confirmed, so nothing was changed",
     Exit.BUG: "a bug in Postroom or in imported code",
+    Exit.REPLACE: "the process must be replaced: start it again",
 }
 
 

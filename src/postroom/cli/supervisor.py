@@ -12,6 +12,7 @@ from datetime import timedelta
 from importlib.util import find_spec
 from tempfile import TemporaryDirectory
 
+from postroom._internal.replacement import SHUTDOWN
 from postroom._internal.tasks import task_group, unless_stopped
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.worker_process import Launcher, Worker
@@ -30,8 +31,10 @@ _METRICS_DIRECTORY = "PROMETHEUS_MULTIPROC_DIR"
 _RESTART = Backoff(initial=timedelta(seconds=0.25), maximum=timedelta(seconds=30))
 _STABLE = 30.0
 """Seconds for which a worker must run to reset its backoff."""
-_SHUTDOWN = 20.0
-"""Seconds beyond `grace` in which a worker must stop its relay and exit."""
+_REPLACE_INTERVAL = 1.0
+"""The least time in seconds from the start of a worker to that of its replacement."""
+_MAX_OVERLAP = 3
+"""The most processes for one worker, including replaced ones whose handlers still run."""
 _START_ERRORS = (Exit.USAGE, Exit.UNREACHABLE, Exit.BUG)
 _STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
 """The exit codes after a stop request, also of a worker that was still starting."""
@@ -46,14 +49,18 @@ _ORDER_FIXES = {
 
 
 class Supervisor:
-    """Restarts every worker that exits, until `stop` is set."""
+    """Restarts every worker that exits or asks for its replacement, until `stop` is set."""
 
-    def __init__(self, launcher: Launcher, stop: asyncio.Event, grace: timedelta | None) -> None:
-        self.counts = Counter[str]()
-        """The sums of what the ended workers last reported, and `restarts`."""
+    def __init__(
+        self, launcher: Launcher, stop: asyncio.Event, grace: timedelta | None, *, overlap: bool
+    ) -> None:
+        """With `overlap`, a replacement starts while its predecessor finishes its handlers."""
+        self.counts = Counter[str](restarts=0, replacements=0)
+        """These two, and the sums of what the ended workers last reported."""
         self._launcher = launcher
         self._stop = stop
-        self._timeout = None if grace is None else grace.total_seconds() + _SHUTDOWN
+        self._timeout = None if grace is None else grace.total_seconds() + SHUTDOWN
+        self._max_processes = _MAX_OVERLAP if overlap else 1
         self._workers: dict[int, Worker] = {}
         self._was_ready = False
         self._failures: list[CommandFailed] = []
@@ -62,42 +69,60 @@ class Supervisor:
         """Run that many workers; raises CommandFailed if they cannot start or stop."""
         async with task_group() as group:
             for number in range(1, count + 1):
-                group.create_task(self._keep_running(number))
+                group.create_task(self._keep_running(number, group))
         if self._failures:
             raise self._failures[0]
 
     def reports(self) -> Mapping[str, Report]:
         """Return the health of the workers, by name."""
-        return {self._name(number): self._workers[number].report() for number in [*self._workers]}
+        workers = self._workers.copy()
+        return {_name(number, worker): worker.report() for number, worker in workers.items()}
 
-    def _name(self, number: int) -> str:
-        return f"worker {number} (pid {self._workers[number].process.pid})"
-
-    async def _keep_running(self, number: int) -> None:
+    async def _keep_running(self, number: int, group: asyncio.TaskGroup) -> None:
         crashes = 0
+        runs: set[asyncio.Task[None]] = set()
         while not self._stop.is_set():
             started_at = time.monotonic()
-            self.counts["restarts"] += number in self._workers
-            worker = await self._run_once(number)
-            code, ending = worker.process.returncode, f"{self._name(number)} {worker.outcome()}"
+            started = asyncio.Future[Worker]()
+            run = group.create_task(self._run_once(number, started))
+            worker = await started
+            replaced = group.create_task(worker.is_replaced.wait())
+            await asyncio.wait((run, replaced), return_when=asyncio.FIRST_COMPLETED)
+            replaced.cancel()
+            uptime = time.monotonic() - started_at
             if self._stop.is_set():
-                if code not in _STOPPED:
-                    self._failures.append(CommandFailed(Exit.PROBLEM, f"while stopping, {ending}"))
-            elif self._cannot_start(worker):
+                return
+            if worker.is_replaced.is_set():
+                self._was_ready = True
+                _LOG.info("%s is being replaced", _name(number, worker))
+                runs = {task for task in (*runs, run) if not task.done()}
+                if len(runs) >= self._max_processes:
+                    await asyncio.wait(runs, return_when=asyncio.FIRST_COMPLETED)
+                await self._wait(started_at + _REPLACE_INTERVAL - time.monotonic(), "replacements")
+                continue
+            ending = f"{_name(number, worker)} {worker.outcome()}"
+            if self._cannot_start(worker):
+                code = worker.process.returncode
                 exit_code = Exit(code) if code in _START_ERRORS else Exit.BUG
                 reason = f"the workers cannot start: {ending}"
                 self._failures.append(CommandFailed(exit_code, reason, fix="see its error above"))
                 self._stop.set()
-            else:
-                crashes = crashes + 1 if time.monotonic() - started_at < _STABLE else 1
-                delay = _RESTART.delay(crashes).total_seconds()
-                _LOG.warning("%s; restarting it in %.1f s", ending, delay)
-                await unless_stopped(asyncio.sleep(delay), self._stop)
+                return
+            crashes = crashes + 1 if uptime < _STABLE else 1
+            delay = _RESTART.delay(crashes).total_seconds()
+            _LOG.warning("%s; restarting it in %.1f s", ending, delay)
+            await self._wait(delay, "restarts")
 
-    async def _run_once(self, number: int) -> Worker:
+    async def _wait(self, seconds: float, counter: str) -> None:
+        """Wait before the next start, and count it unless a stop prevents it."""
+        await unless_stopped(asyncio.sleep(seconds), self._stop)
+        self.counts[counter] += not self._stop.is_set()
+
+    async def _run_once(self, number: int, started: asyncio.Future[Worker]) -> None:
         async with self._launcher.started() as worker:
             self._workers[number] = worker
-            _LOG.info("%s started", self._name(number))
+            started.set_result(worker)
+            _LOG.info("%s started", _name(number, worker))
             await unless_stopped(worker.process.wait(), self._stop)
             await worker.stop(self._timeout)
         self.counts.update(worker.counts)
@@ -107,13 +132,25 @@ class Supervisor:
 
             with suppress(OSError):
                 forget_process(worker.process.pid)
-        return worker
+        is_replaced = worker.is_replaced.is_set()
+        code = worker.process.returncode
+        if code in _STOPPED or (is_replaced and code == Exit.REPLACE):
+            return
+        ending = f"{_name(number, worker)} {worker.outcome()}"
+        if self._stop.is_set():
+            self._failures.append(CommandFailed(Exit.PROBLEM, f"while stopping, {ending}"))
+        elif is_replaced:
+            _LOG.warning("while it was being replaced, %s", ending)
 
     def _cannot_start(self, worker: Worker) -> bool:
         """Tell an error in the setup from a crash, which a waiting message may cause at once."""
         code = worker.process.returncode or 0
         failed_early = worker.last_report is None and code > 0 and code not in _STOPPED
         return not self._was_ready and (code in _START_ERRORS or failed_early)
+
+
+def _name(number: int, worker: Worker) -> str:
+    return f"worker {number} (pid {worker.process.pid})"
 
 
 def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unordered: bool) -> None:

@@ -26,6 +26,8 @@ _NOT_LIVE_AFTER = 30.0
 """Seconds without a heartbeat."""
 _MAX_HEARTBEAT = 2**26
 """In bytes; a heartbeat lists every outbox."""
+_KILL_MARGIN = 2.0
+"""Seconds by which a replaced worker may miss its deadline."""
 _PR_SET_PDEATHSIG = 1
 
 
@@ -50,28 +52,37 @@ class Launcher:
         """Run a worker with these file descriptors and options; kill it when the block ends."""
         parent_end, worker_end = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=parent_end, limit=_MAX_HEARTBEAT)
+        # Requests have a socket of their own, because any thread of the worker may write one.
+        parent_requests, worker_requests = socket.socketpair()
+        requests, requests_writer = await asyncio.open_connection(sock=parent_requests)
         try:
-            with worker_end:
-                parent = json.dumps([os.getpid(), worker_end.fileno(), options])
+            with worker_end, worker_requests:
+                descriptors = [worker_end.fileno(), worker_requests.fileno()]
+                parent = json.dumps([os.getpid(), descriptors[0], options, descriptors[1]])
                 process = await asyncio.create_subprocess_exec(
                     sys.executable,
                     *sys.orig_argv[1:],
                     cwd=self._directory,
                     env={**self.environ, _VARIABLE: parent},
-                    pass_fds=[worker_end.fileno(), *inherited],
+                    pass_fds=[*descriptors, *inherited],
                 )
             worker = Worker(process)
-            reading = asyncio.create_task(worker.read_heartbeats(reader))
+            readers = [
+                asyncio.create_task(worker.read_heartbeats(reader)),
+                asyncio.create_task(worker.read_requests(requests)),
+            ]
             try:
                 yield worker
             finally:
                 worker.send(signal.SIGKILL)
                 await process.wait()
                 # A process that a handler has forked may keep the socket open.
-                await asyncio.wait((reading,), timeout=_INTERVAL)
-                reading.cancel()
+                await asyncio.wait(readers, timeout=_INTERVAL)
+                for reading in readers:
+                    reading.cancel()
         finally:
             writer.close()
+            requests_writer.close()
 
 
 class Worker:
@@ -82,6 +93,8 @@ class Worker:
         self.counts: Mapping[str, int] = {}
         self.last_report: Report | None = None
         self.was_ready = False
+        self.is_replaced = asyncio.Event()
+        """Set once it has asked for its replacement, and so takes no new work."""
         self._reported_at = 0.0
 
     async def read_heartbeats(self, reader: asyncio.StreamReader) -> None:
@@ -91,9 +104,20 @@ class Worker:
             self.last_report, self._reported_at = Report(**report), time.monotonic()
             self.was_ready |= self.last_report.ready
 
+    async def read_requests(self, reader: asyncio.StreamReader) -> None:
+        """Note its requests for a replacement, and kill it if it misses their deadline."""
+        while (line := await reader.readline()).endswith(b"\n"):
+            self.is_replaced.set()
+            if (timeout := json.loads(line)) is not None:
+                # Its own timer needs the GIL, which the thread that hangs may hold.
+                loop = asyncio.get_running_loop()
+                loop.call_later(timeout + _KILL_MARGIN, self.send, signal.SIGKILL)
+
     def report(self) -> Report:
         """Return its health; the part `process` has what it cannot report itself."""
         report, silence = self.last_report, time.monotonic() - self._reported_at
+        if self.is_replaced.is_set():
+            return Report(parts={"process": ("is being replaced",)}, stopping=False, live=True)
         if self.process.returncode is not None:
             return Report(parts={"process": (self.outcome(),)}, stopping=False, live=True)
         if report is None:
@@ -120,7 +144,8 @@ class Worker:
     async def stop(self, timeout: float | None) -> None:
         """Request a graceful stop, and wait for it for at most `timeout` seconds."""
         # Ctrl-C and systemd signal the workers too, and a late second signal would kill them.
-        if self.last_report is None or not self.last_report.stopping:
+        is_stopping = self.last_report is not None and self.last_report.stopping
+        if self.is_replaced.is_set() or not is_stopping:
             self.send(signal.SIGTERM)
         self.send(signal.SIGCONT)
         with suppress(TimeoutError):
@@ -130,11 +155,16 @@ class Worker:
 class Parent:
     """The process that has started this worker."""
 
-    def __init__(self, pid: int, descriptor: int, options: Mapping[str, Any]) -> None:
-        """Make this process die with the parent."""
+    def __init__(
+        self, pid: int, descriptor: int, options: Mapping[str, Any], requests: int | None = None
+    ) -> None:
+        """Make this process die with the parent; one from before an upgrade takes no `requests`."""
         self.options = options
         self._socket = socket.socket(fileno=descriptor)
         self._socket.set_inheritable(False)
+        self._requests = requests
+        if requests is not None:
+            os.set_inheritable(requests, False)  # noqa: FBT003 - positional only
         _die_with(pid)
 
     @classmethod
@@ -142,6 +172,12 @@ class Parent:
         """Return the parent if this is a worker; its own subprocesses are not."""
         arguments = os.environ.pop(_VARIABLE, None)
         return None if arguments is None else cls(*json.loads(arguments))
+
+    def announce_replacement(self, timeout: float | None) -> None:
+        """Ask for a new worker, and to be killed after `timeout` seconds; call it in any thread."""
+        if self._requests is not None:
+            with suppress(OSError):  # the parent has ended, and so will this process
+                os.write(self._requests, json.dumps(timeout).encode() + b"\n")
 
     @asynccontextmanager
     async def reporting(

@@ -11,6 +11,7 @@ from typing import Any
 
 from postroom import events
 from postroom._internal.redact import redacted
+from postroom._internal.replacement import replacement_reason
 from postroom.observe.probe_server import Response, Routes, json_response, served
 from postroom.observe.rejections import Rejections
 from postroom.observe.stalls import Stall
@@ -251,6 +252,10 @@ class Health:
         # A part without problems has logged in again.
         rejected = filter(report.parts.get, self._rejected(self.longest_rejection))
         report = with_rejections(report, list(rejected))
+        if (reason := replacement_reason()) is not None:
+            # Not a problem of a part: a web server that embeds consumers can still serve requests.
+            warning = redacted(f"this process must be replaced: {reason}")
+            report = replace(report, live=False, warnings=(*report.warnings, warning))
         for name, worker in self._workers().items():
             report = _merged(report, name, worker)
         return report

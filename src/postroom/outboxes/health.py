@@ -38,12 +38,13 @@ class CombinedHealth(Health):
                 else:
                     tenant_rejections.append(f"outbox {member.name}: {part}")
             live = live and report.live
+            notes = [note for note in report.warnings if note not in own.warnings]
             if member.name is None:
                 parts |= report.parts
-                warnings += report.warnings
+                warnings += notes
             elif report.parts:
                 outboxes[f"outbox {member.name}"] = report.reasons
-                warnings += (f"outbox {member.name}: {note}" for note in report.warnings)
+                warnings += (f"outbox {member.name}: {note}" for note in notes)
         if not outboxes and (problems := tuple(self._problems())):
             parts["discovery"] = tuple(f"has failed: {why}" for why in problems)
         failing = [f"{name}: {why}" for name in sorted(outboxes) for why in outboxes[name]]

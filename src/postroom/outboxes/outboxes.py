@@ -383,7 +383,7 @@ class Outboxes:
         consumers = consumers or tuple(self.consumers)
         require_unique_names(map(sample_of, consumers))
         consuming = [partial(self.run_consumer, consumer) for consumer in consumers]
-        await run_until_signal([self.run_relay, *consuming], self.stopping)
+        await run_until_signal([self.run_relay, *consuming], self.stopping, self.settings.grace)
 
     @asynccontextmanager
     async def running_relay(self) -> AsyncIterator[None]:

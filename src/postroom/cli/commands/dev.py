@@ -21,7 +21,7 @@ from postroom.cli.commands.topology import create_topology
 from postroom.cli.commands.workers import EventLoop, RunConsumers, consumers_to_run, serve
 from postroom.cli.confirmation import user_name
 from postroom.cli.event_loop import Loop
-from postroom.cli.exit_codes import InvalidUsage
+from postroom.cli.exit_codes import Exit, InvalidUsage
 from postroom.cli.output import eprint
 from postroom.cli.runtime import GlobalOptions, examples, run, stopped_by_signals
 from postroom.cli.worker_process import Launcher, Parent
@@ -117,7 +117,7 @@ async def _reload(
                 ) as worker:
                     code = await unless_stopped(worker.process.wait(), changed)
                     await worker.stop(_STOP_TIMEOUT)
-                if code is not None and not changed.is_set():
+                if code is not None and code != Exit.REPLACE and not changed.is_set():
                     if not watching:
                         raise typer.Exit(code if code >= 0 else 128 - code)
                     eprint(f"the worker {worker.outcome()}; waiting for a file to change")

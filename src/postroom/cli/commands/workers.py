@@ -1,14 +1,15 @@
 """The long-running commands `run`, `relay` and `consume`."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
 from typing import Annotated
 
 import typer
 
 from postroom import events
+from postroom._internal.replacement import replaceable
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
@@ -227,7 +228,7 @@ def consume(
         hosting = _hosting(context, consumers, [counter], health, patient=not until_empty)
         async with hosting as (host, logs):
             warn_of_new_broker(host, _subscribed_brokers(host, consumers))
-            with stopped_by_signals(until.stop, host):
+            with _working(host, until.stop):
                 if isinstance(host, Postroom):
                     done = await consume_outbox(host, consumers, until, until_empty=until_empty)
                     return done, Results()
@@ -268,12 +269,23 @@ def serve(
             setup(host),
         ):
             _check_run(host, consumers)
-            with stopped_by_signals(stop, host):
+            with _working(host, stop, parent):
                 await run_together(host, consumers, stop)
 
     with nullcontext() if consumers else raised_gc_threshold():
         run(work(), factory)
     return counts()
+
+
+@contextmanager
+def _working(host: AnyApp, stop: asyncio.Event, parent: Parent | None = None) -> Iterator[None]:
+    """Set `stop` on a signal, or when this process must be replaced; it then exits."""
+    announce = parent.announce_replacement if parent else None
+    with (
+        stopped_by_signals(stop, host),
+        replaceable(stop, host.stopping, host.settings.grace, announce),
+    ):
+        yield
 
 
 @asynccontextmanager
@@ -307,10 +319,15 @@ async def _supervise(
     """Run workers; this process only reads the status, for `/health` and `/metrics`."""
     with sharing_metrics(launcher) if health else nullcontext():
         async with _hosting(context, consumers, (), health) as (host, _):
-            if workers > 1:
+            overlap = True
+            try:
                 require_shareable(host, consumers, unordered=unordered)
+            except InvalidUsage:
+                if workers > 1:
+                    raise
+                overlap = False
             stop = asyncio.Event()
-            supervisor = Supervisor(launcher, stop, host.settings.grace)
+            supervisor = Supervisor(launcher, stop, host.settings.grace, overlap=overlap)
             with stopped_by_signals(stop, host), host.health.including(supervisor.reports):
                 await supervisor.run(workers)
     return {**run_counts(EventCounter()), **supervisor.counts}
@@ -322,7 +339,7 @@ async def _run_until_empty(
     counter = EventCounter()
     async with _hosting(context, consumers, [counter], health, patient=False) as (host, logs):
         _check_run(host, consumers)
-        with stopped_by_signals(until.stop, host):
+        with _working(host, until.stop):
             if isinstance(host, Postroom):
                 left = await empty_outbox(host, consumers, until, counter)
                 results = Results[Summary]()

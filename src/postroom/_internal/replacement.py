@@ -1,0 +1,179 @@
+"""End this process so that a new one takes its place; nothing else stops a thread that hangs."""
+
+import asyncio
+import logging
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import timedelta
+
+EXIT_CODE = 75
+"""`EX_TEMPFAIL` of sysexits.h."""
+SHUTDOWN = 20.0
+"""Seconds beyond `grace` in which a process must stop its relay and exit."""
+_DEFAULT_GRACE = timedelta(seconds=30)
+"""Applies if `grace` is not set, because the handler that hangs would never finish."""
+_EXIT_TIMEOUT = 5.0
+"""Seconds for closing connections, joining threads and `atexit`, once the work has stopped."""
+_FLUSH_TIMEOUT = 1.0
+_LOG = logging.getLogger("postroom")
+
+Announce = Callable[[float | None], object]
+"""Takes the seconds within which the process exits, or None if it has no deadline."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Owner:
+    """The command or `serve` call that may end this process."""
+
+    stop: Callable[[], None]
+    grace: timedelta | None
+    announce: Announce | None
+
+
+@dataclass(slots=True)
+class _State:
+    lock: threading.RLock = field(default_factory=threading.RLock)
+    owner: _Owner | None = None
+    reason: str | None = None
+    is_urgent: bool = False
+    is_signalled: bool = False
+
+
+_state = _State()
+
+
+def request_replacement(reason: str, *, urgent: bool = True) -> bool:
+    """Make this process take no new work and exit; call it from any thread.
+
+    Running handlers get `grace`. Without `urgent` they may finish, unless a stop signal follows.
+    Returns False if the process belongs to another program, such as a web server: it then keeps
+    running, and only its liveness fails.
+    """
+    state = _state
+    with state.lock:
+        owner = state.owner
+        is_new = state.reason is None or (urgent and not state.is_urgent)
+        if not is_new or (state.is_signalled and not urgent):
+            return owner is not None
+        if owner is not None:
+            _begin_exit(owner, urgent=urgent)
+        state.reason = reason
+        state.is_urgent = urgent
+        if owner is not None:
+            owner.stop()
+    if owner is None:
+        _LOG.error("restart this process: %s", reason)
+    else:
+        _LOG.log(logging.WARNING if urgent else logging.INFO, "replacing this process: %s", reason)
+    return owner is not None
+
+
+def replacement_reason() -> str | None:
+    """Return why this process must be replaced; None if that was not requested."""
+    return _state.reason
+
+
+def effective_grace(grace: timedelta | None) -> timedelta | None:
+    """Return how long handlers may continue after a stop; None while there is no limit."""
+    state = _state
+    if state.owner is None or state.reason is None:
+        return grace
+    if state.is_urgent:
+        return _urgent_grace(grace)
+    return grace if state.is_signalled else None
+
+
+def note_stop_signal() -> None:
+    """Apply `grace` from now on, also if the process was already stopping without a limit."""
+    _state.is_signalled = _state.owner is not None
+
+
+@contextmanager
+def replaceable(
+    stop: asyncio.Event,
+    notify: Callable[[], object],
+    grace: timedelta | None,
+    announce: Announce | None = None,
+) -> Iterator[None]:
+    """Call `notify` and set `stop` on a request; the block then ends with SystemExit.
+
+    `announce` is called in the requesting thread, so it also works while the loop is blocked.
+    """
+    loop = asyncio.get_running_loop()
+
+    def stop_on_loop() -> None:
+        if not stop.is_set():
+            try:
+                notify()
+            finally:
+                stop.set()
+
+    def stop_from_any_thread() -> None:
+        loop.call_soon_threadsafe(stop_on_loop)
+
+    state = _state
+    owner = _Owner(stop=stop_from_any_thread, grace=grace, announce=announce)
+    with state.lock:
+        state.owner = owner
+        if state.reason is not None:
+            _begin_exit(owner, urgent=state.is_urgent)
+            owner.stop()
+    try:
+        yield
+    finally:
+        with state.lock:
+            state.owner = None
+            state.is_signalled = False
+            is_requested = state.reason is not None
+        if is_requested:
+            _exit_after(_EXIT_TIMEOUT)
+    if is_requested:
+        raise SystemExit(EXIT_CODE)
+
+
+def _urgent_grace(grace: timedelta | None) -> timedelta:
+    return _DEFAULT_GRACE if grace is None else grace
+
+
+def _begin_exit(owner: _Owner, *, urgent: bool) -> None:
+    timeout = None
+    if urgent:
+        timeout = _urgent_grace(owner.grace).total_seconds() + SHUTDOWN
+        _exit_after(timeout)
+    if owner.announce is not None:
+        owner.announce(timeout)
+
+
+def _exit_after(seconds: float) -> None:
+    """Exit then, whatever the event loop, other threads and `atexit` functions wait for."""
+
+    def watch() -> None:
+        time.sleep(seconds)
+        # In another thread, because the one that hangs may hold the lock of a stream.
+        with suppress(RuntimeError):  # Python 3.12 starts no thread during its shutdown
+            flushing = threading.Thread(target=_flush, daemon=True)
+            flushing.start()
+            flushing.join(_FLUSH_TIMEOUT)
+        os._exit(EXIT_CODE)
+
+    threading.Thread(target=watch, name="postroom-exit", daemon=True).start()
+
+
+def _flush() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with suppress(AttributeError, OSError, ValueError):  # missing or closed
+            stream.flush()
+
+
+def _reset() -> None:
+    global _state  # noqa: PLW0603 - a forked child has neither the loop nor the thread that hangs
+    _state = _State()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset)
