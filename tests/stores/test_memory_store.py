@@ -263,3 +263,25 @@ async def test_a_cancelled_wait_leaves_nothing_behind() -> None:
 
     assert sleeper.cancelled()
     assert clock.sleepers == 0
+
+
+@pytest.mark.parametrize("is_batch", [False, True])
+async def test_unmark_deletes_only_what_its_mark_committed(
+    store: MemoryStore, is_batch: bool
+) -> None:
+    rolled_back, committed = (
+        store.mark_many("billing", ["m1"]) if is_batch else store.mark("billing", "m1")
+        for _ in range(2)
+    )
+    with store.begin() as transaction:
+        transaction.run(rolled_back)
+        transaction.rollback()
+    with store.begin() as transaction:
+        transaction.run(committed)
+
+    with store.begin() as transaction:
+        assert transaction.run(store.unmark(rolled_back)) == 0
+        assert transaction.run(store.unmark(committed)) == 1
+        assert await store.unmarked("billing", ["m1"]) == set()
+
+    assert await store.unmarked("billing", ["m1"]) == {"m1"}

@@ -1,6 +1,6 @@
 """Buffer the uncommitted writes of a memory transaction, invisible to other callers."""
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 
@@ -24,6 +24,7 @@ class Changes:
     ids: set[tuple[str, str]] = field(default_factory=set)
     """Route and message id of every new row."""
     marks: dict[Mark, datetime] = field(default_factory=dict)
+    unmarked: set[Mark] = field(default_factory=set)
     starts: dict[Mark, Starts] = field(default_factory=dict)
     versions: dict[Mark, Version] = field(default_factory=dict)
     claims: dict[bytes, datetime] = field(default_factory=dict)
@@ -35,6 +36,7 @@ class Changes:
             rows=dict(self.rows),
             ids=set(self.ids),
             marks=dict(self.marks),
+            unmarked=set(self.unmarked),
             starts=dict(self.starts),
             versions=dict(self.versions),
             claims=dict(self.claims),
@@ -51,6 +53,8 @@ class Changes:
                     self.tables.remove(old)
                 else:
                     self.tables.change(row)
+        for mark in self.unmarked:
+            self.tables.inbox.pop(mark, None)
         self.tables.inbox.update(self.marks)
         self.tables.starts.update(self.starts)
         self.tables.versions.update(self.versions)
@@ -107,8 +111,14 @@ class Changes:
         mark = consumer, message_id
         if self._marked(mark) or (key is not None and self._is_behind(consumer, key)):
             return 0
-        self.marks[mark] = self.clock.now()
+        self.marks[mark] = self.clock.now().replace()  # a new object, which identifies this row
         return 1
+
+    def unmark(self, marked: Mapping[Mark, datetime]) -> int:
+        """Delete these committed inbox rows, unless another statement has written them."""
+        own = {mark for mark, at in marked.items() if self.tables.inbox.get(mark) is at}
+        self.unmarked |= own
+        return len(own)
 
     def keep(self, kept: Kept) -> int:
         """Store a message unless it is already marked or stored."""
@@ -192,7 +202,7 @@ class Changes:
         return len(changed)
 
     def _marked(self, mark: Mark) -> bool:
-        return mark in self.marks or mark in self.tables.inbox
+        return mark in self.marks or (mark in self.tables.inbox and mark not in self.unmarked)
 
     def _version(self, consumer: str, key: str) -> int | None:
         last = self.versions.get((consumer, key)) or self.tables.versions.get((consumer, key))

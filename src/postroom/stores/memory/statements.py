@@ -9,6 +9,7 @@ from postroom.lane import Lane
 from postroom.statement import Statement
 from postroom.store import NO_KEYS, Addressed, Kept
 from postroom.stores.memory.changes import Changes
+from postroom.stores.memory.tables import Mark
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,6 +18,8 @@ class MemoryStatement(Statement):
 
     do: Callable[[Changes], int] = field(kw_only=True)
     """Returns how many rows it affected."""
+    marked: dict[Mark, datetime] = field(default_factory=dict, compare=False)
+    """The inbox rows that it has written."""
 
 
 class MemoryWriter:
@@ -48,21 +51,18 @@ class MemoryWriter:
 
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
         """Return the statement that marks a message in the inbox; 1 row if new, else 0."""
-        return _statement("mark", lambda changes: changes.mark(consumer, message_id, key))
+        return _marking("mark", consumer, {message_id: key}.items())
 
     def unmark(self, mark: Statement) -> Statement:
-        """Return a no-op statement: a handler cannot commit its mark early in this store."""
-        del mark
-        return _statement("unmark", lambda _changes: 0)
+        """Return the statement that deletes only the inbox rows that this `mark` committed."""
+        marked = mark.marked if isinstance(mark, MemoryStatement) else {}
+        return _statement("unmark", lambda changes: changes.unmark(marked))
 
     def mark_many(
         self, consumer: str, message_ids: Collection[str], *, keys: Mapping[str, str] = NO_KEYS
     ) -> Statement:
         """Return the statement that marks many messages; 1 row for each that `mark` counts."""
-        return _statement(
-            "mark-many",
-            lambda changes: sum(changes.mark(consumer, one, keys.get(one)) for one in message_ids),
-        )
+        return _marking("mark-many", consumer, [(id_, keys.get(id_)) for id_ in message_ids])
 
     def keep(self, kept: Sequence[Kept]) -> Statement:
         """Return the statement that stores messages in this order; 1 row for each newly stored."""
@@ -118,3 +118,16 @@ class MemoryWriter:
 
 def _statement(name: str, do: Callable[[Changes], int]) -> MemoryStatement:
     return MemoryStatement(sql="", rows=(), name=name, do=do)
+
+
+def _marking(
+    name: str, consumer: str, ids_and_keys: Collection[tuple[str, str | None]]
+) -> MemoryStatement:
+    marked: dict[Mark, datetime] = {}
+
+    def do(changes: Changes) -> int:
+        new = [(consumer, id_) for id_, key in ids_and_keys if changes.mark(consumer, id_, key)]
+        marked.update((mark, changes.marks[mark]) for mark in new)
+        return len(new)
+
+    return MemoryStatement(sql="", rows=(), name=name, do=do, marked=marked)
