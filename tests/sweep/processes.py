@@ -141,10 +141,13 @@ class Processes:
             tenant.note_dead(None, event.entry.message, event.error)
         if isinstance(event, events.DeadLettered):
             tenant.note_dead(event.consumer, event.message, event.error)
+        self._note_pause(tenant, event)
+
+    def _note_pause(self, tenant, event):
         if isinstance(event, events.ConsumerStopped):  # its next run reports the pause again
             tenant.end_pauses(event.consumer, process.get())
         if isinstance(event, events.OperatorPaused | events.OperatorResumed):
             consumer = consumer_of(event.route) or f"route {event.route}"
             tenant.end_pauses(consumer, process.get())
             if isinstance(event, events.OperatorPaused):
-                tenant.journal.pauses.append(Pause(consumer, process.get(), world.clock.elapsed()))
+                tenant.journal.pauses.append(Pause(consumer, process.get(), tenant.clock.elapsed()))
