@@ -213,6 +213,23 @@ def test_workers_without_tables_exit_with_their_error(empty_shop):
 
 
 @pytest.mark.soak
+def test_a_worker_that_keeps_dying_is_a_problem(shop):
+    series = 'postroom_problems{code="worker_restarts"} 1.0'
+    with service(shop, WORKERS) as running:
+        victim = None
+        for _ in range(3):
+            _, victim = running.ready_workers(without=victim)
+            assert series not in running.get("/metrics")[1]
+            os.kill(victim, signal.SIGKILL)
+        running.ready_workers(without=victim)
+
+        assert series in running.get("/metrics")[1]
+        assert "postroom_process_start_time_seconds " in running.get("/metrics")[1]
+        assert json.loads(running.get("/health")[1])["status"] == "degraded"
+        assert running.stop() == 0
+
+
+@pytest.mark.soak
 def test_a_frozen_worker_shows_and_is_stopped(shop):
     with service(shop, WORKERS) as running:
         frozen, _ = running.ready_workers()

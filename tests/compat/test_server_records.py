@@ -8,6 +8,7 @@ from tests.compat.cases import assert_written_as_released, each_server
 from tests.compat.data import START
 from tests.compat.recordings import each_release_with_older_in_soak
 from tests.compat.server_records import FORMER_SERVER, THIS_SERVER
+from tests.observe.monitored import monitored, problems
 
 # SQLite has no server, and so no records.
 pytestmark = [each_release_with_older_in_soak("postgresql-servers.sql"), each_server]
@@ -41,6 +42,8 @@ async def test_an_upgrade_on_the_same_server_is_no_failover(release, server):
 async def test_a_change_of_the_released_server_is_noticed(release, server):
     async with databases.restored(release, "servers", server, now=START) as database:
         assert THIS_SERVER in await failover_warning(database)
+        async with monitored(database.application()) as endpoint:
+            assert "server_changed" in problems(await endpoint.metrics())
 
         await server_records.run_until_paused(database, "ledger")
 

@@ -24,6 +24,12 @@ def samples(text):
     return found
 
 
+def problems(values):
+    """Return the labels of each series of `postroom_problems` among these samples."""
+    prefix = "problems{code="
+    return {series[len(prefix) : -1] for series in values if series.startswith(prefix)}
+
+
 class Endpoint:
     def __init__(self, url):
         self.url = url

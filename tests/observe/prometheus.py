@@ -14,6 +14,7 @@ from tests.support.servers import missing
 
 ALERTS = files("postroom.observe").joinpath("alerts.yml").read_text()
 DASHBOARD = json.loads(files("postroom.observe").joinpath("dashboard.json").read_text())
+EVERY_SECOND = dict.fromkeys(("scrape_interval", "scrape_timeout", "evaluation_interval"), "1s")
 
 _OPENER = build_opener(ProxyHandler({}))
 
@@ -57,11 +58,11 @@ class Prometheus:
 
 
 @contextmanager
-def scraping(folder, urls):
+def scraping(folder, urls, *, intervals=EVERY_SECOND):
     """Run a Prometheus that scrapes these URLs and evaluates the alert rules."""
     port = free_port()
     config = {
-        "global": dict.fromkeys(("scrape_interval", "scrape_timeout", "evaluation_interval"), "1s"),
+        "global": intervals,
         "rule_files": ["alerts.yml"],
         "scrape_configs": [
             {

@@ -99,10 +99,14 @@ async def test_without_the_database_no_stale_gauge_is_reported(
         raise error
 
     assert (await endpoint.metrics())["database_up"] == 1
+    started_at = (await endpoint.metrics())["process_start_time_seconds"]
     with monkeypatch.context() as patch:
         patch.setattr(system.postroom.store, "quick_stats", fail)
         code, status, (text,) = await endpoint.health()
-        assert await endpoint.metrics() == {"database_up": 0}
+        assert await endpoint.metrics() == {
+            "database_up": 0,
+            "process_start_time_seconds": started_at,
+        }
 
     assert (code, status) == (503, "unhealthy")
     assert text.startswith(f"cannot read the database: {reason}")

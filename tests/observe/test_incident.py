@@ -138,7 +138,7 @@ def test_from_an_order_number_to_the_repair(incident, broker, prometheus):
     incident.stop("consume")
     reaches("max(postroom_route_paused)", 1)
     reaches('max(postroom_outbox_messages{state="ready"})', 6)
-    alerts("PostroomBrokerDown")
+    alerts("PostroomBrokerDown", "PostroomProcessDown")
     assert incident.health() == (503, "unhealthy")
     incident.follow(1)
 
@@ -168,4 +168,4 @@ def test_from_an_order_number_to_the_repair(incident, broker, prometheus):
 
     incident.stop("relay")
     incident.order("44")
-    alerts("PostroomNoRelay")
+    alerts("PostroomNoRelay", "PostroomProcessDown")

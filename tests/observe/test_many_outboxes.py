@@ -17,7 +17,7 @@ from postroom.operations import Monitor
 from postroom.operations.members import CONCURRENCY
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.stores.sqlite import SqliteStore
-from tests.observe.monitored import consumer_in, monitored
+from tests.observe.monitored import consumer_in, monitored, problems
 from tests.observe.prometheus import promtool
 from tests.support import probing, servers
 from tests.support.waiting import until
@@ -86,7 +86,7 @@ async def test_series_name_their_outbox_and_others_have_no_label(outboxes, billi
     assert found["consumer_lag_messages{broker=default,consumer=billing,outbox=bolt}"] == 0
     assert found["database_up{consumer=audit}"] == found["broker_up{broker=default}"] == 1
     shared = [one for one in found if "outbox=" not in one and "consumer=audit" not in one]
-    assert shared == ["broker_up{broker=default}"]
+    assert shared == ["broker_up{broker=default}", "process_start_time_seconds"]
     assert 'outbox=""' not in text
     promtool("check", "metrics", text=text)
 
@@ -187,6 +187,15 @@ async def test_one_named_outbox_labels_every_series(outboxes, billing):
     assert reasons == ["outbox acme: 1 unsent and no relay alive (postroom --outbox acme relay)"]
 
 
+async def test_problems_name_their_outbox_and_include_the_discovery(outboxes, urls):
+    put(outboxes["acme"])
+    urls["not a name"] = "sqlite:///other.db"
+    await outboxes.refresh()
+
+    async with monitored(outboxes) as endpoint:
+        assert problems(await endpoint.metrics()) == {"no_relay,outbox=acme", "discovery_failed"}
+
+
 async def test_a_monitor_that_outlasts_the_outboxes_leaves_no_store_open(urls):
     outboxes = Outboxes(Settings(outboxes=urls, broker="memory:"), observers=())
     monitor = Monitor(outboxes)
@@ -249,6 +258,7 @@ async def test_a_removed_tenant_is_reported_while_it_has_unsent_messages(outboxe
             _, health, (reason,) = await endpoint.health()
             assert health == "degraded"
             assert reason.startswith("outbox bolt: the outbox was removed")
+            assert problems(await endpoint.metrics()) == {"outbox_abandoned"}
         with closing(sqlite3.connect("bolt.db")) as connection, connection:
             connection.execute(ending)
         await outboxes.refresh()

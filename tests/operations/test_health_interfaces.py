@@ -18,7 +18,7 @@ from postroom.outbox import SyncOutbox
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 from tests.cli.shop import Shop
-from tests.observe.monitored import consumer_in, samples
+from tests.observe.monitored import consumer_in, problems, samples
 from tests.operations.system import DAY, System
 from tests.operations.test_search import write
 from tests.support.waiting import until
@@ -151,6 +151,34 @@ RULES = {
     "broker_down": ("unhealthy", "not a SQLite database", "broker_up{broker=default}", False),
 }
 """By cause: the health, a part of a problem, a gauge, and whether that gauge is above zero."""
+PROBLEMS = {
+    "nothing": set(),
+    "dead": {"dead_letters,route=default"},
+    "unsent": {"no_relay", "message_too_old,route=default"},
+    "unserved": {"no_relay", "no_relay,route=old", "message_too_old,route=old"},
+    "paused_route": {"route_paused,route=default"},
+    "killed_relay": {"no_relay"},
+    "blocked": {
+        "dead_letters",
+        "dead_letters,route=parcels",
+        "no_relay",
+        "message_too_old,route=parcels",
+    },
+    "sent": {"no_subscription"},
+    "queued": {"consumer_behind,consumer=billing", "no_worker,consumer=billing"},
+    "dead_letter": {"dead_letters,consumer=billing"},
+    "waiting_inbox": {
+        "no_worker,consumer=billing",
+        "handler_failing,consumer=billing",
+        "consumer_behind,consumer=billing",
+    },
+    "blocked_inbox": {"dead_letters,consumer=billing"},
+    "own_outbox": {"no_relay,consumer=billing", "message_too_old,route=billing/default"},
+    "paused": {"consumer_paused,consumer=billing", "consumer_behind,consumer=billing"},
+    "database_down": {"database_down,consumer=billing", "consumer_behind,consumer=billing"},
+    "broker_down": {"broker_down"},
+}
+"""By cause: the code and the other labels of each series of `postroom_problems`."""
 QUICK = {"nothing", "queued", "blocked_inbox", "own_outbox", "paused", "database_down"}
 
 
@@ -208,6 +236,7 @@ async def test_every_interface_applies_the_rule(site, cause):
     assert phrase in "\n".join(checked.json["problems"])
     assert bool(checked.code) == bool(doctor.code) == (health != "healthy")
     assert (gauges[gauge] > 0) == is_positive
+    assert problems(gauges) == PROBLEMS[cause]
     assert health in page.split()
     diagnosis = timeless("\n".join(finding["problem"] for finding in doctor.json["findings"]))
     for finding in status.findings:

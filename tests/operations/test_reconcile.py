@@ -369,8 +369,13 @@ async def test_the_gauge_follows_a_loss_and_its_repair(shop):
     await shop.lose("a1", "a2")
     async with monitor.running():
         await until(lambda: shows(2))
+        report = await monitor.health()
+        loss = "consumer billing: 2 sent messages never took effect"
+        assert report.status == "degraded"
+        assert report.reasons == (f"{loss} (postroom reconcile MODULE:CONSUMER)",)
         await shop.operations.repair(await shop.report()).apply(actor="ops")
         await until(lambda: shows(0))
+        assert "never took effect" not in str((await monitor.health()).reasons)
 
 
 async def test_the_console_repairs_only_what_it_has_shown(shop):

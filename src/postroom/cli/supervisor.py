@@ -6,7 +6,7 @@ import os
 import signal
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from importlib.util import find_spec
@@ -65,11 +65,11 @@ class Supervisor:
         self._was_ready = False
         self._failures: list[CommandFailed] = []
 
-    async def run(self, count: int) -> None:
+    async def run(self, count: int, on_restart: Callable[[], None]) -> None:
         """Run that many workers; raises CommandFailed if they cannot start or stop."""
         async with task_group() as group:
             for number in range(1, count + 1):
-                group.create_task(self._keep_running(number, group))
+                group.create_task(self._keep_running(number, group, on_restart))
         if self._failures:
             raise self._failures[0]
 
@@ -78,7 +78,9 @@ class Supervisor:
         workers = self._workers.copy()
         return {_name(number, worker): worker.report() for number, worker in workers.items()}
 
-    async def _keep_running(self, number: int, group: asyncio.TaskGroup) -> None:
+    async def _keep_running(
+        self, number: int, group: asyncio.TaskGroup, on_restart: Callable[[], None]
+    ) -> None:
         crashes = 0
         runs: set[asyncio.Task[None]] = set()
         while not self._stop.is_set():
@@ -111,6 +113,7 @@ class Supervisor:
             crashes = crashes + 1 if uptime < _STABLE else 1
             delay = _RESTART.delay(crashes).total_seconds()
             _LOG.warning("%s; restarting it in %.1f s", ending, delay)
+            on_restart()
             await self._wait(delay, "restarts")
 
     async def _wait(self, seconds: float, counter: str) -> None:

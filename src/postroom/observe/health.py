@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field, replace
@@ -25,6 +26,9 @@ _SLOW = 3.0
 
 _RECENT = 30.0
 """Seconds for which a failed reply to the broker, or a repeated pause, is listed as a warning."""
+
+_RESTARTS, _RESTART_MINUTES = 3, 15
+"""So many restarts of workers within so many minutes are a problem; `alerts.yml` has the same."""
 
 _OF_RELAYS = (events.RelayStarted, events.RelayStopped, events.Renewed, events.Turned)
 _OF_OUTAGES = (
@@ -197,6 +201,8 @@ class Health:
         self._lock = Lock()
         self._parts: dict[str, _Component] = {}
         self._stopping = False
+        self._restarts = deque([-math.inf] * _RESTARTS, maxlen=_RESTARTS)
+        """The times of the last restarts, oldest first."""
         self._workers: Callable[[], Mapping[str, Report]] = dict
         self._notes: dict[type[events.Event], Callable[[Any], None]] = {
             **dict.fromkeys(_OF_RELAYS, self._note_relay),
@@ -273,6 +279,21 @@ class Health:
             yield
         finally:
             self._workers = dict
+
+    def note_restart(self) -> None:
+        """Record that a worker process has exited, and will be started again."""
+        with self._lock:
+            self._restarts.append(self._elapsed())
+
+    def restart_problem(self) -> str | None:
+        """Return the problem if the worker processes keep exiting."""
+        with self._lock:
+            if self._elapsed() - self._restarts[0] > _RESTART_MINUTES * 60:
+                return None
+        return (
+            f"workers were restarted at least {_RESTARTS} times in the last {_RESTART_MINUTES} "
+            "minutes (see the log)"
+        )
 
     def stall(self, consumer: str) -> Stall:
         """Return what holds up a consumer of this process."""

@@ -92,6 +92,10 @@ CONNECTOR_UP = _metric("gauge", "connector.up", "", "1 if external routes are be
 CONNECTOR_LAG = _metric(
     "gauge", "connector.lag_bytes", "", "Write-ahead log that the connector has not confirmed."
 )
+PROBLEMS = _metric("gauge", "problems", "code route consumer task", "Current problems.")
+PROCESS_START = _metric(
+    "gauge", "process.start_time", "", "When this process began to report.", seconds=True
+)
 
 SENT = _metric("counter", "sent", "route", "Messages that the broker confirmed.")
 RETRIED = _metric("counter", "retried", "route", "Refused publishes that will be retried.")

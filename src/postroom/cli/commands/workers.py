@@ -329,7 +329,7 @@ async def _supervise(
             stop = asyncio.Event()
             supervisor = Supervisor(launcher, stop, host.settings.grace, overlap=overlap)
             with stopped_by_signals(stop, host), host.health.including(supervisor.reports):
-                await supervisor.run(workers)
+                await supervisor.run(workers, host.health.note_restart)
     return {**run_counts(EventCounter()), **supervisor.counts}
 
 

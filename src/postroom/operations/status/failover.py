@@ -4,13 +4,13 @@ import math
 from datetime import timedelta
 
 from postroom.abilities.failover import REPAIR, FollowsFailovers, describe_change
-from postroom.operations.notices import Notice
+from postroom.operations.status.problems import ProblemCode, StatusNotice
 from postroom.store import Store
 
 _SHOWN_FOR = timedelta(days=1)
 
 
-async def failover_notices(store: Store, owner: str | None) -> list[Notice]:
+async def failover_notices(store: Store, owner: str | None) -> list[StatusNotice]:
     """Return a warning if there was a change; `owner` is the consumer of a separate database."""
     if not isinstance(store, FollowsFailovers):
         return []
@@ -32,4 +32,5 @@ async def failover_notices(store: Store, owner: str | None) -> list[Notice]:
     else:
         return []
     about = "" if owner is None else f"consumer {owner}: "
-    return [Notice(code="server_changed", message=f"{about}{text}; if nobody has yet, {REPAIR}")]
+    message = f"{about}{text}; if nobody has yet, {REPAIR}"
+    return [StatusNotice(code=ProblemCode.SERVER_CHANGED, message=message, consumer=owner)]

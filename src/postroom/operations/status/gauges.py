@@ -9,6 +9,7 @@ from postroom.observe import metrics
 from postroom.observe.metrics import Gauges, Labels, Metric, of_outbox
 from postroom.operations.groups import consumer_of_group, queue_size
 from postroom.operations.selection import live_relays
+from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.model import (
     PENDING,
     BrokerStatus,
@@ -17,7 +18,8 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
-from postroom.store import RelayStatus
+from postroom.operations.status.problems import ProblemCode, StatusNotice
+from postroom.store import RelayStatus, consumer_of
 
 MAX_NAMES = 100
 """How many routes, and how many consumers, get series of their own without being configured."""
@@ -46,7 +48,11 @@ def gauges_of(
         values.add(metrics.BROKER_UP, (broker.name,), broker.error is None)
     if isinstance(status, Status):
         _add_outbox(values, status, routes)
+        _add_problems(values, status, outbox)
         return dict(values.gauges)
+    _add_problems(values, root, outbox)
+    for _ in status.discovery:
+        values.add_problem(ProblemCode.DISCOVERY_FAILED)
     for name, tenant in status.outboxes.items():
         own = database_down(name)
         if isinstance(tenant, Status):
@@ -81,6 +87,19 @@ def _add_consumers(values: "_Values", status: Status) -> None:
         values.add_queues(broker)
 
 
+def _add_problems(values: "_Values", status: Status, outbox: str | None) -> None:
+    for finding in (*status.findings, *unconsumed_queues(status, outbox)):
+        route, consumer = finding.route, finding.consumer
+        if route and (inbox := consumer_of(route)) is not None:
+            route, consumer = None, inbox
+        elif route and consumer:  # a route in the consumer's own database
+            route, consumer = f"{consumer}/{route}", None
+        values.add_problem(finding.code, route, consumer, finding.task)
+    for notice in status.warnings:
+        if isinstance(notice, StatusNotice):
+            values.add_problem(notice.code, consumer=notice.consumer)
+
+
 class _Names:
     """Bounds the label values that come from the database or a broker."""
 
@@ -108,10 +127,23 @@ class _Values:
         self.gauges: dict[Metric, dict[Labels, float]] = defaultdict(dict)
         self._status = status
         self._route, self._consumer = _Names(routes), _Names(consumers)
+        self._task = _Names(())
 
     def add(self, metric: Metric, labels: Labels, value: float) -> None:
         labels = of_outbox(labels, self._outbox)
         self.gauges[metric][labels] = self.gauges[metric].get(labels, 0) + value
+
+    def add_problem(
+        self,
+        code: ProblemCode,
+        route: str | None = None,
+        consumer: str | None = None,
+        task: str = "",
+    ) -> None:
+        route = self._route(route) if route else ""
+        consumer = self._consumer(consumer) if consumer else ""
+        task = self._task(task) if task else ""
+        self.add(metrics.PROBLEMS, (code.value, route, consumer, task), 1)
 
     def add_route(
         self, route: RouteStatus, relays: Sequence[RelayStatus], prefix: str = ""

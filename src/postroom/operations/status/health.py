@@ -16,8 +16,9 @@ from postroom.broker import (
     TopicsIntroduced,
 )
 from postroom.checks.broker import missing_queues
-from postroom.checks.finding import CONSUMER_PATH, Finding
+from postroom.checks.finding import CONSUMER_PATH
 from postroom.checks.store import replication
+from postroom.consumer import Consumer
 from postroom.message import State
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.members import AnyApp, outboxes_of
@@ -31,7 +32,8 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
-from postroom.operations.status.schedules import late_ticks
+from postroom.operations.status.problems import ProblemCode, StatusFinding, StatusNotice, with_code
+from postroom.operations.status.schedules import late_ticks, periodic_tasks, unrecorded_schedules
 from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
@@ -40,20 +42,23 @@ _PAUSE_DELAY = timedelta(minutes=1)
 """The time in which a paused consumer should have left its broker."""
 
 
-def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> Iterator[Finding]:
+def find_problems(
+    status: Status, sources: Sources, limits: HealthOptions
+) -> Iterator[StatusFinding]:
     """Yield what keeps an outbox, its consumers and their queues from being healthy."""
     for name, error in status.consumer_databases.items():
         if error:
-            yield _problem(f"consumer {name}", f"cannot read its database: {error}")
+            problem = f"cannot read its database: {error}"
+            yield _problem(ProblemCode.DATABASE_DOWN, f"consumer {name}", problem, consumer=name)
     yield from _outbox_problems(status, {route.name for route in sources.postroom.routes}, limits)
     for name, outbox in status.consumer_outboxes.items():
         for finding in _outbox_problems(outbox, [route.name for route in outbox.routes], limits):
             about = ": ".join(filter(None, (f"the database of {name}", finding.about)))
-            yield replace(finding, about=about, store=outbox.store)
+            yield replace(finding, about=about, consumer=name, store=outbox.store)
     yield from status.findings
     yield from late_ticks(status)
     if (connector := replication(status.replication)) and connector.severity == "problem":
-        yield connector
+        yield with_code(ProblemCode.CONNECTOR_DOWN, connector)
     local = [inbox for inbox in status.consumers if sources.inbox(inbox.name) is sources.main]
     for inbox in status.consumers:
         # No option selects the database of an unnamed consumer.
@@ -62,25 +67,27 @@ def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> It
         for finding in _consumer_problems(inbox, status.at, sources, limits):
             yield replace(finding, consumer=inbox.name, store=store)
     if status.blocked_keys and (status.dead or any(inbox.counts[State.DEAD] for inbox in local)):
-        yield _problem("", counted(status.blocked_keys, "blocked key"), "held", "list")
+        keys = counted(status.blocked_keys, "blocked key")
+        yield _problem(ProblemCode.DEAD_LETTERS, "", keys, "held", "list")
     for broker in status.brokers:
         yield from _queue_problems(status, broker, sources, limits)
 
 
-def shared_problems(host: AnyApp, brokers: Iterable[BrokerStatus]) -> Iterator[Finding]:
+def shared_problems(host: AnyApp, brokers: Iterable[BrokerStatus]) -> Iterator[StatusFinding]:
     """Yield what is reported once for all outboxes."""
     for broker in brokers:
         if broker.error:
-            yield _problem(broker_title(broker.name), broker.error)
+            yield _problem(ProblemCode.BROKER_DOWN, broker_title(broker.name), broker.error)
     for name in outboxes_of(host).abandoned:
-        yield replace(ABANDONED, about=f"outbox {name}")
+        yield with_code(ProblemCode.OUTBOX_ABANDONED, replace(ABANDONED, about=f"outbox {name}"))
 
 
-def unconsumed_queues(status: Status, outbox: str | None) -> Iterator[Finding]:
+def unconsumed_queues(status: Status, outbox: str | None) -> Iterator[StatusFinding]:
     """Yield the backlogs without a consumer, which `doctor` reports before they are overdue."""
     for queue in (queue for broker in status.brokers for queue in broker.queues or ()):
         if queue.group and queue.ready and _has_no_consumer(queue, status, outbox):
-            yield Finding(
+            yield StatusFinding(
+                code=ProblemCode.NO_WORKER,
                 about=f"group {queue.group}",
                 problem=f"{counted(queue.ready, 'message')} and no consumer is alive",
                 fix="run it",
@@ -98,42 +105,63 @@ def _has_no_consumer(queue: QueueStatus, status: Status, outbox: str | None) -> 
     return queue.consumers == 0 and not is_paused and not status.consumer_databases.get(name)
 
 
-def unserved_problems(unsent: Mapping[str, int]) -> Iterator[Finding]:
+def unserved_problems(unsent: Mapping[str, int]) -> Iterator[StatusFinding]:
     """Yield a problem for each of these routes without a relay that has unsent rows."""
     for route, count in unsent.items():
         if count:
             problem = f"no relay serves route {route}: {counted(count, 'unsent row')}"
-            yield Finding(about="", problem=problem, fix="is it in the settings of the relays?")
+            fix = "is it in the settings of the relays?"
+            yield StatusFinding(
+                code=ProblemCode.NO_RELAY, about="", problem=problem, fix=fix, route=route
+            )
 
 
-def _problem(about: str, problem: str, *command: str, route: str | None = None) -> Finding:
-    return Finding(about=about, problem=problem, command=command, route=route)
+def _problem(
+    code: ProblemCode,
+    about: str,
+    problem: str,
+    *command: str,
+    route: str | None = None,
+    consumer: str | None = None,
+) -> StatusFinding:
+    return StatusFinding(
+        code=code, about=about, problem=problem, command=command, route=route, consumer=consumer
+    )
 
 
-def _because(about: str, effect: str, error: str, route: str | None = None) -> Finding:
-    return Finding(about=about, problem=f"{effect}, because {error}", quoted=error, route=route)
+def _because(
+    code: ProblemCode, about: str, effect: str, error: str, route: str | None = None
+) -> StatusFinding:
+    problem = f"{effect}, because {error}"
+    return StatusFinding(code=code, about=about, problem=problem, quoted=error, route=route)
 
 
-def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iterator[Finding]:
+def _pause_findings(part: RouteStatus | ConsumerStatus, *arguments: str) -> Iterator[StatusFinding]:
     """A pause degrades the status, so that it is not forgotten, but does not fail `doctor`."""
     if (pause := part.operator_pause) is not None:
-        about = route_title(pause.route)
-        finding = _problem(about, paused_by(pause), "resume", *arguments, route=pause.route)
+        about, route = route_title(pause.route), pause.route
+        command = "resume", *arguments
+        finding = _problem(
+            ProblemCode.OPERATOR_PAUSED, about, paused_by(pause), *command, route=route
+        )
         yield replace(finding, severity="warning")
-        yield from (_problem(about, pause_ignored(name)) for name in part.pause_ignored_by)
+        for name in part.pause_ignored_by:
+            yield _problem(ProblemCode.PAUSE_IGNORED, about, pause_ignored(name), route=route)
 
 
 def _still_subscribed(
     status: Status, broker: BrokerStatus, outbox: str | None
-) -> Iterator[Finding]:
+) -> Iterator[StatusFinding]:
     """Find the processes that miss a pause and have no heartbeat, as in the mode `broker`."""
     for group in sorted({queue.group for queue in broker.queues or () if queue.consumers}):
         if (pause := _pause_of(group, status, outbox)) and status.at - pause.since > _PAUSE_DELAY:
-            yield Finding(
+            yield StatusFinding(
+                code=ProblemCode.PAUSE_IGNORED,
                 about=f"group {group}",
                 problem="a process is still subscribed, although the consumer is paused",
                 fix="unless its handler is still running, it is older than 0.3 or cannot read "
                 "this database; see its log",
+                consumer=consumer_of_group(outbox, group),
             )
 
 
@@ -144,72 +172,74 @@ def _pause_of(group: str, status: Status, outbox: str | None) -> Pause | None:
 
 def _outbox_problems(
     status: Status, configured: Collection[str], limits: HealthOptions
-) -> Iterator[Finding]:
+) -> Iterator[StatusFinding]:
     for route in status.routes:
         about = f"route {route.name}"
         if dead := route.counts[State.DEAD]:
+            command = "dead", "list", "--route", route.name
             yield _problem(
-                about, f"{dead} dead", "dead", "list", "--route", route.name, route=route.name
+                ProblemCode.DEAD_LETTERS, about, f"{dead} dead", *command, route=route.name
             )
         if route.operator_pause:
             yield from _pause_findings(route, "--route", route.name)
             continue
         for error in route.errors:
-            yield _because(about, "messages wait", error, route.name)
+            yield _because(ProblemCode.MESSAGES_REFUSED, about, "messages wait", error, route.name)
         if route.oldest_at and (age := status.at - route.oldest_at) > limits.max_age:
-            yield _problem(about, f"the oldest unsent message has waited for {span(age)}")
+            problem = f"the oldest unsent message has waited for {span(age)}"
+            yield _problem(ProblemCode.MESSAGE_TOO_OLD, about, problem, route=route.name)
     alive = [relay for relay in status.relays if relay.alive]
     unsent = {route.name: sum(route.counts[state] for state in PENDING) for route in status.routes}
     if any(unsent.values()) and not alive:
-        yield _problem("", f"{sum(unsent.values())} unsent and no relay alive", "relay")
+        problem = f"{sum(unsent.values())} unsent and no relay alive"
+        yield _problem(ProblemCode.NO_RELAY, "", problem, "relay")
     elif status.relays and not alive:
         # A clean stop removes the heartbeat, so this relay was killed or lost the database.
         last = max(status.relays, key=lambda relay: relay.seen_at)
         silence = f"no heartbeat for {span(status.at - last.seen_at)} and no clean stop"
-        yield _problem(f"relay {last.name}", f"{silence}, and no other relay is alive", "relay")
+        problem = f"{silence}, and no other relay is alive"
+        yield _problem(ProblemCode.NO_RELAY, f"relay {last.name}", problem, "relay")
     served = {name for relay in alive for name in relay.routes} if alive else configured
     yield from unserved_problems({name: unsent[name] for name in unsent if name not in served})
     for name in sorted({name for relay in alive for name in relay.paused_routes}):
-        yield _problem(f"route {name}", "paused, its broker cannot be reached or used")
+        problem = "paused, its broker cannot be reached or used"
+        yield _problem(ProblemCode.ROUTE_PAUSED, f"route {name}", problem, route=name)
 
 
 def _consumer_problems(
     inbox: ConsumerStatus, now: datetime, sources: Sources, limits: HealthOptions
-) -> Iterator[Finding]:
+) -> Iterator[StatusFinding]:
     about, route = f"consumer {inbox.name}", inbox_route(inbox.name)
     is_local = sources.inbox(inbox.name) is sources.main
     option = () if is_local or inbox.name in sources.discovered else ("--consumer", CONSUMER_PATH)
     yield from _pause_findings(inbox, inbox.name, *option)
     if dead := inbox.counts[State.DEAD]:
-        yield _problem(
-            about, f"{dead} dead", "dead", "list", "--from", inbox.name, *option, route=route
-        )
+        command = "dead", "list", "--from", inbox.name, *option
+        yield _problem(ProblemCode.DEAD_LETTERS, about, f"{dead} dead", *command, route=route)
         if inbox.blocked_keys and not is_local:
-            yield _problem(
-                about,
-                f"{counted(inbox.blocked_keys, 'blocked key')} in its database",
-                "held",
-                "list",
-                *option,
-            )
-    if (stored := sum(inbox.counts[state] for state in PENDING)) and not inbox.running:
+            keys = f"{counted(inbox.blocked_keys, 'blocked key')} in its database"
+            yield _problem(ProblemCode.DEAD_LETTERS, about, keys, "held", "list", *option)
+    if (stored := sum(inbox.counts[state] for state in PENDING)) and not inbox.has_worker:
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
-        yield _problem("", f"{are} stored for {about}, which is not running")
+        yield _problem(ProblemCode.NO_WORKER, "", f"{are} stored for {about}, which is not running")
     if not inbox.operator_pause:
-        yield from (_because(about, "messages wait", error, route) for error in inbox.errors)
+        for error in inbox.errors:
+            yield _because(ProblemCode.HANDLER_FAILING, about, "messages wait", error, route)
         if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
-            yield _problem(about, f"the oldest stored message has waited for {span(age)}")
+            problem = f"the oldest stored message has waited for {span(age)}"
+            yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem)
     if inbox.paused:
         reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
-        yield _because(about, "paused", reason)
+        yield _because(ProblemCode.CONSUMER_PAUSED, about, "paused", reason)
     if inbox.handling_since and (age := now - inbox.handling_since) > limits.max_queue_age:
         problem = f"a handler has been running for {span(age)}"
-        yield Finding(about=about, problem=problem, fix="set `timeout` on it if it can hang")
+        fix = "set `timeout` on it if it can hang"
+        yield StatusFinding(code=ProblemCode.HANDLER_SLOW, about=about, problem=problem, fix=fix)
 
 
 def _queue_problems(
     status: Status, broker: BrokerStatus, sources: Sources, limits: HealthOptions
-) -> Iterator[Finding]:
+) -> Iterator[StatusFinding]:
     if broker.queues is None:
         return
     outbox, driver = sources.postroom.name, sources.postroom.brokers[broker.name]
@@ -217,11 +247,14 @@ def _queue_problems(
         dead = sum(queue.dead for queue in broker.queues if queue.group == group)
         name, letters = consumer_of_group(outbox, group), counted(dead, "dead letter")
         command = "dead", "list", "--from", name
-        finding = _problem(f"group {group}", letters, *command, route=inbox_route(name))
+        finding = _problem(
+            ProblemCode.DEAD_LETTERS, f"group {group}", letters, *command, route=inbox_route(name)
+        )
         fix = f"read and then delete them with the tools of {driver.name}"
         yield finding if isinstance(driver, Keeper) else replace(finding, command=(), fix=fix)
     groups = [consumer.group for consumer in sources.consumers if consumer.broker == broker.name]
-    yield from missing_queues(driver, broker.queues, groups)
+    for missing in missing_queues(driver, broker.queues, groups):
+        yield with_code(ProblemCode.NO_SUBSCRIPTION, missing)
     yield from _still_subscribed(status, broker, outbox)
     for queue in broker.queues:
         if _pause_of(queue.group, status, outbox):
@@ -229,17 +262,38 @@ def _queue_problems(
         about, ready = f"group {queue.group}", counted(queue.ready, "message")
         unconsumed = " and no consumer is alive" if _has_no_consumer(queue, status, outbox) else ""
         of_topic = f" of {queue.topic}" if queue.topic != ALL_TOPICS else ""
+        name = consumer_of_group(outbox, queue.group)
         if not queue.group:
-            yield _problem(f"topic {queue.topic}", f"{ready} and no subscriber")
+            yield _problem(
+                ProblemCode.NO_SUBSCRIPTION, f"topic {queue.topic}", f"{ready} and no subscriber"
+            )
         elif queue.ready and unconsumed and queue.oldest_at is None:
             # The broker reports no age, so the messages may be old.
-            yield _problem(about, f"{ready}{unconsumed}")
+            yield _problem(ProblemCode.NO_WORKER, about, f"{ready}{unconsumed}", consumer=name)
         elif queue.oldest_at and (age := status.at - queue.oldest_at) > limits.max_queue_age:
-            waited = f"has waited for {span(age)}{unconsumed}"
-            yield _problem(about, f"the oldest message{of_topic} {waited}")
+            problem = f"the oldest message{of_topic} has waited for {span(age)}{unconsumed}"
+            yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem, consumer=name)
         elif queue in broker.stalled:
             idle = f"its consumer has committed nothing in the last {span(limits.max_queue_age)}"
-            yield _problem(about, f"a backlog of {ready}{of_topic} is not moving, and {idle}")
+            problem = f"a backlog of {ready}{of_topic} is not moving, and {idle}"
+            yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem, consumer=name)
+
+
+def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[StatusNotice]:
+    """Warn before any work is late. It is no problem, because cron may start the workers."""
+    served = {inbox.name for inbox in status.consumers if inbox.has_worker}
+    unreadable = {name for name, error in status.consumer_databases.items() if error}
+    silent = {inbox.name for inbox in status.consumers if inbox.silent_since}
+    # The last heartbeat of a consumer that was removed from the code stays for good.
+    killed = silent & {consumer.name for consumer in consumers}
+    periodic = {record.consumer for record in status.schedules if record.next_tick}
+    periodic |= {consumer.name for consumer in consumers if periodic_tasks(consumer)}
+    for name in sorted((periodic | killed) - served - unreadable):
+        reason = "its last one did not stop cleanly" if name in killed else "it has periodic tasks"
+        message = f"consumer {name} has no worker, and {reason}"
+        yield StatusNotice(code=ProblemCode.NO_WORKER, message=message, consumer=name)
+    running = [consumer for consumer in consumers if consumer.name in served]
+    yield from unrecorded_schedules(status, running)
 
 
 def unjudged_notices(status: Status, outbox: str | None) -> Iterator[Notice]:
@@ -272,7 +326,7 @@ def replication_notices(postroom: Postroom, status: ReplicationStatus | None) ->
         text += f"; the connector is {status.lag_bytes:,} bytes of write-ahead log behind"
     yield Notice(code="external_routes", message=text, level="note")
     if (finding := replication(status)) and finding.severity == "warning":
-        yield Notice(code="replication_lag", message=finding.sentence())
+        yield StatusNotice(code=ProblemCode.REPLICATION_LAG, message=finding.sentence())
 
 
 def broker_notices(

@@ -2,13 +2,15 @@
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from postroom._internal.durations import Duration, to_timedelta
+from postroom.checks.finding import CONSUMER_PATH
 from postroom.errors import InvalidOperation
 from postroom.observe.metrics import MISSING, Gauges, of_outbox
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of, receiving_from
+from postroom.operations.notices import counted, with_outbox_option
 from postroom.operations.reconcile.compare import compare
 from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import Selection
@@ -23,16 +25,35 @@ _RETRY_SECONDS = 30.0
 class MissingMessages:
     """Has no value for an outbox whose comparison failed or was empty: a 0 would be false."""
 
-    def __init__(self, host: AnyApp, consumers: Sequence[AnyConsumer], every: Duration) -> None:
+    def __init__(
+        self,
+        host: AnyApp,
+        consumers: Sequence[AnyConsumer],
+        every: Duration,
+        paths: Mapping[str, str],
+    ) -> None:
         require_consumers(consumers, "reconcile")
         self._outboxes = outboxes_of(host)
         self._consumers = consumers
+        self._paths = paths
         self._interval = to_timedelta("reconcile", every, InvalidOperation)
         if self._interval <= timedelta(0):
             raise InvalidOperation("the interval of reconcile must be positive, such as 15m")
         self._since: dict[str, datetime] = {}
         """By outbox: the window keeps its start while messages are missing or unchecked."""
         self.gauges: Gauges = {}
+
+    def problems(self) -> Iterator[str]:
+        """Yield a sentence for each consumer that missed messages in the last comparison."""
+        for (consumer, *named), count in self.gauges.get(MISSING, {}).items():
+            if not count:
+                continue
+            outbox = named[0] if named else None
+            path = self._paths.get(consumer, CONSUMER_PATH)
+            command = with_outbox_option(f"postroom reconcile {path}", outbox)
+            messages = counted(int(count), "sent message")
+            prefix = f"outbox {outbox}: " if outbox else ""
+            yield f"{prefix}consumer {consumer}: {messages} never took effect ({command})"
 
     async def run(self) -> None:
         """Compare until cancelled."""

@@ -8,9 +8,9 @@ from typing import Literal
 from postroom._internal.external import ReplicationStatus
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.broker import QueueStatus
-from postroom.checks.finding import Finding
 from postroom.message import State
 from postroom.operations.notices import Notice, with_outbox_option
+from postroom.operations.status.problems import ProblemCode, StatusFinding
 from postroom.schedule import MISSED_AFTER
 from postroom.store import Pause, RelayStatus
 
@@ -70,6 +70,11 @@ class ConsumerStatus:
     pause_ignored_by: Sequence[str] = ()
     """The live processes that are too old to obey `operator_pause`."""
 
+    @property
+    def has_worker(self) -> bool:
+        """Whether a process is alive; on SQLite, a slow handler blocks its heartbeat."""
+        return self.running > 0 or self.handling_since is not None
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerStatus:
@@ -126,7 +131,7 @@ class Status:
     """By consumer, why its own database cannot be read; None or missing if it can."""
     replication: ReplicationStatus | None = None
     """The state of the connector that publishes the external routes; None without such a route."""
-    findings: Sequence[Finding] = ()
+    findings: Sequence[StatusFinding] = ()
     """The `problems`, with their parts and commands separate."""
     consumer_outboxes: Mapping[str, "Status"] = field(default_factory=dict)
     """By consumer, the routes and relays of its own database, where its handlers put messages."""
@@ -166,13 +171,14 @@ class Overview:
     discovery: Sequence[str] = ()
     """Why outboxes are missing from this snapshot."""
 
-    def findings_of(self, name: str) -> Sequence[Finding]:
+    def findings_of(self, name: str) -> Sequence[StatusFinding]:
         """Return the findings of one outbox."""
         status = self.outboxes[name]
         if isinstance(status, Status):
             return status.findings
         # A driver's error has its suggested command in the text.
-        return [Finding(about="", problem=with_outbox_option(status, name))]
+        problem = with_outbox_option(status, name)
+        return [StatusFinding(code=ProblemCode.DATABASE_DOWN, about="", problem=problem)]
 
     def problems_of(self, name: str) -> Sequence[str]:
         """Return the problems of one outbox."""

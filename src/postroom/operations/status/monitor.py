@@ -1,6 +1,7 @@
 """`Monitor`: serve health and metrics, from this process's events and the database's status."""
 
 import asyncio
+import os
 import sys
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -15,12 +16,13 @@ from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, SettingsError
-from postroom.observe.metrics import EventMetrics, Gauges
+from postroom.observe.metrics import PROBLEMS, PROCESS_START, EventMetrics, Gauges, of_outbox
 from postroom.observe.probe_server import Response, json_response, served
 from postroom.operations.members import AnyConsumer
 from postroom.operations.status.gauges import database_down, gauges_of
 from postroom.operations.status.missing import MissingMessages
 from postroom.operations.status.model import HealthStatus, Overview, Status
+from postroom.operations.status.problems import ProblemCode
 from postroom.operations.status.reader import StatusReader
 from postroom.operations.status.readings import STALE, SharedReading
 from postroom.outboxes import Outboxes, TenantConsumer
@@ -97,18 +99,21 @@ class Monitor:
         Metrics go to the `meter_provider`, by default the global one if one is configured, and to
         the Prometheus `registry`. Without either, they go to the default Prometheus registry.
         `paths` has the `MODULE:CONSUMER` of each consumer by name, for suggested commands. With
-        `reconcile`, it compares the sent messages with the inboxes at that interval, for a gauge.
+        `reconcile`, it compares the sent messages with the inboxes at that interval.
         """
         check_arguments(_arguments, InvalidOperation, postroom=postroom, consumers=consumers)
         self._postroom = postroom
         self._consumers = consumers or postroom.consumers
         self._missing = (
-            None if reconcile is None else MissingMessages(postroom, self._consumers, reconcile)
+            None
+            if reconcile is None
+            else MissingMessages(postroom, self._consumers, reconcile, paths or {})
         )
         self._registry = registry
         self._meter_provider = meter_provider
         self._prometheus: PrometheusExporter | None = None
         self._running = False
+        self._started_at: float | None = None
         self._last: _Reading | None = None
         self._reader = StatusReader(postroom, consumers, monitoring=True, paths=paths or {})
         self._outbox = self._reader.root.name
@@ -125,6 +130,9 @@ class Monitor:
             raise InvalidOperation("this Monitor is already running")
         async with AsyncExitStack() as stack:
             self._running = True
+            # The workers of a web server answer in turns, which would look like restarts.
+            shares_port = address is None and "PROMETHEUS_MULTIPROC_DIR" in os.environ
+            self._started_at = None if shares_port else time.time()
             stack.push_async_callback(self._stop)
             otel = self._otel_exporter()
             # OpenTelemetry's own Prometheus exporter puts the same names in the default registry.
@@ -159,11 +167,16 @@ class Monitor:
         if self._reader.many:
             others = (one for one in own if not one.startswith("outbox "))
             reasons = (*others, *process.outbox_problems, *problems)
-            health = "degraded" if health == "healthy" and reasons else health
         elif self._outbox is not None:
             if isinstance(status, Status):
                 problems = [finding.sentence(self._outbox) for finding in status.findings]
             reasons = tuple(f"outbox {self._outbox}: {reason}" for reason in (*own, *problems))
+        if restarts := self._postroom.health.restart_problem():
+            reasons = (restarts, *reasons)
+        if self._missing is not None:
+            reasons = (*reasons, *self._missing.problems())
+        if health == "healthy" and reasons:
+            health = "degraded"
         return HealthReport(status=health, reasons=tuple(map(redacted, reasons)))
 
     async def metrics(self) -> bytes:
@@ -206,8 +219,15 @@ class Monitor:
     def _gauges(self) -> Gauges:
         """Return the gauges of the last reading; exporters call this from any thread."""
         last = self._last
-        gauges = {} if last is None or last.age >= STALE else last.gauges
-        return gauges if self._missing is None else {**gauges, **self._missing.gauges}
+        gauges = {} if last is None or last.age >= STALE else dict(last.gauges)
+        if self._missing is not None:
+            gauges.update(self._missing.gauges)
+        if self._started_at is not None:
+            gauges[PROCESS_START] = {of_outbox((), self._outbox): self._started_at}
+        if self._postroom.health.restart_problem():
+            labels = of_outbox((ProblemCode.WORKER_RESTARTS.value, "", "", ""), self._outbox)
+            gauges[PROBLEMS] = {**gauges.get(PROBLEMS, {}), labels: 1}
+        return gauges
 
     # Readings
 

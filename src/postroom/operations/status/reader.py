@@ -50,6 +50,7 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
+from postroom.operations.status.problems import ProblemCode, StatusFinding, with_code
 from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
 from postroom.operations.status.schedules import read_schedules
@@ -201,11 +202,15 @@ class StatusReader:
     def _given(self, postroom: Postroom) -> Sequence[AnyConsumer]:
         return belonging_to(self.host, postroom.name, self.consumers or self.host.consumers)
 
-    async def _judge(self, status: Status, sources: Sources, *shared: Finding) -> Status:
+    async def _judge(self, status: Status, sources: Sources, *shared: StatusFinding) -> Status:
         status = await self._ages.complete(status, sources, self._limits.max_queue_age)
         own = health.find_problems(status, sources, self._limits)
         findings = tuple(finding.with_path(self.paths) for finding in (*own, *shared))
-        warnings = (*status.warnings, *health.unjudged_notices(status, sources.postroom.name))
+        warnings = (
+            *status.warnings,
+            *health.worker_notices(status, sources.consumers),
+            *health.unjudged_notices(status, sources.postroom.name),
+        )
         problems = tuple(map(Finding.sentence, findings))
         return replace(status, findings=findings, problems=problems, warnings=warnings)
 
@@ -280,8 +285,11 @@ class StatusReader:
             for consumer in (self._given(postroom) if self.probe else ())
             if sources.inbox(consumer.name) is database
         ]
-        findings = server_findings(store, "store" if is_main else database.title)
-        probes += [finding async for finding in findings if finding.severity == "problem"]
+        unsafe = [
+            with_code(ProblemCode.DATABASE_UNSAFE, replace(finding, consumer=database.owner))
+            async for finding in server_findings(store, "store" if is_main else database.title)
+            if finding.severity == "problem"
+        ]
         routes = [route for route in sorted({*stats.counts, *pauses}) if consumer_of(route) is None]
         connector = await replication_status(store, postroom.routes) if is_main else None
         failovers = await failover_notices(store, database.owner)
@@ -305,22 +313,27 @@ class StatusReader:
             brokers=(),
             warnings=(*health.replication_notices(postroom, connector), *failovers),
             replication=connector,
-            findings=tuple(filter(None, [*probes, *unscheduled])),
+            findings=tuple(filter(None, [*probes, *unsafe, *unscheduled])),
             schedules=schedules,
         )
 
-    async def _probe(self, postroom: Postroom, given: AnyConsumer) -> Finding | None:
-        """Test, until it succeeds once, that the consumer's `begin` uses its store's database."""
+    async def _probe(self, postroom: Postroom, given: AnyConsumer) -> StatusFinding | None:
+        """Test, until it succeeds once, that the consumer's `begin` uses its store's database.
+
+        A monitor only reads, and does not test it. It sees the result: no worker can start.
+        """
         if any(outbox is postroom and consumer is given for outbox, consumer in self.probed):
             return None
         try:
             (consumer,) = for_outbox(postroom, [given])
         except Exception as error:  # noqa: BLE001 - `begin_for` is the application's code
             problem, about = f"begin_for failed: {reason_of(error)}", f"consumer {given.name}"
-            return Finding(about=about, problem=problem, fix="let it know this tenant")
+            fix = "let it know this tenant"
+            return StatusFinding(code=ProblemCode.NO_WORKER, about=about, problem=problem, fix=fix)
         if (mismatch := await database_mismatch(await postroom.prepare(consumer))) is None:
             self.probed.append((postroom, given))
-        return mismatch
+            return None
+        return with_code(ProblemCode.NO_WORKER, mismatch)
 
     async def _read_broker(self, name: str, consumers: Sequence[Consumer]) -> BrokerStatus:
         broker, url = self.host.brokers[name], redacted(self.host.settings.by_broker.get(name, ""))
