@@ -8,9 +8,12 @@ from datetime import timedelta
 import psutil
 import pytest
 
-from postroom import Message, Postroom, Settings
+from postroom import Message, Postroom, Settings, events
 from postroom._internal import replacement
+from postroom._internal.observers import Observers
 from postroom._internal.replacement import effective_grace, replaceable, request_replacement
+from postroom.cli import worker_limits
+from postroom.cli.worker_limits import WorkerLimits
 from postroom.outboxes import Outboxes
 from tests.cli.service import service
 
@@ -264,3 +267,96 @@ def test_a_stop_also_ends_a_worker_that_is_being_replaced(jobs):
         running.printed("is being replaced")
 
         assert running.stop() == 0, running.output
+
+
+def committed():
+    return events.Committed(consumer="jobs", message=Message(type="a", payload=b""), seconds=0)
+
+
+async def test_no_observer_runs_without_a_limit():
+    assert WorkerLimits.parse(None, None, until_empty=True).observers() == []
+
+
+async def test_failed_attempts_and_batches_count_towards_the_limit_on_messages():
+    observers = Observers(WorkerLimits(messages=5).observers())
+    message = committed().message
+
+    observers.emit_each(lambda _: committed(), range(3))
+    observers.emit(events.Duplicate(consumer="jobs", message=message, stale=False))
+    observers.emit(events.DeadLettered(consumer="jobs", message=message, error="no"))
+    before = replacement.replacement_reason()
+    observers.emit(committed())
+
+    assert (before, replacement.replacement_reason()) == (None, "it has reached --max-messages 5")
+
+
+async def test_memory_is_measured_only_after_an_attempt(monkeypatch, caplog):
+    monkeypatch.setattr(worker_limits, "_MEASURE_DELAY", 0)
+    observers = Observers(WorkerLimits(memory=2**20).observers())
+    assert "so each message replaces it" in caplog.text
+    assert replacement.replacement_reason() is None
+
+    observers.emit(committed())
+
+    async with asyncio.timeout(30):
+        while replacement.replacement_reason() is None:
+            await asyncio.sleep(0)
+    assert "and --max-memory is 1 MiB" in replacement.replacement_reason()
+    assert worker_limits.resident_bytes() == pytest.approx(psutil.Process().memory_info().rss, 0.1)
+
+
+@pytest.mark.parametrize("command", ["run", "consume"])
+@pytest.mark.parametrize(
+    ("options", "error"),
+    [
+        ("--max-memory much", "not a number of bytes"),
+        ("--max-memory 500", "add a unit"),
+        ("--max-messages 0", "--max-messages"),
+        ("--max-messages 5 --until-empty", "exclude each other"),
+    ],
+)
+def test_wrong_limits_are_refused(empty_shop, command, options, error):
+    ended = empty_shop.cli(command, *options.split())
+
+    assert ended.code == 2
+    assert error in ended.err
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("command", ["run", "consume"])
+@pytest.mark.parametrize(
+    ("option", "kind"), [("--max-messages=1", "quick"), ("--max-memory 250MiB", "grow")]
+)
+def test_a_limit_replaces_the_process_and_interrupts_no_handler(jobs, command, option, kind):
+    put(jobs, "slow")
+    line = f"--app jobs:app {command} {option} --listen 127.0.0.1:0 --json"
+    with service(jobs, line, POSTROOM_GRACE="10ms") as running:
+        [old] = running.until(lambda: pids(jobs, "slow"))
+        running.ready_workers()
+
+        put(jobs, kind)
+        running.printed("is being replaced")
+        probes = [running.get(path)[0] for path in ("/ready", "/live")]
+        running.until(lambda: running.output.count("event=consumer-started") == 2)
+        (jobs.path / "release").touch()
+        put(jobs, kind)
+        running.until(lambda: len(pids(jobs, kind)) == 2 and not psutil.pid_exists(old))
+
+        assert running.stop() == 0
+    summary = json.loads(re.search(r"(?ms)^\{.*\}", running.output)[0])
+    assert (probes, pids(jobs, "slow"), pids(jobs, "slow-done")) == ([200, 200], [old], [old])
+    assert len(set(pids(jobs, kind))) == 2
+    assert (summary["handled"], summary["failed"], summary["restarts"]) == (3, 0, 0)
+    assert ("sent" in summary) == (command == "run")
+
+
+@pytest.mark.soak
+def test_a_stop_applies_grace_to_a_worker_that_has_reached_its_limit(jobs):
+    put(jobs, "slow")
+    with service(jobs, f"{RUN} --max-messages 1", POSTROOM_GRACE="10ms") as running:
+        running.until(lambda: pids(jobs, "slow"))
+        put(jobs, "quick")
+        running.printed("event=stopping")
+
+        assert running.stop() == 0, running.output
+    assert "still running after the grace period" in running.output

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import os
 import signal
 import time
@@ -33,6 +34,8 @@ _STABLE = 30.0
 """Seconds for which a worker must run to reset its backoff."""
 _REPLACE_INTERVAL = 1.0
 """The least time in seconds from the start of a worker to that of its replacement."""
+_REPLACE_TIMEOUT = 30.0
+"""Seconds for which a worker counts as ready while its replacement starts."""
 _MAX_OVERLAP = 3
 """The most processes for one worker, including replaced ones whose handlers still run."""
 _START_ERRORS = (Exit.USAGE, Exit.UNREACHABLE, Exit.BUG)
@@ -62,6 +65,7 @@ class Supervisor:
         self._timeout = None if grace is None else grace.total_seconds() + SHUTDOWN
         self._max_processes = _MAX_OVERLAP if overlap else 1
         self._workers: dict[int, Worker] = {}
+        self._replaced_at: dict[int, float] = {}
         self._was_ready = False
         self._failures: list[CommandFailed] = []
 
@@ -76,7 +80,19 @@ class Supervisor:
     def reports(self) -> Mapping[str, Report]:
         """Return the health of the workers, by name."""
         workers = self._workers.copy()
-        return {_name(number, worker): worker.report() for number, worker in workers.items()}
+        return {
+            _name(number, worker): self._report(number, worker)
+            for number, worker in workers.items()
+        }
+
+    def _report(self, number: int, worker: Worker) -> Report:
+        """A routine replacement must not make the probes fail."""
+        replaced_at = self._replaced_at.get(number, -math.inf)
+        is_recent = time.monotonic() - replaced_at < _REPLACE_TIMEOUT
+        if is_recent and (worker.is_replaced.is_set() or not worker.was_ready):
+            warnings = ("a replacement is starting",)
+            return Report(parts={"process": ()}, stopping=False, live=True, warnings=warnings)
+        return worker.report()
 
     async def _keep_running(
         self, number: int, group: asyncio.TaskGroup, on_restart: Callable[[], None]
@@ -96,12 +112,14 @@ class Supervisor:
                 return
             if worker.is_replaced.is_set():
                 self._was_ready = True
+                self._replaced_at[number] = time.monotonic()
                 _LOG.info("%s is being replaced", _name(number, worker))
                 runs = {task for task in (*runs, run) if not task.done()}
                 if len(runs) >= self._max_processes:
                     await asyncio.wait(runs, return_when=asyncio.FIRST_COMPLETED)
                 await self._wait(started_at + _REPLACE_INTERVAL - time.monotonic(), "replacements")
                 continue
+            self._replaced_at.pop(number, None)
             ending = f"{_name(number, worker)} {worker.outcome()}"
             if self._cannot_start(worker):
                 code = worker.process.returncode

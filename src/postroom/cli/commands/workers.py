@@ -50,6 +50,7 @@ from postroom.cli.runtime import (
 )
 from postroom.cli.serving import run_consumers, run_together
 from postroom.cli.supervisor import Supervisor, require_shareable, sharing_metrics, worker_metrics
+from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer import Consumer
 from postroom.operations.members import AnyApp, AnyConsumer
@@ -67,6 +68,8 @@ _ONLY_RELAY = (
     f"or {IMPORT_CONSUMERS}"
 )
 
+_NO_LIMITS = WorkerLimits()
+
 RunConsumers = Annotated[
     list[str] | None,
     typer.Argument(metavar="MODULE:CONSUMER", help="The consumers to run; default: all of --app."),
@@ -78,6 +81,14 @@ UntilEmpty = Annotated[
 Timeout = Annotated[
     str | None,
     typer.Option("--timeout", help="With --until-empty: give up after this time (exit code 1)."),
+]
+MaxMessages = Annotated[
+    int | None,
+    typer.Option("--max-messages", metavar="N", min=1, help="Replace a process after N messages."),
+]
+MaxMemory = Annotated[
+    str | None,
+    typer.Option("--max-memory", metavar="SIZE", help="Replace a process that uses more memory."),
 ]
 HealthAddress = Annotated[
     str | None,
@@ -95,7 +106,7 @@ HealthAddress = Annotated[
         "postroom run shop.billing:consumer --until-empty --timeout 1m --json",
     ),
 )
-def run_command(
+def run_command(  # noqa: PLR0913 - one parameter per option
     context: typer.Context,
     paths: RunConsumers = None,
     *,
@@ -106,6 +117,8 @@ def run_command(
     unordered: Annotated[
         bool, typer.Option("--unordered", help="With --workers: let the broker reorder a key.")
     ] = False,
+    max_messages: MaxMessages = None,
+    max_memory: MaxMemory = None,
     until_empty: UntilEmpty = False,
     timeout: Timeout = None,
     health: HealthAddress = None,
@@ -117,27 +130,29 @@ def run_command(
     --until-empty also waits for the messages that handlers put.
     --workers restarts processes that crash, and --listen covers all of them.
     """
+    limits = WorkerLimits.parse(max_messages, max_memory, until_empty=until_empty)
     if parent := Parent.of_this_process():
-        serve(context, consumers_to_run(context, paths), loop=loop, parent=parent)
+        serve(context, consumers_to_run(context, paths), loop=loop, parent=parent, limits=limits)
         return
     if workers and until_empty:
         raise InvalidUsage("--workers and --until-empty exclude each other")
     if unordered and not workers:
         raise InvalidUsage("--unordered needs --workers")
     until, results = RunUntil(timeout, until_empty=until_empty), Results[Summary]()
-    launcher = Launcher("--workers") if workers else None
+    launcher = Launcher("--workers") if workers else limits.launcher()
     consumers = consumers_to_run(context, paths)
-    if launcher and workers:
+    if launcher:
+        count = workers or 1
         done = run(
             _supervise(
-                context, consumers, launcher, workers=workers, health=health, unordered=unordered
+                context, consumers, launcher, workers=count, health=health, unordered=unordered
             )
         )
     elif until_empty:
         factory = loop_factory(loop)
         done, results = run(_run_until_empty(context, consumers, until, health), factory)
     else:
-        done = serve(context, consumers, loop=loop, health=health)
+        done = serve(context, consumers, loop=loop, health=health, limits=limits)
     names = [consumer.name for consumer in consumers]
     finish({"consumers": names, **done}, results, as_json=as_json)
 
@@ -205,6 +220,8 @@ def consume(
     context: typer.Context,
     paths: RunConsumers = None,
     *,
+    max_messages: MaxMessages = None,
+    max_memory: MaxMemory = None,
     until_empty: UntilEmpty = False,
     timeout: Timeout = None,
     health: HealthAddress = None,
@@ -216,6 +233,9 @@ def consume(
     Each is a Consumer or TenantConsumer in an importable module, also in the working directory.
     Running handlers finish first, and other messages return to the broker.
     """
+    limits = WorkerLimits.parse(max_messages, max_memory, until_empty=until_empty)
+    parent = Parent.of_this_process()
+    launcher = None if parent else limits.launcher()
     global_options(context).settings()  # an error in them comes first
     consumers = consumers_to_run(context, paths)
     if not consumers:
@@ -223,12 +243,28 @@ def consume(
         raise InvalidUsage("there is no consumer to run", fix=fix)
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
     factory = loop_factory(loop)
+    if launcher:
+        counts = run(_supervise(context, consumers, launcher, workers=1, health=health))
+        done = consumer_counts(consumers, counter)
+        relayed = relay_counts(counter).keys() - done.keys()
+        done |= {key: count for key, count in counts.items() if key not in relayed}
+        finish(done, Results(), as_json=as_json)
+        return
 
     async def work() -> tuple[Summary, Results[Summary]]:
-        hosting = _hosting(context, consumers, [counter], health, patient=not until_empty)
-        async with hosting as (host, logs):
+        observers = [counter, *(worker_metrics() if parent else ()), *limits.observers()]
+        address = None if parent else health
+        async with (
+            _hosting(context, consumers, observers, address, patient=not until_empty) as (
+                host,
+                logs,
+            ),
+            parent.reporting(host.health, partial(run_counts, counter))
+            if parent
+            else nullcontext(),
+        ):
             warn_of_new_broker(host, _subscribed_brokers(host, consumers))
-            with _working(host, until.stop):
+            with _working(host, until.stop, parent):
                 if isinstance(host, Postroom):
                     done = await consume_outbox(host, consumers, until, until_empty=until_empty)
                     return done, Results()
@@ -237,7 +273,9 @@ def consume(
                 await run_consumers(host, consumers, until.stop)
         return consumer_counts(consumers, counter), Results()
 
-    finish(*run(work(), factory), as_json=as_json)
+    done, results = run(work(), factory)
+    if parent is None:
+        finish(done, results, as_json=as_json)
 
 
 def consumers_to_run(context: typer.Context, paths: list[str] | None) -> Sequence[AnyConsumer]:
@@ -255,14 +293,15 @@ def serve(
     loop: Loop,
     health: str | None = None,
     parent: Parent | None = None,
+    limits: WorkerLimits = _NO_LIMITS,
     setup: Callable[[AnyApp], AbstractAsyncContextManager[object]] = nullcontext,
 ) -> Summary:
     """Run the relay and the consumers in this process, inside `setup`, until a signal arrives."""
     counter, stop = EventCounter(), asyncio.Event()
     counts, factory = partial(run_counts, counter), loop_factory(loop)
-    observers = [counter, *(worker_metrics() if parent else ())]
 
     async def work() -> None:
+        observers = [counter, *(worker_metrics() if parent else ()), *limits.observers()]
         async with (
             _hosting(context, consumers, observers, health) as (host, _),
             parent.reporting(host.health, counts) if parent else nullcontext(),
@@ -314,7 +353,7 @@ async def _supervise(
     *,
     workers: int,
     health: str | None,
-    unordered: bool,
+    unordered: bool = False,
 ) -> Summary:
     """Run workers; this process only reads the status, for `/health` and `/metrics`."""
     with sharing_metrics(launcher) if health else nullcontext():
