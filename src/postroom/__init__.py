@@ -36,6 +36,7 @@ from postroom.store import Query
 from postroom.tasks import Task
 
 if TYPE_CHECKING:
+    from postroom.consumer.lifespans import worker_lifespan
     from postroom.desk import Desk
     from postroom.inbox import Inbox
     from postroom.outboxes import Outboxes, TenantConsumer
@@ -49,6 +50,7 @@ else:
             "Outboxes": "outboxes",
             "Relay": "relay",
             "TenantConsumer": "outboxes",
+            "worker_lifespan": "consumer.lifespans",
         },
     )
 
@@ -95,4 +97,5 @@ __all__ = [
     "TenantConsumer",
     "message",
     "upcast",
+    "worker_lifespan",
 ]

@@ -10,6 +10,7 @@ from postroom.broker import Delivery, Subscriber
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import reason_of
+from postroom.consumer.lifespans import within_lifespans
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
@@ -61,6 +62,11 @@ class Runtime:
 
     async def run(self, broker: Subscriber | None) -> None:
         """Consume; see `Consumer.run`."""
+        async with within_lifespans(self._stop) as has_started:
+            if has_started:
+                await self._run_in_task(broker)
+
+    async def _run_in_task(self, broker: Subscriber | None) -> None:
         # In its own task, so that a cancellation reaches the handlers before the cleanup.
         running = asyncio.create_task(self._run(broker))
         try:

@@ -26,6 +26,7 @@ from postroom.app.runner import run_until_signal
 from postroom.broker import Broker
 from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.consumer import Consumer
+from postroom.consumer.lifespans import within_lifespans
 from postroom.drivers import broker_of, store_of
 from postroom.errors import PostroomError, SettingsError, StoreError
 from postroom.events import Event, Observer
@@ -356,7 +357,14 @@ class Outboxes:
         """
         self._check(consumer)
         self._started[consumer.name] = sample_of(consumer)
-        part, stop = consumer_part(consumer.name), stop or asyncio.Event()
+        stop = stop or asyncio.Event()
+        # Around all outboxes, whose consumers restart, and come and go with their tenants.
+        async with within_lifespans(stop) as has_started:
+            if has_started:
+                await self._consume_each(consumer, stop)
+
+    async def _consume_each(self, consumer: Consumer | TenantConsumer, stop: asyncio.Event) -> None:
+        part = consumer_part(consumer.name)
 
         async def consume(postroom: Postroom, stop: asyncio.Event) -> None:
             bound = consumer if isinstance(consumer, Consumer) else consumer.for_outbox(postroom)
@@ -419,7 +427,10 @@ class Outboxes:
         def working() -> set[str]:
             return {name for name, member in self._members.items() if not member.failures}
 
-        async with in_background(partial(self.run_consumer, consumer)) as running:
+        async with (
+            within_lifespans(asyncio.Event()),
+            in_background(partial(self.run_consumer, consumer)) as running,
+        ):
             running.add_done_callback(lambda _: started.set())
             if isinstance(consumer, Consumer) or working():
                 with self.observing(observe):

@@ -1,8 +1,8 @@
 """The long-running commands `run`, `relay` and `consume`."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import partial
 from typing import Annotated
 
@@ -53,6 +53,7 @@ from postroom.cli.supervisor import Supervisor, require_shareable, sharing_metri
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer import Consumer
+from postroom.consumer.lifespans import within_lifespans
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
@@ -264,7 +265,7 @@ def consume(
             else nullcontext(),
         ):
             warn_of_new_broker(host, _subscribed_brokers(host, consumers))
-            with _working(host, until.stop, parent):
+            async with _working(host, consumers, until.stop, parent):
                 if isinstance(host, Postroom):
                     done = await consume_outbox(host, consumers, until, until_empty=until_empty)
                     return done, Results()
@@ -308,7 +309,7 @@ def serve(
             setup(host),
         ):
             _check_run(host, consumers)
-            with _working(host, stop, parent):
+            async with _working(host, consumers, stop, parent):
                 await run_together(host, consumers, stop)
 
     with nullcontext() if consumers else raised_gc_threshold():
@@ -316,15 +317,25 @@ def serve(
     return counts()
 
 
-@contextmanager
-def _working(host: AnyApp, stop: asyncio.Event, parent: Parent | None = None) -> Iterator[None]:
-    """Set `stop` on a signal, or when this process must be replaced; it then exits."""
+@asynccontextmanager
+async def _working(
+    host: AnyApp,
+    consumers: Sequence[AnyConsumer],
+    stop: asyncio.Event,
+    parent: Parent | None = None,
+) -> AsyncIterator[None]:
+    """Run the worker lifespans, and set `stop` on a signal or if this process must be replaced."""
     announce = parent.announce_replacement if parent else None
     with (
         stopped_by_signals(stop, host),
         replaceable(stop, host.stopping, host.settings.grace, announce),
     ):
-        yield
+        async with (
+            within_lifespans(stop) if consumers else nullcontext(enter_result=True) as has_started
+        ):
+            if not has_started:
+                raise typer.Exit
+            yield
 
 
 @asynccontextmanager
@@ -378,7 +389,7 @@ async def _run_until_empty(
     counter = EventCounter()
     async with _hosting(context, consumers, [counter], health, patient=False) as (host, logs):
         _check_run(host, consumers)
-        with _working(host, until.stop):
+        async with _working(host, consumers, until.stop):
             if isinstance(host, Postroom):
                 left = await empty_outbox(host, consumers, until, counter)
                 results = Results[Summary]()

@@ -1,0 +1,186 @@
+"""Run the user's start and stop code once around all consumers of a process."""
+
+import asyncio
+import inspect
+import logging
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+)
+from typing import Any, TypeVar, overload
+
+from postroom._internal.replacement import request_replacement
+from postroom._internal.tasks import to_its_end, unless_stopped
+from postroom.connections.redaction import redact_error
+from postroom.consumer.failures import reason_of
+from postroom.consumer.handlers import accepts
+from postroom.errors import SettingsError
+
+T = TypeVar("T")
+_Lifespan = Callable[[], Any]
+
+_LOG = logging.getLogger("postroom")
+_FORM = "write a function without parameters that has one `yield`, where the consumers run"
+_lifespans: list[_Lifespan] = []
+_runs: dict[asyncio.AbstractEventLoop, "_Run"] = {}
+"""By event loop, because an async client belongs to the loop that has opened it."""
+
+
+@overload
+def worker_lifespan(
+    function: Callable[[], AsyncIterator[T]], /
+) -> Callable[[], AbstractAsyncContextManager[T]]: ...
+
+
+@overload
+def worker_lifespan(
+    function: Callable[[], Iterator[T]], /
+) -> Callable[[], AbstractContextManager[T]]: ...
+
+
+def worker_lifespan(function: _Lifespan, /) -> _Lifespan:
+    """Run a generator function once in each process that runs consumers, around all handlers.
+
+    The code before its `yield` runs before the first handler, and the rest after the last one. A
+    sync function runs in a thread of its own. Returns it as a context manager, for tests.
+    """
+    lifespan: _Lifespan
+    if inspect.isasyncgenfunction(function) and accepts(function, 0):
+        lifespan = asynccontextmanager(function)
+    elif inspect.isgeneratorfunction(function) and accepts(function, 0):
+        lifespan = contextmanager(function)
+    else:
+        raise SettingsError(f"{_name(function)} cannot be a worker lifespan: {_FORM}")
+    if _runs:
+        _LOG.warning(
+            "worker lifespan %s does not run, because the consumers have already started: "
+            "import its module together with them",
+            _name(function),
+        )
+    _lifespans.append(lifespan)
+    return lifespan
+
+
+@asynccontextmanager
+async def within_lifespans(stop: asyncio.Event) -> AsyncIterator[bool]:
+    """Start the lifespans unless another block has; the last block to end stops them.
+
+    Yields False if `stop` was set before they had started. Raises SettingsError if one fails.
+    """
+    loop = asyncio.get_running_loop()
+    while (run := _runs.get(loop)) is not None and run.users == 0:
+        await run.ended.wait()
+    if run is None:
+        run = _runs[loop] = _Run(tuple(_lifespans))
+    run.users += 1
+    try:
+        yield await run.has_started(stop)
+    finally:
+        run.users -= 1
+        if run.users == 0:
+            try:
+                await run.end()
+            finally:
+                del _runs[loop]
+                run.ended.set()
+
+
+class _Run:
+    """Enters and exits the lifespans in one task, as task groups and cancel scopes require."""
+
+    def __init__(self, lifespans: Sequence[_Lifespan]) -> None:
+        self.users = 0
+        self.ended = asyncio.Event()
+        self._attempted = asyncio.Event()
+        self._is_over = asyncio.Event()
+        self._failure: tuple[str, BaseException] | None = None
+        self._task = asyncio.create_task(self._hold(lifespans)) if lifespans else None
+
+    async def has_started(self, stop: asyncio.Event) -> bool:
+        if self._task is None:
+            return True
+        if not self._attempted.is_set() and not await unless_stopped(self._attempted.wait(), stop):
+            return False
+        if self._failure is not None:
+            name, error = self._failure
+            reason = f"worker lifespan {name} failed to start, so no handlers run"
+            raise SettingsError(f"{reason}: {reason_of(error)}") from error
+        return True
+
+    async def end(self) -> None:
+        if self._task is None:
+            return
+        self._is_over.set()
+        if not self._attempted.is_set():
+            self._task.cancel()
+        await to_its_end(asyncio.wait((self._task,)))
+
+    async def _hold(self, lifespans: Sequence[_Lifespan]) -> None:
+        async with AsyncExitStack() as stack:
+            for lifespan in lifespans:
+                block = lifespan()
+                if not isinstance(block, AbstractAsyncContextManager):
+                    block = _in_own_thread(block)
+                try:
+                    await block.__aenter__()
+                except (Exception, SystemExit, asyncio.CancelledError) as error:
+                    if self._is_over.is_set():
+                        return
+                    _log_failure(lifespan, "start", error)
+                    self._failure = _name(lifespan), error
+                    break
+                stack.push_async_callback(self._exit, lifespan, block)
+            self._attempted.set()
+            await self._is_over.wait()
+
+    async def _exit(self, lifespan: _Lifespan, block: AbstractAsyncContextManager[object]) -> None:
+        """Exit as after success, so that the code behind a plain `yield` always runs."""
+        try:
+            await block.__aexit__(None, None, None)
+        except (Exception, SystemExit) as error:
+            if self._is_over.is_set():
+                _log_failure(lifespan, "stop", error)
+            else:  # its task group has cancelled this task, and handlers lack their clients
+                _log_failure(lifespan, "keep running", error)
+                request_replacement(f"worker lifespan {_name(lifespan)} has failed")
+
+
+@asynccontextmanager
+async def _in_own_thread(block: AbstractContextManager[object]) -> AsyncIterator[None]:
+    """Enter and exit in one thread, which may block and use Django's ORM."""
+    entered, exited = Future[None](), Future[None]()
+    is_over = threading.Event()
+
+    def hold() -> None:
+        try:
+            with block:
+                entered.set_result(None)
+                is_over.wait()
+            exited.set_result(None)
+        except BaseException as error:
+            (exited if entered.done() else entered).set_exception(error)
+
+    entered.set_running_or_notify_cancel()
+    exited.set_running_or_notify_cancel()
+    threading.Thread(target=hold, name="postroom-lifespan", daemon=True).start()
+    try:
+        await asyncio.wrap_future(entered)
+        yield
+    finally:
+        is_over.set()
+    await asyncio.wrap_future(exited)
+
+
+def _log_failure(lifespan: _Lifespan, step: str, error: BaseException) -> None:
+    shown = redact_error(error)
+    _LOG.error("worker lifespan %s failed to %s", _name(lifespan), step, exc_info=shown)
+
+
+def _name(function: object) -> str:
+    return getattr(function, "__name__", type(function).__name__)
