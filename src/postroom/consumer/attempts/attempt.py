@@ -124,6 +124,7 @@ class Attempts:
                 else:
                     outcome = await self.calls.apply(attempt, attempt.registration)
             except BaseException as error:
+                attempt.error = error
                 outcome = await self.failures.classify(attempt, error)
 
             # 7. Conclude: apply the policy `ignore`, and report the outcome.

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from postroom import events
 from postroom._internal.derived_ids import refusing_puts_without_cause
+from postroom._internal.frames import clear_locals
 from postroom._internal.observers import Observers
 from postroom.connections import persistently_async
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
@@ -181,6 +182,7 @@ class Batches:
             reason = reason_of(error)
             at_fault = batch.at_fault
             self._note_delay(batch.progress, error)
+            clear_locals(failure)
         finally:
             batch.span.end(ended)
         divided = events.BatchDivided(consumer=consumer, count=len(messages), error=reason)

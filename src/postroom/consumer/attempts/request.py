@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from postroom._internal.frames import clear_locals
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.handlers import Registration
 from postroom.consumer.result import AttemptOutcome
@@ -58,3 +59,11 @@ class Attempt:
     may_have_committed: bool = False
     """Whether the commit raised an error, or the handler ended the transaction itself."""
     outcome: AttemptOutcome | None = None
+    error: BaseException | None = None
+    """What it raised, whatever the outcome."""
+
+    def free_error(self) -> None:
+        """Free the memory of a failed handler; call it once the outcome has been reported."""
+        if self.error is not None:
+            clear_locals(self.error)
+            self.error = self.outcome = None  # the frames' closures refer to this object

@@ -21,6 +21,7 @@ class SharedParts:
         """Each running handler holds one."""
         self.active = ActiveTasks()
         self.versions = VersionTracker(options.store, options.name, options.versions)
+        self.is_stepping = stepping
         self.database = ConsumerDatabase(options, self.observers, stepping=stepping)
         self.attempts = Attempts(
             options,

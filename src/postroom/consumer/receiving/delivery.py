@@ -28,7 +28,15 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.former_ids import former_id_of, known_by_former_id
 from postroom.consumer.receiving.identity import id_error, stable_name, with_position
-from postroom.consumer.result import BatchOutcome, Failed, Locked, Result, Split, Unavailable
+from postroom.consumer.result import (
+    AttemptOutcome,
+    BatchOutcome,
+    Failed,
+    Locked,
+    Result,
+    Split,
+    Unavailable,
+)
 from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
@@ -58,6 +66,7 @@ class DeliveryProcessor:
         self._acks = acks
         self._active = parts.active
         self._admission = admission
+        self._is_stepping = parts.is_stepping
         self._emit = acks.observers.emit
         self._failed_attempts = BoundedCache[str, int]()
         """By message id, for brokers that do not count attempts."""
@@ -140,6 +149,15 @@ class DeliveryProcessor:
             backlog=backlog,
         )
         outcome = await self._attempts.run(request)
+        result = await self._answer(delivery, outcome, attempt, may_wait=may_wait)
+        if not self._is_stepping:  # a test raises the error, and may inspect its frames
+            request.free_error()
+        return result
+
+    async def _answer(
+        self, delivery: Delivery, outcome: AttemptOutcome, attempt: int, *, may_wait: bool
+    ) -> Result | Locked:
+        message = delivery.message
         match outcome:
             case Result():
                 self._failed_attempts.pop(message.id, None)

@@ -136,8 +136,6 @@ def _event_translator(consumer: str, observers: Observers) -> Observer:
 
     def translate(event: Event) -> None:
         match event:
-            case events.Dead(entry=entry, error=error):
-                event = events.DeadLettered(consumer=consumer, message=entry.message, error=error)
             case (
                 events.Paused(error=error, delay=delay) | events.StoreLost(error=error, delay=delay)
             ):

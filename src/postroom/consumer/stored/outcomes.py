@@ -38,6 +38,30 @@ class RowOutcomes:
 
     async def of(self, row: Row, attempt: Attempt, result: AttemptOutcome) -> Outcome | Unavailable:
         """Return the row's outcome after an attempt of its own."""
+        outcome = await self._of(row, attempt, result)
+        if isinstance(outcome, Dead):
+            row.final_attempt = attempt
+        else:
+            attempt.free_error()
+        return outcome
+
+    def report_dead(self, row: Row, dead: Dead) -> None:
+        """Emit the event of a row that was settled as dead, with its handler's error."""
+        attempt, row.final_attempt = row.final_attempt, None
+        result = None if attempt is None else attempt.outcome
+        event = events.DeadLettered(
+            consumer=self._consumer,
+            message=row.entry.message,
+            error=dead.error,
+            exception=result.error if isinstance(result, Failed) else None,
+        )
+        self._observers.emit(event)
+        if attempt is not None:
+            attempt.free_error()
+
+    async def _of(
+        self, row: Row, attempt: Attempt, result: AttemptOutcome
+    ) -> Outcome | Unavailable:
         entry = row.entry
         is_final = isinstance(result, Result) or (
             isinstance(result, Failed)

@@ -12,6 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from postroom.consumer.attempts.request import Attempt
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Dead, Outcome, Retry
@@ -31,6 +32,8 @@ class Row:
     key: Key
     is_running: bool = False
     """Whether it was taken, and has neither finished nor been dropped."""
+    final_attempt: Attempt | None = None
+    """The one that made it dead, until that is reported."""
     is_recovered: bool = False
     """Whether a dead process may have started it."""
     is_forgotten: bool = False

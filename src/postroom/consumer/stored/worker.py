@@ -36,7 +36,7 @@ from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
 from postroom.consumer.transactions.commit_check import Backlog
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Outcome, Retry, Sent, Settled
+from postroom.outcome import Dead, Outcome, Retry, Sent, Settled
 from postroom.relay import RelayOptions, Step
 from postroom.relay.leases import LaneLeases
 from postroom.relay.plan import EXPIRED, plan
@@ -510,5 +510,7 @@ class InboxWorker(RouteWorker):
             raise
         self._ahead.remove(finished)
         for row, outcome in finished.items():
-            if not isinstance(outcome, Sent) and row.entry.seq in done:
+            if isinstance(outcome, Dead) and row.entry.seq in done:
+                self._outcomes.report_dead(row, outcome)
+            elif not isinstance(outcome, Sent) and row.entry.seq in done:
                 self.report_failure(row.entry, outcome)
