@@ -15,6 +15,7 @@ from contextlib import (
 )
 from typing import Any, TypeVar, overload
 
+from postroom._internal.children import ending_children
 from postroom._internal.replacement import request_replacement
 from postroom._internal.tasks import to_its_end, unless_stopped
 from postroom.connections.redaction import redact_error
@@ -80,7 +81,8 @@ async def within_lifespans(stop: asyncio.Event) -> AsyncIterator[bool]:
         run = _runs[loop] = _Run(tuple(_lifespans))
     run.users += 1
     try:
-        yield await run.has_started(stop)
+        with ending_children():  # a lifespan may start a process pool too
+            yield await run.has_started(stop)
     finally:
         run.users -= 1
         if run.users == 0:
