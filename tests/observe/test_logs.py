@@ -11,6 +11,7 @@ from typing import Literal
 import pytest
 
 from postroom import events
+from postroom._internal.observers import Observers
 from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.observe.logs import LogObserver, handler, name_of
@@ -121,8 +122,43 @@ def test_a_flood_is_summed_up_once_per_window(written: Written) -> None:
 
     assert written.lines == [
         "level=info event=sent route=default count=1000 seconds=10.0",
-        "level=info event=committed consumer=billing count=1 seconds=10.0",
+        (
+            "level=info event=committed consumer=billing count=1 seconds=10.0 "
+            "type=shop.order-placed mean_duration=0.1 max_duration=0.1"
+        ),
     ]
+
+
+def committed(type_name: str, seconds: float) -> events.Committed:
+    message = Message(type=type_name, payload=b"", id="7")
+    return events.Committed(consumer="tasks", message=message, seconds=seconds)
+
+
+def test_only_slow_messages_get_a_line_and_each_type_a_summary(written: Written) -> None:
+    observers = Observers([written.observer])
+
+    observers.emit(committed("report", 2.5))
+    observers.emit_each(lambda name: committed(name, 0.5), ["mail", "report", "mail"])
+    written.observer.flush()
+
+    head = "level=info event=committed consumer=tasks"
+    assert written.lines == [
+        f"{head} id=7 type=report seconds=2.5",
+        f"{head} count=2 seconds=0.0 type=report mean_duration=1.5 max_duration=2.5",
+        f"{head} count=2 seconds=0.0 type=mail mean_duration=0.5 max_duration=0.5",
+    ]
+
+
+def test_slow_messages_and_their_types_cannot_flood_the_log(written: Written) -> None:
+    for number in range(1000):
+        written.observer(committed(f"type-{number}", 2))
+    written.now = 10.0
+    written.observer.tick()
+    written.observer.flush()
+
+    assert len(written.lines) == 3 + 101 + 1
+    assert "count=900 seconds=10.0 type=(other)" in written.lines[-2]
+    assert "more=997" in written.lines[-1]
 
 
 def test_sums_are_told_before_the_end(written: Written) -> None:

@@ -62,14 +62,19 @@ _LEVELS: Mapping[type[events.Event], int] = {
 _SUMMED: Mapping[type[events.Event], str] = {
     events.Sent: "sent",
     events.Held: "held",
-    events.Committed: "committed",
     events.Duplicate: "duplicate",
     events.Stored: "stored",
     events.BatchDivided: "batches divided",
 }
 """Events that are counted, and logged as one summary per window."""
 
-_OF_CONSUMER = (events.Committed, events.Duplicate, events.Stored, events.BatchDivided)
+_SLOW = 1.0
+"""Seconds from which a message that was handled gets a line of its own."""
+_MAX_TYPES = 100
+"""How many summaries of handled messages a window has, before further types share one."""
+_OTHER_TYPES = "(other)"
+
+_OF_CONSUMER = (events.Duplicate, events.Stored, events.BatchDivided)
 _OF_HANDLERS = (events.Handling, events.Handled)
 """Logged only for debugging, and emitted in handler threads, which should not share a lock."""
 _LAST = (events.RelayStopped, events.ConsumerStopped)
@@ -107,11 +112,21 @@ class _Sums:
     by_group: dict[tuple[tuple[str, Field], ...], int] = field(default_factory=dict)
 
 
+@dataclass(slots=True)
+class _Durations:
+    """The committed messages of one type in the current window."""
+
+    count: int = 0
+    total: float = 0
+    longest: float = 0
+
+
 class LogObserver:
     """An observer that writes events to a standard library logger.
 
     Lifecycle events are INFO, problems WARNING, and dead letters ERROR. Per-message events (sent,
     committed, held, duplicate) are DEBUG, with one INFO line per window that gives their count.
+    Committed ones are counted by type, with their durations, and are INFO if they took a second.
     Other events are limited to `burst` lines of a kind per window and outbox, followed by a line
     with the number suppressed. Payloads, headers, passwords and the row data in database errors are
     never logged, except for the trace id.
@@ -135,6 +150,9 @@ class LogObserver:
         self._lock = Lock()
         self._windows: dict[tuple[type[events.Event], str | None], _Window] = {}
         self._sums: dict[type[events.Event], _Sums] = {}
+        self._committed: dict[tuple[str | None, str, str], _Durations] = {}
+        """By outbox, consumer and message type."""
+        self._committed_since = math.inf
         self._due_at = math.inf
         """When the earliest window ends; cached, because it is checked for every message."""
 
@@ -146,9 +164,13 @@ class LogObserver:
         with self._lock:
             if self._elapsed() >= self._due_at:
                 self._log_due()
+            level = _LEVELS.get(kind, _DEBUG)
             if kind in _SUMMED:
                 self._add(event)
-            level = _LEVELS.get(kind, _DEBUG)
+            elif isinstance(event, events.Committed):
+                self._add_committed(event)
+                if event.seconds >= _SLOW and not self._logger.isEnabledFor(_DEBUG):
+                    level = _INFO
             if self._logger.isEnabledFor(level) and self._allowed(kind, event.outbox, level):
                 raised = getattr(event, "exception", None)
                 shown = redact_error(raised) if isinstance(raised, BaseException) else None
@@ -158,6 +180,8 @@ class LogObserver:
 
     def _tally(self, first: events.Event, count: int) -> bool:
         """See `Observers.emit_each`."""
+        if isinstance(first, events.Committed):
+            return False  # the messages of a batch may differ in their types
         if self._logger.isEnabledFor(_LEVELS.get(type(first), _DEBUG)):
             return False
         with self._lock:
@@ -185,6 +209,19 @@ class LogObserver:
             sums = self._sums[type(event)] = _Sums(self._begin())
         sums.by_group[group] = sums.by_group.get(group, 0) + count * times
 
+    def _add_committed(self, event: events.Committed) -> None:
+        group = event.outbox, event.consumer, event.message.type
+        durations = self._committed.get(group)
+        if durations is None:
+            if not self._committed:
+                self._committed_since = self._begin()
+            if len(self._committed) >= _MAX_TYPES:  # a foreign producer chooses its types freely
+                group = event.outbox, event.consumer, _OTHER_TYPES
+            durations = self._committed.setdefault(group, _Durations())
+        durations.count += 1
+        durations.total += event.seconds
+        durations.longest = max(durations.longest, event.seconds)
+
     def _allowed(self, kind: type[events.Event], outbox: str | None, level: int) -> bool:
         if level == _DEBUG:
             return True
@@ -211,6 +248,8 @@ class LogObserver:
             if everything or now - sums.began >= self._window:
                 del self._sums[kind]
                 self._log_sums(_SUMMED[kind], sums, now - sums.began)
+        if everything or now - self._committed_since >= self._window:
+            self._log_committed(now - self._committed_since)
         for (kind, outbox), window in list(self._windows.items()):
             if everything or now - window.began >= self._window:
                 del self._windows[kind, outbox]
@@ -220,7 +259,22 @@ class LogObserver:
                     self._logger.log(window.level, Line(name_of(kind), {**named, **more}))
         began = [one.began for one in self._sums.values()]
         began += [one.began for one in self._windows.values()]
-        self._due_at = min(began, default=math.inf) + self._window
+        self._due_at = min([self._committed_since, *began]) + self._window
+
+    def _log_committed(self, seconds: float) -> None:
+        committed, self._committed = self._committed, {}
+        self._committed_since = math.inf
+        for (outbox, consumer, type_name), durations in committed.items():
+            logged: dict[str, Field] = {} if outbox is None else {"outbox": outbox}
+            logged |= {
+                "consumer": consumer,
+                "count": durations.count,
+                "seconds": round(seconds, 1),
+                "type": type_name,
+                "mean_duration": round(durations.total / durations.count, 3),
+                "max_duration": round(durations.longest, 3),
+            }
+            self._logger.log(_INFO, Line("committed", logged))
 
     def _log_sums(self, name: str, sums: _Sums, seconds: float) -> None:
         for group, count in sums.by_group.items():
