@@ -252,8 +252,30 @@ async def test_effects_in_another_database_are_warned_of_before_anything_fails()
     assert "different database" in warned[0]
 
 
+async def test_a_slow_first_handler_is_not_taken_for_another_database(monkeypatch) -> None:
+    monkeypatch.setattr(consumer_checks, "SETTLED", timedelta(seconds=30))
+    clock, findings, checked = ManualClock(), [], asyncio.Event()
+    store = MemoryStore(clock=clock)
+
+    async def record(consumer, effect):
+        async for finding in consumer_checks.mismatch_after_commit(consumer, effect):
+            findings.append(finding)
+            yield finding
+        checked.set()
+
+    monkeypatch.setattr("postroom.app.runner.mismatch_after_commit", record)
+    postroom = Postroom(Settings(store="memory:", broker="memory:"), store=store, observers=[])
+    consumer = Consumer("billing", begin=store.begin, store=store, clock=clock, lease=DAY)
+    consumer.on("t")(lambda _message, _context: clock.advance(timedelta(seconds=35)))
+    async with postroom, postroom.running_consumer(consumer), asyncio.timeout(30):
+        await postroom.broker.publish([Message(type="t", topic="t", payload=b"{}")], timeout=DAY)
+        await checked.wait()
+
+    assert findings == []
+
+
 async def test_effects_where_the_store_is_are_well(store: MemoryStore) -> None:
-    effect = asyncio.Event()
+    effect = consumer_checks.FirstEffect()
     effect.set()
     handle(store, "billing", "1")
     consumer = Consumer("billing", begin=store.begin, store=store)

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, suppress
 from datetime import timedelta
 from typing import Any
+from urllib.parse import urlsplit
 from uuid import uuid4
 
 import asyncpg
@@ -402,3 +403,56 @@ def test_sqlalchemy_that_goes_on_after_a_lost_connection(one_place: Sandbox, dri
     engine.dispose()
 
     assert outage(caught.value) == "the connection to the database was lost"
+
+
+@pytest.fixture
+def url_at_its_limit(one_place: Sandbox) -> Iterator[str]:
+    """The URL of a role that may open no further connection."""
+    role = f"limited_{uuid4().hex}"
+    parts = urlsplit(one_place.url)
+    with psycopg.connect(one_place.url, autocommit=True) as admin:
+        admin.execute(f"create role {role} login password 'test' connection limit 0")
+        try:
+            yield f"postgresql://{role}:test@{parts.hostname}:{parts.port}{parts.path}"
+        finally:
+            admin.execute(f"drop role {role}")
+
+
+@pytest.mark.parametrize("library", ["psycopg", "psycopg2", "asyncpg"])
+async def test_a_connection_limit_is_named(url_at_its_limit: str, library: str) -> None:
+    url = url_at_its_limit.replace("postgresql:", f"postgresql+{library}:")
+
+    async def connect() -> None:
+        if library == "asyncpg":
+            await create_async_engine(url).connect()
+        else:
+            sa.create_engine(url).connect()
+
+    reason = outage(await error_of(connect()))
+
+    expected = "CONNECTION LIMIT" if library == "asyncpg" else "too many connections for role"
+    assert expected in reason
+
+
+def test_a_connection_limit_is_named_behind_the_timeout_of_a_pool(
+    url_at_its_limit: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("postroom.connections.logins._pool_log.rejected_until", 0)
+    outage(psycopg_pool.PoolTimeout())  # starts watching
+    reasons = []
+
+    with psycopg_pool.ConnectionPool(url_at_its_limit, min_size=1, open=False) as pool:
+        while len(reasons) < 600 and "too many connections for role" not in "".join(reasons):
+            with pytest.raises(psycopg_pool.PoolTimeout) as caught:
+                pool.getconn(timeout=0.05)
+            reasons.append(outage(caught.value))
+
+    assert "too many connections for role" in reasons[-1]
+
+
+@pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
+def test_a_closed_port_is_not_a_lost_connection(connect: Callable[[str], Any]) -> None:
+    with pytest.raises((psycopg.OperationalError, psycopg2.OperationalError)) as caught:
+        connect(f"postgresql://ann@127.0.0.1:{free_port()}/shop")
+
+    assert outage(caught.value) == "the database could not be reached"

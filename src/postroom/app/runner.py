@@ -15,7 +15,7 @@ from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.app.resources import Resources
 from postroom.broker import Broker
 from postroom.checks.broker import uses_default_broker
-from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit
+from postroom.checks.consumer import FirstEffect, at_start, grace_exceeded, mismatch_after_commit
 from postroom.checks.finding import Finding
 from postroom.checks.store import server_findings
 from postroom.consumer import Consumer
@@ -184,15 +184,17 @@ class IdleRunner(Runner):
         await stop.wait()
 
 
-class _FirstCommit(asyncio.Event):
+class _FirstCommit(FirstEffect):
     """An observer that is set once a consumer has committed a message with an inbox row."""
 
     def __init__(self, consumer: Consumer) -> None:
         super().__init__()
         self._handlers = consumer.handlers
+        self._clock = consumer.clock
 
     def __call__(self, event: Event) -> None:
         if isinstance(event, Committed) and self._handlers.uses_inbox(event.message):
+            self.began = self._clock.elapsed() - event.seconds
             self.set()
             Observers.refresh()
 

@@ -182,14 +182,22 @@ async def missing_commit(consumer: Consumer) -> Finding | None:
     return Finding(about=about, problem=problem.problem, fix=problem.fix)
 
 
-async def mismatch_after_commit(
-    consumer: Consumer, effect: asyncio.Event
-) -> AsyncIterator[Finding]:
+class FirstEffect(asyncio.Event):
+    """Is set once a consumer has committed an inbox row."""
+
+    began: float | None = None
+    """When that attempt began, by the consumer's clock."""
+
+
+async def mismatch_after_commit(consumer: Consumer, effect: FirstEffect) -> AsyncIterator[Finding]:
     """After the consumer's first commit, check that its store sees the inbox row."""
     store = consumer.store
     await effect.wait()
+    # The row has the time at which its transaction began, however long the handler then ran.
+    age = 0 if effect.began is None else consumer.clock.elapsed() - effect.began
+    within = SETTLED + timedelta(seconds=age)
     if isinstance(store, Store) and not await has_recent_activity(
-        store, consumer.name, within=SETTLED
+        store, consumer.name, within=within
     ):
         yield Finding(about=f"consumer {consumer.name}", problem=MISMATCH, fix=MISMATCH_FIX)
 

@@ -4,10 +4,9 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Any
 
-from postroom._internal.credentials import DATABASE_REFUSED
 from postroom.abilities.failover import OtherServerError
 from postroom.connections import mssql_errors, mysql_errors
-from postroom.connections.logins import explain_timeout, is_rejected_login
+from postroom.connections.logins import NOT_REACHED, connect_failure, explain_timeout
 from postroom.connections.paramstyle import STYLES, translate
 from postroom.connections.sqlstates import (
     POOLER_ERRORS,
@@ -55,7 +54,6 @@ _SQLITE = {
 _NO_SPACE = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE}
 """IOERR_SHMSIZE occurs on open, because the shared-memory file also needs space."""
 _LOST = "the connection to the database was lost"
-_NOT_REACHED = "the database could not be reached"
 _CLOSED = "the connection pool is closed"
 _NO_CONNECTION = "timed out waiting for a free connection of the pool"
 _STATEMENT = "_postroom_statement"
@@ -289,9 +287,7 @@ def _sqlalchemy(error: Any) -> str | None:
     if isinstance(original, BaseException):
         if (state := sqlstate(original)) is not None:
             return outage_reason(state)
-        if error.connection_invalidated:
-            return _LOST
-        return _reason(original)
+        return _reason(original) or (_LOST if error.connection_invalidated else None)
     if getattr(error, "code", None) == _RECONNECT:
         return _LOST
     return _NO_CONNECTION if _is(error, "TimeoutError") else None
@@ -300,7 +296,7 @@ def _sqlalchemy(error: Any) -> str | None:
 def _psycopg(error: BaseException) -> str | None:
     # An error without a SQLSTATE comes from the connection, not from the server.
     if _is(error, "OperationalError") or type(error).__name__ == "DatabaseError":
-        return DATABASE_REFUSED if is_rejected_login(error) else _LOST
+        return connect_failure(str(error)) or _LOST
     return None
 
 
@@ -312,7 +308,7 @@ def _asyncpg(error: BaseException) -> str | None:
     if not isinstance(error, OSError):
         return None
     places = {"asyncpg.connect_utils"} if isinstance(error, TimeoutError) else {"asyncpg"}
-    return _NOT_REACHED if _raised_in(error, places) else None
+    return NOT_REACHED if _raised_in(error, places) else None
 
 
 def _raised_in(error: BaseException, places: set[str]) -> bool:

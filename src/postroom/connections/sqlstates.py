@@ -30,7 +30,10 @@ _OUTAGES = {
     "3D000": "the database does not exist: create it, or correct the URL",
     "53000": "the database is out of resources",
     _FULL: "the disk of the database is full: free some space",
-    "53300": "the database has too many connections: raise max_connections, or use a pooler",
+    "53300": (
+        "the database has too many connections: raise max_connections or the CONNECTION LIMIT of "
+        "the role or database, or use a pooler"
+    ),
     "57P01": "the database is shutting down, or an administrator terminated the connection",
     "57P02": "the database crashed and is recovering",
     "57P03": "the database is starting up or shutting down",

@@ -88,9 +88,11 @@ async def test_a_lock_held_too_long_is_told(sqlite_store: SqliteStore, opened: M
     with closing(sqlite3.connect(store.path, isolation_level=None)) as other:
         other.execute("begin immediate")
 
-        with pytest.raises(StoreUnavailable, match=r"held the write lock for 0\.05 s"):
+        with pytest.raises(StoreUnavailable, match=r"held the write lock for 0\.05 s") as caught:
             await lease(store)
 
+    assert "another process" not in caught.value.reason
+    assert "transaction=False" in caught.value.reason
     assert len(await lease(store)) == 64
 
 

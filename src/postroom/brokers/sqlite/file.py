@@ -19,7 +19,7 @@ _MINIMUM = (3, 9)
 """For `json_each`."""
 _PRIMARY = 0xFF  # extended codes carry the primary one in their low byte
 _REASONS = {
-    sqlite3.SQLITE_BUSY: "another process has it locked",
+    sqlite3.SQLITE_BUSY: "another connection has it locked",
     sqlite3.SQLITE_LOCKED: "another connection has it locked",
     sqlite3.SQLITE_PROTOCOL: "another process has it locked",
     sqlite3.SQLITE_READONLY: "it is read-only",

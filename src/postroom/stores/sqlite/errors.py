@@ -40,8 +40,9 @@ def translate(error: sqlite3.Error, path: Path, busy: timedelta) -> StoreError:
         code = sqlite3.SQLITE_FULL
     if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
         return StoreUnavailable(
-            f"another process has held the write lock for {busy.total_seconds():g} s: {path}; "
-            "look for a transaction that stays open"
+            f"another connection has held the write lock for {busy.total_seconds():g} s: {path}; "
+            "look for a transaction that stays open, also in this process: a handler or task holds "
+            "the lock while it runs, unless it has transaction=False"
         )
     if code in _FIXES:
         return StoreUnavailable(f"{path}: {_FIXES[code]} ({error})")
