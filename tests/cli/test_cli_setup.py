@@ -30,6 +30,7 @@ MIGRATIONS = [
     "0004_positions",
     "0005_servers",
     "0006_unique_and_schedules",
+    "0007_workers",
 ]
 
 

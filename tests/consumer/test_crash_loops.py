@@ -45,7 +45,8 @@ async def life(tmp_path: Path) -> Any:
 
     def begin() -> CrashLoopGuard:
         declared = SimpleNamespace(name="billing", store=store, starts=3, handlers=Handlers())
-        return CrashLoopGuard(cast("Any", declared), cast("Any", SimpleNamespace(write=write)))
+        database = SimpleNamespace(write=write, stopping=False)
+        return CrashLoopGuard(cast("Any", declared), cast("Any", database))
 
     return begin
 

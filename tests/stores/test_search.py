@@ -35,6 +35,8 @@ DOWNGRADE = (
     "drop table postroom_server",
     "drop table postroom_unique",
     "drop table postroom_schedule",
+    "drop table postroom_worker",
+    "drop table postroom_cancel",
     "delete from postroom_schema where version < 0",
 )
 
@@ -143,7 +145,7 @@ async def check_without_migrations(store, clock):
     failure = Failure(message_id="m", route="r", at=clock.now(), outcome="dead", error="e")
     pending = await store.pending_migrations()
 
-    assert len(pending) == 5
+    assert len(pending) == 6
     assert await store.diagnose() == []
     assert ids(await store.search(Query(key="k7"), limit=9)) == OF_KEY
     assert await store.failures("m") == []

@@ -38,6 +38,8 @@ _TABLES = (
     "server",
     "unique",
     "schedule",
+    "worker",
+    "cancel",
 )
 _EMPTY = [
     f"delete from postroom_{table}"  # noqa: S608

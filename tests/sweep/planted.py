@@ -167,8 +167,8 @@ BUGS = {
     ),
     "key-continues-beside-a-timed-out-call": Bug(
         "consumer/attempts/calls.py",
-        "_THREAD_FIX))\n                await asyncio.wait((task,))",
-        "_THREAD_FIX))\n                raise CallFailedError from state.interruption",
+        "problem, _THREAD_FIX))\n",
+        "problem, _THREAD_FIX))\n                raise CallFailedError from state.error\n",
         "overlap",
         seed=28,
     ),

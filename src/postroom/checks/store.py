@@ -30,6 +30,7 @@ _WITHOUT = {
     "positions": "the order of replays is not recorded",
     "servers": "failovers are not recorded",
     "unique_and_schedules": "unique puts fail and periodic tasks do not run",
+    "workers": "running attempts cannot be seen or cancelled, and keep their lanes from moving",
 }
 """The effect of each missing optional migration, by its name without the number."""
 

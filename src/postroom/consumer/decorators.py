@@ -18,6 +18,7 @@ class BatchOptions(TypedDict, total=False):
 
     topic: str | None
     timeout: Duration | None
+    time_limit: Duration | None
     inbox: bool
 
 

@@ -47,6 +47,19 @@ class LeaseLostError(RetryAfter):
         super().__init__(0.01, "the process lost its lease during the call", count_attempt=False)
 
 
+class TimeLimitError(HandlerTimeout):
+    """The handler ran longer than its `time_limit`."""
+
+
+class CancelledByRequest(HandlerTimeout):
+    """An operator or the application has cancelled the attempt, which ends like a timeout."""
+
+    def __init__(self, message_id: str, actor: str) -> None:
+        super().__init__(f"cancelled by {actor}")
+        self.message_id = message_id
+        self.actor = actor
+
+
 _UNKNOWN_TYPE_DELAY = timedelta(seconds=30)
 """The longest delay between retries of an unknown type, which a newer worker may handle."""
 _DATABASE_IS_UP = " (raised in the handler, although the consumer's database is reachable)"
@@ -75,7 +88,7 @@ class FailurePolicy:
 
     def action(self, error: BaseException) -> Action:
         """Return what to do about an error."""
-        if isinstance(error, HandlerNeverEnded | EndedByHandler):
+        if isinstance(error, HandlerNeverEnded | EndedByHandler | CancelledByRequest):
             return "dead"
         if isinstance(error, VersionGapError | AmbiguousError | RetryAfter):
             return "retry"
@@ -95,7 +108,8 @@ class FailurePolicy:
     def decide(self, error: BaseException, attempt: int, reason: str) -> Retry | Dead:
         """Return the outcome of a failed attempt; attempts are numbered from 1."""
         if self.action(error) == "dead":
-            return Dead(error=reason, blocks=self.park)
+            is_cancelled = isinstance(error, CancelledByRequest)
+            return Dead(error=reason, blocks=self.park and not is_cancelled)
         outcome = self.retry.decide(attempt, reason, blocks=self.park)
         if isinstance(error, RetryAfter) and (
             isinstance(outcome, Retry) or not error.count_attempt
@@ -115,7 +129,9 @@ class FailurePolicy:
             # A newer worker may know the type, so no attempt is counted.
             delay = min(_UNKNOWN_TYPE_DELAY, self.retry.backoff.maximum)
             return Retry(delay=delay, error=reason_of(error), attempted=False)
-        describe = reason_of if isinstance(error, RetryAfter) else _with_traceback
+        describe = (
+            reason_of if isinstance(error, RetryAfter | CancelledByRequest) else _with_traceback
+        )
         return self.decide(error, attempt, describe(error))
 
 

@@ -60,6 +60,16 @@ class _BaseContext:
         """Read by `must_await`."""
         return self._scope.await_check
 
+    def report_progress(self, text: str) -> None:
+        """Show the text beside this attempt while it runs; the next heartbeat writes the last."""
+        self._scope.progress = str(text)
+
+    def raise_if_cancelled(self) -> None:
+        """Raise after a cancellation, a timeout or a lost lease, which cannot stop a thread."""
+        block = self._scope.block
+        if block is not None and block.error is not None:
+            raise block.error
+
     def idempotency_key(self, step: str) -> str:
         """Return an idempotency key for an external call, which the inbox cannot deduplicate.
 
@@ -117,9 +127,14 @@ class CallState:
     in_thread: Callable[[Callable[[], Any], CallScope], Awaitable[Any]]
     thread_scope: CallScope = nullcontext
     puts: list[PreparedPut] = field(default_factory=list)
-    interruption: Exception | None = None
+    error: BaseException | None = None
+    """Why it must stop."""
     threads: list[asyncio.Future[Any]] = field(default_factory=list)
     """The calls of `run_sync`, which outlast a cancelled handler."""
+
+    def interrupt(self, error: BaseException) -> None:
+        """Tell the handler to stop."""
+        self.error = self.error or error
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,11 +144,6 @@ class _BaseCallContext(_BaseContext):
     def note(self, text: str) -> None:
         """Add a line to the message's timeline, such as the status of a response."""
         self._call.note(str(text))
-
-    def raise_if_cancelled(self) -> None:
-        """Raise after the timeout or a lost lease; Postroom cannot stop a sync handler itself."""
-        if self._call.interruption is not None:
-            raise self._call.interruption
 
     def _add_put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
         with self._scope, self._scope.caused_by(self.message), self._span.for_put():
@@ -212,6 +222,7 @@ class Registration:
     transaction: bool
     inbox: bool
     is_async: bool
+    time_limit: timedelta | None = None
 
     def decode(self, message: Message, max_bytes: int) -> object:
         """Return the event that the handler takes; raises like `Handlers.of`."""
@@ -341,6 +352,7 @@ class Handlers:
         into: type | None,
         topic: str | None,
         timeout: Duration | None = None,
+        time_limit: Duration | None = None,
         transaction: bool = True,
         inbox: bool = True,
     ) -> None:
@@ -350,9 +362,9 @@ class Handlers:
             Handlers.add, SettingsError, kind=kind, into=into, topic=topic, timeout=timeout
         )
         check_arguments(Handlers.add, SettingsError, transaction=transaction, inbox=inbox)
-        if timeout is not None:
-            timeout = to_timedelta("timeout", timeout, SettingsError)
-            check_span("timeout", timeout, least=SHORTEST_TIMEOUT)
+        check_arguments(Handlers.add, SettingsError, time_limit=time_limit)
+        timeout = _checked_limit("timeout", timeout)
+        time_limit = _checked_limit("time_limit", time_limit)
         call = with_context(handler)
         names: tuple[str, ...]
         if isinstance(kind, str):
@@ -371,7 +383,9 @@ class Handlers:
                 self._keyed.append((declared.name, declared.key, topic))
         function = getattr(handler, "func", handler)  # a partial has no name of its own
         label = getattr(function, "__name__", type(function).__name__)
-        registration = Registration(call, into, label, timeout, transaction, inbox, is_async(call))
+        registration = Registration(
+            call, into, label, timeout, transaction, inbox, is_async(call), time_limit
+        )
         for name in names:
             if name in self._table:
                 raise SettingsError(
@@ -405,6 +419,30 @@ class Handlers:
         registration = self.find(message)
         return ("", None) if registration is None else (registration.name, registration.timeout)
 
+    def names(self) -> dict[str, str]:
+        """Return the name of the task or function that handles each type."""
+        names = {kind: entry.name for kind, entry in self._table.items()}
+        return names | {kind: task.name for kind, task in self.tasks.items() if kind in names}
+
+    def type_of(self, message: Message) -> str:
+        """Return the type for which the message's handler was registered."""
+        registration = self.find(message)
+        if registration is None or self._table.get(message.type) is registration:
+            return message.type
+        return next(
+            kind for kind, entry in self._table.items() if entry.handler is registration.handler
+        )
+
+    def name_of(self, message: Message) -> str:
+        """Return the name of the message's task or function."""
+        task = self.tasks.get(message.type)
+        return task.name if task is not None else self.name_and_timeout(message)[0]
+
+    def time_limits(self, default: timedelta | None) -> set[float]:
+        """Return the time limits that apply to any handler, in seconds."""
+        limits = (entry.time_limit or default for entry in self._table.values())
+        return {limit.total_seconds() for limit in limits if limit is not None}
+
     def find(self, message: Message) -> Registration | None:
         """Return the message's handler and its options; None if no handler takes it."""
         kind = message.type or message.topic
@@ -414,6 +452,14 @@ class Handlers:
         # Drivers name a message without a type after its topic.
         listed = (self._table[name] for name in envelope_types(message) if name in self._table)
         return self._untyped.get(message.topic.removeprefix(self._prefix)) or next(listed, None)
+
+
+def _checked_limit(name: str, given: Duration | None) -> timedelta | None:
+    if given is None:
+        return None
+    limit = to_timedelta(name, given, SettingsError)
+    check_span(name, limit, least=SHORTEST_TIMEOUT)
+    return limit
 
 
 def private_copy(message: Message) -> Message:

@@ -59,6 +59,7 @@ class ConsumerArguments(TypedDict, total=False):
     routes: Routes | None
     limits: Limits | None
     timeout: Duration | None
+    time_limit: Duration | None
     ids: Ids
     retry: RetryPolicy
     errors: Mapping[type[BaseException], Action]
@@ -111,6 +112,9 @@ class ConsumerOptions:
     of the `Postroom` that runs it."""
     timeout: timedelta | None = None
     """A handler that runs longer is rolled back and fails with `HandlerTimeout`."""
+    time_limit: timedelta | None = None
+    """Like `timeout`, but a handler that then continues, as a plain function can, is ended by
+    replacing its process."""
     ids: Ids = own
     """Returns the id to deduplicate on; see `postroom.ids`. The default is the message's own id,
     and a message without one is dead-lettered."""
@@ -173,7 +177,8 @@ class ConsumerOptions:
         """Reject invalid options and combinations."""
         if not callable(self.begin):
             raise SettingsError(f"consumer {self.name!r} cannot begin a transaction: {BEGIN_HINT}")
-        convert_durations(self, "timeout", "lease", "poll", "idle_poll", error=SettingsError)
+        convert_durations(self, "timeout", "time_limit", error=SettingsError)
+        convert_durations(self, "lease", "poll", "idle_poll", error=SettingsError)
         convert_durations(self, "retention", error=SettingsError, seconds=False)
         check_fields(self, SettingsError)
         if not self.name or "\0" in self.name:
@@ -201,6 +206,8 @@ class ConsumerOptions:
             check_span("retention", self.retention)
         if self.timeout is not None:
             check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
+        if self.time_limit is not None:
+            check_span("time_limit", self.time_limit, least=SHORTEST_TIMEOUT)
         self._check_parking()
 
     def _check_parking(self) -> None:
@@ -398,6 +405,7 @@ class ConsumerOptions:
         into: type | None = None,
         topic: str | None = None,
         timeout: Duration | None = None,
+        time_limit: Duration | None = None,
         transaction: bool = True,
         inbox: bool = True,
     ) -> Callable[..., Any]:
@@ -406,7 +414,7 @@ class ConsumerOptions:
         The handler takes the event and, optionally, a `Context` (an `AsyncContext` if it is a
         coroutine function). For a name, the event is the raw `Message`, unless `into` is a class to
         decode it to. `topic` is the topic to subscribe to; it defaults to the class's topic, then
-        the route's, then the type name. `timeout` overrides the consumer's for this handler.
+        the route's, then the type name. `timeout` and `time_limit` override the consumer's.
 
         With `transaction=False` it holds no connection, takes a `CallContext` or an
         `AsyncCallContext`, and is called at least once. With `inbox=False` no inbox row is written,
@@ -425,6 +433,7 @@ class ConsumerOptions:
                     into=into,
                     topic=topic,
                     timeout=timeout,
+                    time_limit=time_limit,
                     transaction=transaction,
                     inbox=inbox,
                 )
@@ -482,6 +491,7 @@ class ConsumerOptions:
         into: type | None = None,
         topic: str | None = None,
         timeout: Duration | None = None,
+        time_limit: Duration | None = None,
         inbox: bool = True,
     ) -> Callable[..., Any]:
         """Register a handler that takes a batch of events, those of each key in arrival order.
@@ -491,7 +501,9 @@ class ConsumerOptions:
         arrived. A message that was attempted before is passed alone. Annotate events of a base
         class as `Sequence[Base]`, because pyright refuses `list[Base]`.
         """
-        register_one = self.on(*types, into=into, topic=topic, timeout=timeout, inbox=inbox)
+        register_one = self.on(
+            *types, into=into, topic=topic, timeout=timeout, time_limit=time_limit, inbox=inbox
+        )
 
         def register(handler: H) -> H:
             register_one(BatchHandler(handler))

@@ -6,10 +6,12 @@ from dataclasses import replace
 
 from postroom import events
 from postroom._internal.tasks import cancel_until_done, task_group
+from postroom.abilities.workers import RecordsWorkers
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import reason_of
+from postroom.consumer.heartbeat import Heartbeat
 from postroom.consumer.lifespans import within_lifespans
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
@@ -88,6 +90,11 @@ class Runtime:
         emit = self._parts.observers.emit
         emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
         ended_by: str | None = None
+        attempts = self._parts.attempts
+        store = options.store
+        heartbeat = Heartbeat(self._parts, store) if isinstance(store, RecordsWorkers) else None
+        # Outside the task group, because handlers outlast it.
+        supervising = asyncio.create_task(self._supervise(heartbeat))
         try:
             async with task_group() as group:
                 group.create_task(self._run_stored_messages())
@@ -113,16 +120,33 @@ class Runtime:
         finally:
             try:
                 await self._parts.active.wait()
-                await self._parts.attempts.crash_loops.close()
+                cancel_until_done(supervising)
+                await asyncio.wait((supervising,))
+                await attempts.crash_loops.close()
+                if heartbeat is not None:
+                    await heartbeat.send_last()
                 # A thread may still be waiting for a connection; do not block the event loop.
                 await asyncio.to_thread(self.close)
             finally:
+                supervising.cancel()
                 emit(events.ConsumerStopped(consumer=options.name, error=ended_by))
 
     def close(self) -> None:
         """Stop the threads that run sync handlers."""
         self._database.executor.close()
         self._parts.attempts.calls.close()
+
+    async def _supervise(self, heartbeat: Heartbeat | None) -> None:
+        """Record and bound the running attempts, until cancelled."""
+        attempts = self._parts.attempts
+        async with task_group() as group:
+            group.create_task(attempts.running.enforce_limits())
+            if heartbeat is not None:
+                group.create_task(heartbeat.run())
+            await self._stop.wait()
+            attempts.running.is_stopping = True
+            await asyncio.sleep(attempts.running.tick / 2)  # quick ones reset their own counts
+            await attempts.crash_loops.note_stop()
 
     async def _watch_database(self, *, subscribes: bool) -> None:
         if not subscribes:  # the inbox worker would only pause for a wrong `begin`

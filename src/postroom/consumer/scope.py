@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any
+from typing import Any, Protocol
 
 from postroom._internal.derived_ids import DerivedIds
 from postroom.chain import caused_by
@@ -22,15 +22,40 @@ connections_in_use: set[int] = set()
 """The `id` of each connection on which a consumer of this process is working."""
 
 
+class HandlerBlock(Protocol):
+    """A running handler that can be told to stop."""
+
+    @property
+    def error(self) -> BaseException | None:
+        """Why it must stop."""
+        ...
+
+    def interrupt(self, error: BaseException) -> None:
+        """Make it fail with the error, unless it has ended; call it on the event loop."""
+        ...
+
+
 class ContextScope:
     """Ends the contexts of a transaction, before a pool lends its connection to another one."""
 
-    __slots__ = ("_ids", "_new_ids", "await_check", "ended", "is_committing", "puts", "runner")
+    __slots__ = (
+        "_ids",
+        "_new_ids",
+        "await_check",
+        "block",
+        "ended",
+        "is_committing",
+        "progress",
+        "puts",
+        "runner",
+    )
 
     def __init__(self, new_ids: Callable[[Message], DerivedIds | None] | None = None) -> None:
         self._new_ids = new_ids
         self._ids: dict[str, DerivedIds | None] = {}
         self.await_check = AwaitCheck()
+        self.block: HandlerBlock | None = None
+        self.progress = ""
         self.ended = False
         """Whether the handlers have returned."""
         self.runner: object = None

@@ -192,7 +192,7 @@ class LaneOwner:
             self._emit_heartbeat("lease")
             if self._leases.due:
                 await self._guarded(self._renew)
-            await asyncio.sleep(max(self._leases.due_in, 0.01))
+            await self._leases.wait_until_due()
 
     async def _renew(self) -> None:
         if await self._leases.renew():

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import timedelta
 
 from postroom._internal.clock import Clock
@@ -48,6 +49,7 @@ class LaneLeases:
         """By route: what the last renewal told the store."""
         self._lock = asyncio.Lock()
         self._closing = False
+        self._hurried = asyncio.Event()
         self._busy: Counter[Lane] = Counter()
         """The number of rounds in flight per lane; such lanes are not handed over."""
         self._unconfirmed: set[Lane] = set()
@@ -82,6 +84,18 @@ class LaneLeases:
     def remaining(self) -> float:
         """Seconds for which the lease is known to be valid; 0 or less once it has expired."""
         return self._valid_until - self._clock.elapsed()
+
+    def hurry(self) -> None:
+        """Renew now, so that the lanes which should move do."""
+        self._renew_at = None
+        self._hurried.set()
+
+    async def wait_until_due(self) -> None:
+        """Wait until it is time to renew."""
+        self._hurried = asyncio.Event()  # another run may have another event loop
+        with suppress(TimeoutError):
+            async with asyncio.timeout(max(self.due_in, 0.01)):
+                await self._hurried.wait()
 
     def lanes(self, route: str) -> Sequence[Lane]:
         """Return a route's lanes to work on; none without a lease, at shutdown or in a pause."""

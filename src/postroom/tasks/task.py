@@ -57,6 +57,8 @@ class TaskOptions(TypedDict, total=False):
     transaction: bool
     """As for a handler: False for slow or external calls, which run at least once."""
     timeout: Duration | None
+    time_limit: Duration | None
+    """Unlike `timeout`, it also ends sync code, by replacing the process."""
     inbox: bool
     retry: RetryPolicy
     """By default its consumer's."""
@@ -261,6 +263,7 @@ class BaseTask(Generic[P, R]):
         self.consumer.on(
             message_type,
             timeout=self._options.get("timeout"),
+            time_limit=self._options.get("time_limit"),
             transaction=transaction,
             inbox=self._options.get("inbox", True),
         )(chosen)

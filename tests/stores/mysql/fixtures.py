@@ -32,6 +32,8 @@ _TABLES = (
     "server",
     "unique",
     "schedule",
+    "worker",
+    "cancel",
 )
 
 

@@ -47,6 +47,7 @@ async def test_a_migration_resumes_after_a_crash_between_statements(url, done):
             "0002_positions",
             "0003_servers",
             "0004_unique_and_schedules",
+            "0005_workers",
         ]
 
         assert await stage.store.diagnose() == []
@@ -59,7 +60,7 @@ async def test_one_of_several_processes_migrates(url):
         async with stage_on(url, prefix="p" * 48) as stage:
             return len(await stage.store.migrate())
 
-    assert sorted(await asyncio.gather(*(migrate() for _ in range(3)))) == [0, 0, 4]
+    assert sorted(await asyncio.gather(*(migrate() for _ in range(3)))) == [0, 0, 5]
 
 
 async def test_drift_and_tables_without_transactions_are_reported_with_working_fixes(url):

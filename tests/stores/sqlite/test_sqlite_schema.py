@@ -66,6 +66,7 @@ async def test_the_printed_schema_is_the_migrated_one(tmp_path: Path, prefix: st
         "0004_positions",
         "0005_servers",
         "0006_unique_and_schedules",
+        "0007_workers",
     ]
     assert await migrated(by_hand, prefix) == []
 
@@ -91,6 +92,7 @@ async def test_two_prefixes_share_a_file_without_meeting(tmp_path: Path) -> None
         "0004_positions",
         "0005_servers",
         "0006_unique_and_schedules",
+        "0007_workers",
     ]
 
 
@@ -108,7 +110,7 @@ async def test_the_file_uses_write_ahead_logging(sqlite_store: SqliteStore) -> N
 async def test_many_may_migrate_at_once(tmp_path: Path) -> None:
     applied = await asyncio.gather(*(migrated(tmp_path / "store.db") for _ in range(8)))
 
-    assert sorted(len(names) for names in applied) == [0] * 7 + [6]
+    assert sorted(len(names) for names in applied) == [0] * 7 + [7]
 
 
 @pytest.mark.soak
@@ -157,14 +159,14 @@ async def test_tables_of_an_older_version_are_told_with_the_cure(tmp_path: Path)
     store = SqliteStore(tmp_path / "store.db")
     await store.open()
     await store.migrate()
-    later = Migration(version=7, name="0007_more", sql="create table postroom_more (a);\n")
+    later = Migration(version=8, name="0008_more", sql="create table postroom_more (a);\n")
     store._migrations = (*store._migrations, later)
 
     try:
         with pytest.raises(SchemaMismatch, match="postroom init"):
             await store.stats()
-        assert await store.migrate() == ["0007_more"]
-        assert (await store.stats()).schema_version == 7
+        assert await store.migrate() == ["0008_more"]
+        assert (await store.stats()).schema_version == 8
     finally:
         await store.close()
 

@@ -6,7 +6,9 @@ effect would lose the message, and an effect without the row would repeat it.
 `Attempts.run` has all the steps, in order.
 """
 
+import math
 import sys
+import time
 from collections.abc import Awaitable, Callable
 from functools import partial
 
@@ -22,6 +24,8 @@ from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
 from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.running import RunningAttempts
+from postroom.consumer.attempts.stats import AttemptStats
 from postroom.consumer.handlers import Registration
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
@@ -48,6 +52,7 @@ class Attempts:
         active: ActiveTasks,
         observers: Observers,
         driver: str,
+        worker: str,
     ) -> None:
         """`driver` is the name of the broker's driver, for spans; empty if it is unknown."""
         self._options = options
@@ -60,6 +65,7 @@ class Attempts:
         self._emit = observers.emit
         self._middleware = MiddlewareStack(options.name, options.handlers)
         self._deduplicator = Deduplicator(options, database, versions, observers)
+        self.running = RunningAttempts(options, AttemptStats(options, observers, worker))
         self.crash_loops = CrashLoopGuard(options, database)
         self.failures = FailureClassifier(options, database, self._deduplicator)
         self.calls = Calls(options, database, versions, self._deduplicator, observers)
@@ -70,6 +76,7 @@ class Attempts:
             self._deduplicator,
             crash_loops=self.crash_loops,
             failures=self.failures,
+            running=self.running,
             observers=observers,
             driver=driver,
         )
@@ -77,6 +84,7 @@ class Attempts:
     async def run(self, attempt: Attempt) -> AttemptOutcome:
         """Apply the message unless it has already taken effect, and return the outcome."""
         message = attempt.message
+        self.running.attempts[attempt] = None
         try:
             # 1. Admit.
             refusal = await self._admit(attempt)
@@ -101,6 +109,8 @@ class Attempts:
 
                 # 4. Call the handler, unless a pause or a stop came during the waits so far.
                 attempt.admission.start()
+                attempt.scope = transaction.scope
+                attempt.started = time.monotonic()
                 context = transaction.context(message, attempt.number, attempt.span)
                 handler = self._middleware.around(registration.handler)
                 async with transaction.interruptible(registration):
@@ -130,7 +140,10 @@ class Attempts:
             # 7. Conclude: apply the policy `ignore`, and report the outcome.
             return await self._conclude(attempt, outcome)
         finally:
+            del self.running.attempts[attempt]
             self.crash_loops.end_turn(attempt)
+            if attempt.started < math.inf:
+                self.running.stats.add_attempt(attempt)
             if attempt.span is not NO_SPAN:
                 _end_span(attempt.span, attempt.outcome)
 

@@ -4,6 +4,7 @@ Invariant: a batch commits whole, or has no effect and counts as no attempt. It 
 the message at fault is alone, so that one message's error is never charged to another.
 """
 
+import time
 from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
@@ -20,7 +21,14 @@ from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress, is_cancelled
-from postroom.consumer.failures import hide_if_sensitive, reason_of, requested_retry
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.running import RunningAttempts
+from postroom.consumer.failures import (
+    CancelledByRequest,
+    hide_if_sensitive,
+    reason_of,
+    requested_retry,
+)
 from postroom.consumer.handlers import BatchHandler, Handler, Registration
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
@@ -62,6 +70,8 @@ class _Batch:
     admission: Admission
     is_head: bool
     may_be_locked: bool
+    attempt: Attempt
+    """Shows the running handler, with its first message."""
     span: ProcessSpan = NO_SPAN
     item_spans: Sequence[ProcessSpan] = ()
     tries: int = 0
@@ -86,6 +96,7 @@ class Batches:
         *,
         crash_loops: CrashLoopGuard,
         failures: FailureClassifier,
+        running: RunningAttempts,
         observers: Observers,
         driver: str,
     ) -> None:
@@ -96,6 +107,7 @@ class Batches:
         self._deduplicator = deduplicator
         self._crash_loops = crash_loops
         self._failures = failures
+        self._running = running
         self._observers = observers
         self._driver = driver
         self._middleware = MiddlewareStack(options.name, options.handlers)
@@ -131,7 +143,9 @@ class Batches:
                 return Split(index)
             items[item.message.id] = item
         may_be_locked = bool(recovered) or (is_head and options.mode != "broker")
-        batch = _Batch([*items.values()], admission, is_head, may_be_locked)
+        first = next(iter(items.values()))
+        attempt = Attempt(first.message, first.registration, 1, admission, is_batch=True)
+        batch = _Batch([*items.values()], admission, is_head, may_be_locked, attempt)
         work = partial(self._commit_or_split, batch)
         outcome = await self._crash_loops.run_batch(recovered, work, admission)
         if outcome is Result.DONE:
@@ -139,6 +153,7 @@ class Batches:
             done = [item.message for item in batch.items]
             for message in done:
                 self._failures.forget(message)
+                self._running.stats.add(message, "succeeded", seconds / len(done))
             self._observers.emit_each(
                 lambda message: events.Committed(
                     consumer=options.name, message=message, seconds=seconds
@@ -164,6 +179,7 @@ class Batches:
         messages = [item.message for item in batch.items]
         batch.span, batch.item_spans = tracer().process_batch(messages, consumer, self._driver)
         ended = "interrupted"
+        self._running.attempts[batch.attempt] = None
         try:
             await persistently_async(partial(self._commit, batch), self._options.clock)
             ended = Result.DONE.value
@@ -183,7 +199,10 @@ class Batches:
             at_fault = batch.at_fault
             self._note_delay(batch.progress, error)
             clear_locals(failure)
+            if isinstance(error, CancelledByRequest):
+                self._failures.delayed[error.message_id] = error
         finally:
+            del self._running.attempts[batch.attempt]
             batch.span.end(ended)
         divided = events.BatchDivided(consumer=consumer, count=len(messages), error=reason)
         self._observers.emit(divided)
@@ -263,6 +282,11 @@ class Batches:
         span = batch.item_spans[invocation.position] if is_single else NO_SPAN
         as_cause = transaction.scope.caused_by(messages[0]) if is_single else nullcontext()
         handler = self._middleware.around(invocation.handler)
+        attempt = batch.attempt
+        attempt.message = messages[0]
+        attempt.registration = registration
+        attempt.scope = transaction.scope
+        attempt.started = time.monotonic()
         with refusing_puts_without_cause(), as_cause, span.current():
             async with transaction.interruptible(registration):
                 self._deduplicator.note_start(progress, guard, messages, registration.name)

@@ -1,8 +1,8 @@
 """Run handlers that have no transaction: check the inbox, call the handler, record the result.
 
-Invariant: a call is recorded only while this process owns its lane. The lease keeps other processes
-from making the same call meanwhile, and the check at the commit keeps a process that was frozen
-from committing puts after its successor has moved on.
+Invariant: a call is recorded only while this process owns its lane, or the row that it has handed
+over. The lease keeps other processes from making the same call meanwhile, and the check at the
+commit keeps a process that was frozen from committing puts after its successor has moved on.
 """
 
 import asyncio
@@ -12,16 +12,19 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import copy_context
 from functools import partial
+from typing import cast
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.call_groups import CallGroups
 from postroom._internal.observers import Observers
+from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import CallScope, call_sessions_of
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
-from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
+from postroom.consumer.attempts.request import Attempt, StoredRow
+from postroom.consumer.attempts.running import others_are_running
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
     AsyncCallContext,
@@ -48,7 +51,11 @@ from postroom.tracing import ProcessSpan
 
 _LEASE_CHECK = 1.0
 """The longest time in seconds between two looks at the lease."""
-_THREAD_FIX = "give its client a timeout, or call context.raise_if_cancelled() between its steps"
+_POLL = 0.05
+_THREAD_FIX = (
+    "give its client a timeout, call context.raise_if_cancelled() between its steps, or set "
+    "`time_limit`"
+)
 CallTask = asyncio.Task[BaseException | None]
 Puts = Sequence[PreparedPut]
 
@@ -225,19 +232,29 @@ class Calls:
         else:
             owned = checks_of(self._options.store).owned(rows[0].lane)
         if await transaction.joined.run(owned) < len(lanes):
-            raise LeaseLostError
+            await self._require_handed_over(transaction, rows)
+
+    async def _require_handed_over(
+        self, transaction: Transaction, rows: Sequence[StoredRow]
+    ) -> None:
+        store = cast("RecordsWorkers", self._options.store)
+        for row in rows:
+            handover = row.handover
+            if not (handover and await transaction.joined.run(store.still_handed_over(handover))):
+                raise LeaseLostError
 
     async def _call(self, attempt: Attempt, registration: Registration, event: object) -> Puts:
         """Call the handler in a task of its own, and return its puts."""
         message = attempt.message
         leased = attempt.leased
-        if leased is not None and leased.seconds_left(leased.row.lane) <= 0:
+        if leased is not None and leased.seconds_left() <= 0:
             raise LeaseLostError
         options = self._options
         awaited = registration.is_async
         note = partial(self._note, asyncio.get_running_loop(), message)
         state = CallState(self._outbox, note, self._in_thread)
         scope = ContextScope(options.follow_up_ids if options.derive_ids else None)
+        scope.block = state
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
             message=private_copy(message),
@@ -271,7 +288,9 @@ class Calls:
 
         name = registration.name
         self._emit(events.Handling(consumer=options.name, message=message, handler=name))
-        await self._supervise(asyncio.create_task(run()), state, registration, leased)
+        attempt.scope = scope
+        attempt.started = time.monotonic()
+        await self._supervise(asyncio.create_task(run()), state, registration, attempt)
         while scope.puts:  # noqa: ASYNC110 - rare: another thread began one in time
             await asyncio.sleep(0.001)
         self._emit(events.Handled(consumer=options.name, message=message))
@@ -293,39 +312,67 @@ class Calls:
         return self._threads.run(ThreadJob(work))
 
     async def _supervise(
-        self, task: CallTask, state: CallState, registration: Registration, leased: LeasedRow | None
+        self, task: CallTask, state: CallState, registration: Registration, attempt: Attempt
     ) -> None:
         """Wait until the handler has ended, even after a timeout: its key must not continue."""
         limit = registration.timeout or self._options.timeout
         timeout = Timeout(registration.name, limit.total_seconds() if limit else math.inf)
-        deadline = time.monotonic() + timeout.seconds
         try:
-            while not task.done() and state.interruption is None:
-                leased_for = leased.seconds_left(leased.row.lane) if leased else math.inf
-                allowed = deadline - time.monotonic()
-                if leased_for > 0 and allowed > 0:
-                    await asyncio.wait((task,), timeout=min(leased_for, allowed, _LEASE_CHECK))
-                else:
-                    state.interruption = LeaseLostError() if leased_for <= 0 else timeout.error()
-            if state.interruption is not None:
-                if registration.is_async:
-                    task.cancel()
-                else:
-                    problem = f"{state.interruption}, but its thread cannot be stopped"
-                    self._emit(warning(self._options.name, problem, _THREAD_FIX))
-                await asyncio.wait((task,))
-            if state.threads:
-                await asyncio.gather(*state.threads, return_exceptions=True)
+            await self._wait_while_allowed(task, state, timeout, attempt)
+            if state.error is not None and registration.is_async:
+                task.cancel()
+            elif state.error is not None and attempt.forced is None:
+                problem = f"{state.error}, but its thread cannot be stopped"
+                self._emit(warning(self._options.name, problem, _THREAD_FIX))
+            if state.threads or not task.done():
+                await _wait_unless_abandoned(task, state, attempt)
         except asyncio.CancelledError:
-            state.interruption = LeaseLostError()
-            for work in (task, *state.threads):
-                work.cancel()
-            await asyncio.wait((task,))
-            raise
+            if not attempt.is_abandoned:
+                state.error = LeaseLostError()
+                for work in (task, *state.threads):
+                    work.cancel()
+                await asyncio.wait((task,))
+                raise
+            # The grace period is over; there is just enough time to record the failure.
+            cast("asyncio.Task[object]", asyncio.current_task()).uncancel()
         # A coroutine may have swallowed its cancellation, whereas a thread has done all its work.
-        error = (state.interruption if registration.is_async else None) or task.result()
+        error = state.error if registration.is_async or not task.done() else None
+        error = error or task.result()
+        if attempt.is_abandoned:
+            for work in (task, *state.threads):
+                work.cancel()  # or the pool would wait for its thread
+            await asyncio.wait((task,), timeout=_POLL)
         if error is not None:
-            raise CallFailedError from error
+            raise CallFailedError from (attempt.forced or error)
+
+    async def _wait_while_allowed(
+        self, task: CallTask, state: CallState, timeout: Timeout, attempt: Attempt
+    ) -> None:
+        """Return when the handler has ended, or `state.error` says why it must."""
+        leased = attempt.leased
+        deadline = attempt.started + timeout.seconds
+        while not task.done() and state.error is None:
+            leased_for = leased.seconds_left() if leased else math.inf
+            now = time.monotonic()
+            if leased_for <= 0:
+                state.error = LeaseLostError()
+            elif now >= deadline:
+                state.error = timeout.error()
+            else:
+                seconds = min(leased_for, deadline - now, _LEASE_CHECK)
+                await asyncio.wait((task,), timeout=seconds)
+                if time.monotonic() - now > seconds + _LEASE_CHECK / 2:
+                    await self._await_renewal(task, attempt)
+
+    async def _await_renewal(self, task: CallTask, attempt: Attempt) -> None:
+        """After the event loop was blocked, give the lease a moment: no peer may have taken it."""
+        leased = attempt.leased
+        if leased is None or leased.seconds_left() > 0:
+            return
+        attempt.has_stalled = True
+        deadline = time.monotonic() + min(self._options.stalled_after, _LEASE_CHECK)
+        while not task.done() and leased.seconds_left() <= 0 and time.monotonic() < deadline:
+            await asyncio.wait((task,), timeout=_POLL)
 
     @contextmanager
     def _running(self, message: Message, span: ProcessSpan, scope: ContextScope) -> Iterator[None]:
@@ -343,3 +390,15 @@ class Calls:
     def _note(self, loop: asyncio.AbstractEventLoop, message: Message, text: str) -> None:
         event = events.Noted(consumer=self._options.name, message=message, text=printable(text))
         loop.call_soon_threadsafe(self._emit, event)
+
+
+async def _wait_unless_abandoned(task: CallTask, state: CallState, attempt: Attempt) -> None:
+    """Wait for the handler and its threads, or until its process is about to exit.
+
+    The outcome of an abandoned call is recorded last, because its key then continues.
+    """
+    while running := [work for work in (task, *state.threads) if not work.done()]:
+        if attempt.is_abandoned and not others_are_running():
+            return
+        await asyncio.wait(running, timeout=_POLL if attempt.forced else _LEASE_CHECK)
+    await asyncio.gather(*state.threads, return_exceptions=True)

@@ -17,6 +17,7 @@ from postroom.consumer.attempts.deduplication import Deduplicator, NotBegunError
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.failures import (
     AmbiguousError,
+    CancelledByRequest,
     from_handler,
     hide_if_sensitive,
     reason_of,
@@ -90,7 +91,7 @@ class FailureClassifier:
         self._database = database
         self._deduplicator = deduplicator
         self._outages = OutageClassifier(options.clock)
-        self.delayed = BoundedCache[str, RetryAfter]()
+        self.delayed = BoundedCache[str, RetryAfter | CancelledByRequest]()
         """By message id: a request that the next attempt must apply, without another call."""
 
     async def classify(self, attempt: Attempt, error: BaseException) -> AttemptOutcome:
@@ -118,7 +119,7 @@ class FailureClassifier:
         return self._refused_retry(message, error) or await self._attribute(message, error)
 
     async def take_delay(self, message: Message) -> Failed | Unavailable | None:
-        """Return the outcome that the message's handler has already asked for."""
+        """Return the outcome that the message's handler or an operator has already asked for."""
         request = self.delayed.pop(message.id)
         reason = await self._check(self._deduplicator.unmark(message))
         if reason is not None:

@@ -20,7 +20,7 @@ from postroom._internal.cache import BoundedCache
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.turns import Turn, Turns, process_turns
-from postroom.consumer.failures import pause_reason
+from postroom.consumer.failures import LeaseLostError, pause_reason
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import (
     AttemptOutcome,
@@ -89,7 +89,8 @@ class CrashLoopGuard:
         return Failed(
             HandlerNeverEnded(
                 f"started {self._max_starts} times, and each time the process ended before the "
-                "handler did (out of memory, a crash, or killed from outside)"
+                "handler did (out of memory, a crash, or killed from outside), or lost its lease "
+                "(frozen, or a coroutine blocked the event loop)"
             )
         )
 
@@ -103,15 +104,29 @@ class CrashLoopGuard:
         has_inbox_row = attempt.name is None and self._handlers.uses_inbox(attempt.message)
         if turn is None or (outcome is Result.DONE and has_inbox_row and turn is Turn.SHARED):
             return
+        is_lease_lost = isinstance(outcome, Failed) and isinstance(outcome.error, LeaseLostError)
+        if is_lease_lost and attempt.has_stalled:
+            return  # it may have blocked the event loop, and would do so in each process in turn
         name = attempt.name or attempt.message.id
         try:
             await self._start(name, _RESET, 1)
         except Exception:
             self._ended.add(name)  # retried before the next start
 
+    async def note_stop(self) -> None:
+        """Reset the counts of the running attempts: a kill that follows a stop is no crash."""
+        for attempt in self._counted:
+            if attempt.forced is None:
+                self._ended.add(attempt.name or attempt.message.id)
+        with suppress(Exception):  # `close` tries again
+            await self._reset_ended()
+
     def end_turn(self, attempt: Attempt) -> None:
         """Let the next turn begin."""
-        self._counted.pop(attempt, None)
+        was_counted = self._counted.pop(attempt, None) is not None
+        is_stopped = attempt.outcome is None and self._database.stopping
+        if was_counted and is_stopped and attempt.forced is None:
+            self._ended.add(attempt.name or attempt.message.id)
         (self._turns if attempt.is_recovered else self._process_turns).end(attempt)
 
     async def run_batch(

@@ -1,14 +1,18 @@
 """What the steps of one attempt know about its message."""
 
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from postroom._internal.frames import clear_locals
+from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.handlers import Registration
 from postroom.consumer.result import AttemptOutcome
+from postroom.consumer.scope import ContextScope
 from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
+from postroom.errors import HandlerTimeout
 from postroom.lane import Lane
 from postroom.message import Entry, Message
 from postroom.tracing import NO_SPAN, ProcessSpan
@@ -22,14 +26,16 @@ class StoredRow(Protocol):
     """Its lane, with the epoch at the time of the read."""
     is_forgotten: bool
     """Whether the server from which it was read has been replaced."""
+    handover: HandOver | None
+    """Set once it may have been handed over."""
 
 
 class LeasedRow(NamedTuple):
     """This process's right to call the handler of a stored message."""
 
     row: StoredRow
-    seconds_left: Callable[[Lane], float]
-    """Returns the time until another process may take a lane over."""
+    seconds_left: Callable[[], float]
+    """Returns the time until another process may start the message."""
 
 
 @dataclass(slots=True, eq=False)
@@ -52,10 +58,24 @@ class Attempt:
     leased: LeasedRow | None = None
     """Set for a stored message whose handler has no transaction."""
     backlog: Backlog = NO_BACKLOG
+    is_batch: bool = False
+    """Whether it stands for the handler that a batch is running."""
 
     # Set as the attempt proceeds.
     span: ProcessSpan = NO_SPAN
     began: float = 0
+    started: float = math.inf
+    """When its handler was called, by `time.monotonic`."""
+    scope: ContextScope | None = None
+    """That of the handler's call."""
+    is_recorded: bool = False
+    """Whether a heartbeat has listed it."""
+    forced: HandlerTimeout | None = None
+    """Set when it is cancelled or passes its time limit."""
+    is_abandoned: bool = False
+    """Whether the process is being replaced, because the handler has ignored that."""
+    has_stalled: bool = False
+    """Whether the event loop stood still during its call, until the lease had expired."""
     may_have_committed: bool = False
     """Whether the commit raised an error, or the handler ended the transaction itself."""
     outcome: AttemptOutcome | None = None

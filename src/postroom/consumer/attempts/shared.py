@@ -1,6 +1,9 @@
 """What the deliveries and the stored messages of one running consumer share."""
 
 import asyncio
+import os
+import socket
+from secrets import token_hex
 
 from postroom._internal.observers import Observers
 from postroom.consumer.attempts.active import ActiveTasks
@@ -16,6 +19,8 @@ class SharedParts:
     def __init__(self, options: ConsumerOptions, driver: str, *, stepping: bool) -> None:
         """`driver` is the name of the broker's driver, for spans."""
         self.options = options
+        self.name = f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
+        """Identifies this run in the store."""
         self.observers = Observers(options.observers)
         self.slots = asyncio.Semaphore(options.concurrency)
         """Each running handler holds one."""
@@ -30,4 +35,5 @@ class SharedParts:
             active=self.active,
             observers=self.observers,
             driver=driver,
+            worker=self.name,
         )

@@ -17,6 +17,7 @@ from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import (
     AmbiguousError,
+    CancelledByRequest,
     dead_event,
     hide_if_sensitive,
     reason_of,
@@ -272,7 +273,7 @@ class DeliveryProcessor:
             return await self._requeue(delivery, printable(reason))
         if not stored and message.id in self._active.stored:
             # It was stored while it ran, so the inbox worker makes the next attempt at once.
-            if isinstance(error, RetryAfter):
+            if isinstance(error, RetryAfter | CancelledByRequest):
                 self._attempts.failures.delayed[message.id] = error
             outcome = Retry(delay=timedelta(0), error=outcome.error)
         elif not stored:

@@ -1,6 +1,6 @@
 """Decide which lanes a process keeps, and what their previous owners may have left running."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -23,8 +23,11 @@ class OccupiedLanes:
         self._ahead = ahead
         self._occupied: set[Lane] = set()
 
-    def choose(self, load: Load) -> Sequence[Lane]:
-        """Return the owned lanes, except those that should move to a peer."""
+    def choose(self, load: Load, movable: Callable[[], Collection[Row]]) -> Sequence[Lane]:
+        """Return the owned lanes, except those that should move to a peer.
+
+        `movable` returns the running rows that can be handed over.
+        """
         lanes = self._leases.lanes(self._route)
         surplus = self._leases.surplus
         if not surplus:
@@ -33,7 +36,8 @@ class OccupiedLanes:
             # Let only the waiting lanes move, and only while every slot is still stalled.
             if load is not Load.STALLED:
                 return lanes
-            running = self._ahead.running_lanes()
+            heads = {rows[0] for _, rows in self._ahead.running.values()}
+            running = {row.lane for row in heads.difference(movable())}
             return [lane for lane in lanes if lane in running]
         leaving = sorted(set(lanes) - self._slow_to_empty())[-surplus:]
         return [lane for lane in lanes if lane not in leaving]

@@ -5,7 +5,7 @@ The rows are in the outbox table. They have lanes and leases like a relay's rows
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -53,7 +53,7 @@ class StoredMessages(LaneOwner):
             )
         self._gaps = GapScheduler(parts, store, catch_up)
         listeners = [_event_translator(name, parts.observers), self._gaps.observe]
-        super().__init__(store, _relay_options(options), listeners, options.clock)
+        super().__init__(store, _relay_options(options), listeners, options.clock, parts.name)
         # Each renewal reads the pauses anyway, so it updates the subscription's too.
         self._leases.pauses[inbox_route(name)] = parts.database.pause
         self._worker = InboxWorker(
@@ -65,9 +65,6 @@ class StoredMessages(LaneOwner):
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set; slow handlers may still be running afterwards."""
-        if self._calls is None:
-            await self._gaps.run_beside(super().run(stop))
-            return
         # The lease is renewed until the calls have ended, or a peer would make them too.
         calls_ended = asyncio.Event()
         async with task_group() as group:
@@ -75,6 +72,9 @@ class StoredMessages(LaneOwner):
             await stop.wait()
             await self._worker.finish_calls()
             calls_ended.set()
+
+    def _background_loops(self) -> list[Coroutine[None, None, None]]:
+        return [*super()._background_loops(), self._worker.handovers.keep_alive()]
 
     def _reachable(self) -> Mapping[str, bool]:
         """Also report the load, so that waiting lanes move to a process with a free slot."""
@@ -85,9 +85,13 @@ class StoredMessages(LaneOwner):
 
     async def _leave(self, *, silently: bool) -> None:
         """Let the lease expire if a cancelled call continues, so that the process exits first."""
+        has_call = False
         if self._calls is not None and self._calls.running:
             await asyncio.sleep(_CANCEL_SECONDS)
-            silently |= bool(self._calls.running)
+            has_call = bool(self._calls.running)
+        if not (silently or has_call or self._worker.has_tasks):
+            await self._worker.handovers.release()
+        silently |= has_call and self._worker.has_running_rows
         await super()._leave(silently=silently)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from postroom import events
+from postroom._internal.cache import BoundedCache
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -11,21 +12,32 @@ from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_rea
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Split, Unavailable
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.lanes import Takeovers
+from postroom.consumer.stored.peers import Peers
 from postroom.consumer.stored.read_ahead import Row
 from postroom.consumer.transactions.executor import statement_work
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError
+from postroom.errors import UnknownType
 from postroom.message import Entry, Message
 from postroom.outcome import Dead, Outcome, Retry, Sent
+from postroom.retry import RetryAfter
 
 HANDLED = Sent()
 """The outcome of a committed message. Compare with `is`: its settle must check the server."""
+_UNCOUNTED_LOSSES = 2
+"""How often a call may lose its lease before that counts; the call itself may be the cause."""
+_LOST_AGAIN = (
+    "the process lost its lease during each call; a coroutine must not block the event loop, and "
+    "on SQLite a call must not hold the write lock, for longer than the lease"
+)
 
 
 class RowOutcomes:
     """Applies the failure policy to stored messages."""
 
-    def __init__(self, parts: SharedParts, gaps: GapScheduler, takeovers: Takeovers) -> None:
+    def __init__(
+        self, parts: SharedParts, gaps: GapScheduler, takeovers: Takeovers, peers: Peers
+    ) -> None:
         self._consumer = parts.options.name
         self._store = parts.options.store
         self._policy = parts.options.failures
@@ -35,6 +47,10 @@ class RowOutcomes:
         self._observers = parts.observers
         self._gaps = gaps
         self._takeovers = takeovers
+        self._peers = peers
+        self._lease = parts.options.lease
+        self._lost_leases = BoundedCache[str, int]()
+        """By message id: how often its call was interrupted in this process."""
 
     async def of(self, row: Row, attempt: Attempt, result: AttemptOutcome) -> Outcome | Unavailable:
         """Return the row's outcome after an attempt of its own."""
@@ -77,7 +93,13 @@ class RowOutcomes:
             return result
         if isinstance(result, Locked):
             return Retry(delay=result.delay, error=LOCKED, attempted=False)
-        return await self._of_failure(entry, result.error, attempt.may_have_committed)
+        error = result.error
+        if isinstance(error, LeaseLostError) and attempt.scope is not None:
+            losses = self._lost_leases.get(entry.message.id, 0) + 1
+            self._lost_leases[entry.message.id] = losses
+            if losses > _UNCOUNTED_LOSSES:
+                error = RetryAfter(error.delay, _LOST_AGAIN)
+        return await self._of_failure(entry, error, attempt.may_have_committed)
 
     async def of_batch(
         self, rows: Sequence[Row], admission: Admission
@@ -121,6 +143,13 @@ class RowOutcomes:
         if task is not None and task.retry is not None:
             policy = replace(policy, retry=task.retry)
         outcome = policy.store(error, attempt)
+        is_unknown = isinstance(error, UnknownType)
+        if (
+            is_unknown
+            and isinstance(outcome, Retry)
+            and await self._peers.have_handler(message.type)
+        ):
+            outcome = replace(outcome, delay=min(outcome.delay, self._lease / 3))
         if isinstance(outcome, Dead):
             try:
                 # There is no retry to find a committed inbox row, so look before any hook runs.

@@ -12,6 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.request import Attempt
 from postroom.lane import Lane
 from postroom.message import Entry
@@ -38,6 +39,8 @@ class Row:
     """Whether a dead process may have started it."""
     is_forgotten: bool = False
     """Whether its server was replaced while it ran; its outcome is then dropped."""
+    handover: HandOver | None = None
+    """Set once it may have been handed over."""
 
 
 def rows_of(entries: Iterable[Entry], lanes: Iterable[Lane]) -> list[Row]:

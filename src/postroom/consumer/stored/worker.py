@@ -19,9 +19,10 @@ from datetime import timedelta
 from functools import partial
 
 from postroom import events
-from postroom._internal.load import Load
+from postroom._internal.load import LOAD_AWARE_DRIVERS, Load
 from postroom._internal.observers import Observers
 from postroom.abilities.failover import CommitsLostError, OtherServerError
+from postroom.abilities.workers import running_in
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
@@ -29,20 +30,23 @@ from postroom.consumer.failures import LeaseLostError, reason_of
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
 from postroom.consumer.result import Split, Unavailable
 from postroom.consumer.stored.gaps import GapScheduler
+from postroom.consumer.stored.handovers import INTERRUPTED, Handovers
 from postroom.consumer.stored.lanes import OccupiedLanes, Takeovers
 from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
+from postroom.consumer.stored.peers import Peers
 from postroom.consumer.stored.read_ahead import ReadAhead, Row, rows_of
 from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
 from postroom.consumer.transactions.commit_check import Backlog
+from postroom.errors import StoreError
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.outcome import Dead, Outcome, Retry, Sent, Settled
+from postroom.outcome import Dead, Outcome, Retry, Settled
 from postroom.relay import RelayOptions, Step
 from postroom.relay.leases import LaneLeases
 from postroom.relay.plan import EXPIRED, plan
 from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
-from postroom.store import Store, TokenBuckets, inbox_route
+from postroom.store import Store, TokenBuckets, driver_of, inbox_route
 
 _EXPIRY_GRACE = timedelta(seconds=1)
 """How long after its expiry a message that was taken in time may start.
@@ -91,7 +95,9 @@ class InboxWorker(RouteWorker):
         self._lanes = OccupiedLanes(consumer, leases, self._ahead)
         self._reads = ReadPlanner(consumer, self._ahead, leases, options, observers)
         self._takeovers = Takeovers(consumer, self._reads.max_rows)
-        self._outcomes = RowOutcomes(parts, gaps, self._takeovers)
+        self._peers = Peers(parts)
+        self._outcomes = RowOutcomes(parts, gaps, self._takeovers, self._peers)
+        self.handovers = Handovers(parts, leases, self._ahead)
 
         self._store_lock = asyncio.Lock()
         self._is_finishing = False
@@ -112,6 +118,16 @@ class InboxWorker(RouteWorker):
         return not self._ahead.rows
 
     @property
+    def has_running_rows(self) -> bool:
+        """Whether a handler has started that only its lane protects."""
+        return bool(self._ahead.running)
+
+    @property
+    def has_tasks(self) -> bool:
+        """Whether a handler may still produce an outcome."""
+        return any(not task.done() and not task.cancelling() for task in self._tasks)
+
+    @property
     def wants_commits(self) -> bool:
         """Whether the handlers are about to run out of rows."""
         return self._reads.is_low
@@ -124,9 +140,12 @@ class InboxWorker(RouteWorker):
     @property
     def load(self) -> Load:
         """Whether another stored message could start here soon."""
+        if self._peers.are_preferred(self.sweeper.now):
+            return Load.STALLED
         if not self._slots.locked():
             return Load.AVAILABLE
         starts = [since for since, _ in self._ahead.running.values()]
+        starts += [since for row, since in self.handovers.starts.items() if not row.is_running]
         starts += [job.started for job in self._active.jobs if not job.postponed]
         slow_before = time.monotonic() - self.options.renewal.total_seconds()
         # A slot without a start waits for a token, as it would in any other process.
@@ -143,6 +162,9 @@ class InboxWorker(RouteWorker):
             lanes = self._keep_lanes()
             if self.outage.active and await self._probe():
                 lanes = self._keep_lanes()
+            if self._is_finishing or self.leases.surplus or self.handovers.rows:
+                lanes = await self._hand_over(lanes)
+            await self._report_load()
             if not lanes:
                 return Step()
             await self._database.fence.start()
@@ -152,12 +174,21 @@ class InboxWorker(RouteWorker):
             return Step(ready=ready)
 
     async def finish_calls(self) -> None:
-        """Start no more handlers, and wait for the running ones."""
+        """Start no more handlers, and wait for those that need the lease or are handed over."""
         self._database.stopping = True
+        has_calls = self._consumer.handlers.has_calls
+        if not (has_calls or self.handovers.covers_transactions) or not self._tasks:
+            return
         self._is_finishing = True
         self.wakeup.set()
-        if self._tasks:
-            await asyncio.wait(self._tasks)
+        tick = self._attempts.running.tick
+        # The inbox row of any other transaction keeps the next owner from repeating it.
+        deadline = math.inf if has_calls else time.monotonic() + self._consumer.stalled_after
+        while self._tasks and (time.monotonic() < deadline or self.handovers.rows):
+            await asyncio.wait(self._tasks, timeout=tick)
+            if self._tasks:
+                self.wakeup.set()
+                self.leases.hurry()  # a new worker may have started
 
     async def prepare_stop(self) -> None:
         """Drop the queued rows, and sweep to resolve dead rows that were handled just now."""
@@ -171,19 +202,40 @@ class InboxWorker(RouteWorker):
 
     async def flush(self) -> None:
         """Wait briefly for the running handlers, and settle; the next owner finds the rest."""
-        if self._ahead.running and self._tasks:
+        if self._ahead.running and self._tasks and not self._is_finishing:
             await asyncio.wait(self._tasks, timeout=self._consumer.stalled_after)
         async with self._store_lock:
             await self._settle_finished()
 
     def _keep_lanes(self) -> Sequence[Lane]:
-        lanes = () if self._is_paused() else self._lanes.choose(self.load)
+        lanes = (
+            () if self._is_paused() else self._lanes.choose(self.load, self.handovers.candidates)
+        )
         self._lanes.keep_only(lanes)
         return lanes
+
+    async def _hand_over(self, kept: Sequence[Lane]) -> Sequence[Lane]:
+        """Free the other lanes of their long attempts; return the lanes to work on."""
+        rows = [row for row in self.handovers.candidates() if row.handover or row.lane not in kept]
+        rows = [row for row in rows if self.leases.owns(row.lane)]
+        unsettled = {row.key for row in self._ahead.finished}  # they must not be left behind
+        rows = [row for row in rows if row.key not in unsettled]
+        if not rows:
+            return kept
+        await self.handovers.hand_over(rows)
+        self.leases.hurry()
+        return self._keep_lanes()
+
+    async def _report_load(self) -> None:
+        await self._peers.refresh()
+        had_room = self.leases.reported.get(self.route.name) in (Load.AVAILABLE, Load.BUSY)
+        if had_room and self.load is Load.STALLED and driver_of(self.store) in LOAD_AWARE_DRIVERS:
+            self.leases.hurry()
 
     def _forget_rows(self) -> None:
         """Read everything again: the server may lack these rows, their commits and the lease."""
         self._ahead.forget()
+        self.handovers.forget()
         self._is_read_outdated = True
         self.leases.invalidate()
         self.sweeper.restart()
@@ -317,6 +369,8 @@ class InboxWorker(RouteWorker):
                 outcome = Unavailable(reason_of(error))
             if isinstance(outcome, Split):
                 batches.extendleft(reversed(outcome.of(rows)))
+            elif rows[0].handover is not None:
+                await self._settle_handed_over(rows[0], outcome)
             elif isinstance(outcome, Unavailable):
                 self._give_back(rows, outcome)
             else:
@@ -332,6 +386,10 @@ class InboxWorker(RouteWorker):
                 self._abort(row)
             elif expiry and expiry <= self.sweeper.now():
                 self._finish([row], EXPIRED)
+            elif row.is_running and (row.entry.error or self.handovers.rows):
+                postponed = self.handovers.postponement(row)
+                if postponed is not None:
+                    self._finish([row], postponed)
         rows = [row for row in rows if row.is_running]
         if self._active.stored and len(rows) == 1 and self._leave_to_delivery(rows[0]):
             return []
@@ -366,6 +424,9 @@ class InboxWorker(RouteWorker):
         registration = self._consumer.handlers.find(message)
         is_call = registration is not None and not registration.transaction
         is_recovered = row.is_recovered and self._takeovers.may_have_started(row)
+        if row.entry.error and running_in(row.entry):
+            is_recovered = True  # its worker has stopped extending it
+        leased = LeasedRow(row, partial(self.handovers.seconds_left, row)) if is_call else None
         return Attempt(
             message,
             registration,
@@ -373,7 +434,7 @@ class InboxWorker(RouteWorker):
             admission,
             is_recovered,
             after_crash=is_recovered,
-            leased=LeasedRow(row, self.leases.granted_for) if is_call else None,
+            leased=leased,
             backlog=backlog,
         )
 
@@ -396,10 +457,13 @@ class InboxWorker(RouteWorker):
     def _may_record(self, row: Row, outcome: Outcome | Unavailable, failed_at: float) -> bool:
         if (row.entry.seq, row.entry.message.id) not in self._attempts.calls.unrecorded:
             return False
-        if row.is_forgotten or not self.leases.is_current(row.lane):
+        if row.is_forgotten or not (row.handover or self.leases.is_current(row.lane)):
             return False
         if isinstance(outcome, Retry) and outcome.error == LeaseLostError().reason:
             return False
+        return self._may_try_again(failed_at)
+
+    def _may_try_again(self, failed_at: float) -> bool:
         leases = 1 / 3 if self._database.stopping else _RECORD_LEASES
         return time.monotonic() - failed_at <= leases * self._consumer.lease.total_seconds()
 
@@ -477,13 +541,44 @@ class InboxWorker(RouteWorker):
             if finished:
                 await self._write_outcomes(finished)
         except (OtherServerError, CommitsLostError) as error:
-            self._database.fence.note_refusal(error)
-            self._forget_rows()
-            self.pause(error.reason)
+            self._note_refusal(error)
             return
         self._settle_overdue_at = self._settle_at + _MAX_SETTLE_LAG
         if finished:
             self._reads.adapt_size(len(finished))
+
+    async def _settle_handed_over(self, row: Row, result: Outcome | Unavailable) -> None:
+        """Settle the row alone; if that keeps failing, it becomes due and runs again."""
+        outcome = INTERRUPTED if isinstance(result, Unavailable) else result
+        if isinstance(result, Unavailable) and result is not NOT_ADMITTED:
+            self._pause_once(result.reason)
+        failed_at = time.monotonic()
+        is_settled = False
+        while True:
+            try:
+                async with self._store_lock:
+                    is_settled = await self.handovers.settle(row, outcome)
+                break
+            except (OtherServerError, CommitsLostError) as error:
+                self._note_refusal(error)
+            except StoreError:
+                pass  # the lease reports the outage
+            if not self._may_try_again(failed_at):
+                break
+            await asyncio.sleep(self._attempts.running.tick)
+        self.handovers.remove(row)
+        self._abort(row)
+        if not is_settled:
+            self.observers.emit(events.SettleRefused(route=self.route.name, entries=(row.entry,)))
+        else:
+            self._report(row, outcome)
+        self.sweeper.restart()  # frees the key's held rows, if the lane is still ours
+        self.wakeup.set()
+
+    def _note_refusal(self, error: OtherServerError | CommitsLostError) -> None:
+        self._database.fence.note_refusal(error)
+        self._forget_rows()
+        self.pause(error.reason)
 
     def _drop_rows_of_lost_lanes(self) -> None:
         """Another owner may have settled them, and an operator may have replayed them since."""
@@ -510,7 +605,11 @@ class InboxWorker(RouteWorker):
             raise
         self._ahead.remove(finished)
         for row, outcome in finished.items():
-            if isinstance(outcome, Dead) and row.entry.seq in done:
-                self._outcomes.report_dead(row, outcome)
-            elif not isinstance(outcome, Sent) and row.entry.seq in done:
-                self.report_failure(row.entry, outcome)
+            if outcome is not HANDLED and row.entry.seq in done:
+                self._report(row, outcome)
+
+    def _report(self, row: Row, outcome: Outcome) -> None:
+        if isinstance(outcome, Dead):
+            self._outcomes.report_dead(row, outcome)
+        elif isinstance(outcome, Retry):
+            self.report_failure(row.entry, outcome)

@@ -101,6 +101,9 @@ _PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
     "advance-by-one": lambda store, name: store.advance(name, probe_id(), 1, gapless_from=1),
     "passed": lambda store, name: store.passed(name, probe_id(), 1),
     "has-epoch": lambda store, name: checks_of(store).owned(Lane(inbox_route(name), 0, 0)),
+    "still-handed-over": lambda store, name: cast("RowCheck", store).has_row(
+        inbox_route(name), probe_id()
+    ),
     "unblocked": lambda store, name: checks_of(store).unblocked(name, probe_id()),
     "hurry": lambda store, name: store.hurry(name, probe_id(), up_to=1),
     "has-row": lambda store, name: cast("RowCheck", store).has_row(inbox_route(name), probe_id()),

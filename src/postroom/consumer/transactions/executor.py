@@ -265,12 +265,16 @@ class Transaction:
             timeout = Timeout(registration.name, limit.total_seconds())
         job = self._job
         store_driver = self._executor.store_driver
+        block: Interruptible
         if isinstance(job, ThreadJob):
-            return ThreadBlock(job, self.joined.connection, timeout, store_driver == "mysql")
-        if store_driver in ("mysql", "sqlite"):  # a cancellation does not stop their statements
-            job.drivers = driver_connections(self.joined)
-        task = cast("asyncio.Task[Any]", self.scope.runner)
-        return TaskBlock(job.drivers, job.parent, task, timeout)
+            block = ThreadBlock(job, self.joined.connection, timeout, store_driver == "mysql")
+        else:
+            if store_driver in ("mysql", "sqlite"):  # a cancellation does not stop their statements
+                job.drivers = driver_connections(self.joined)
+            task = cast("asyncio.Task[Any]", self.scope.runner)
+            block = TaskBlock(job.drivers, job.parent, task, timeout)
+        self.scope.block = block
+        return block
 
     async def call(
         self, handler: Handler, event: object, context: object, guard: CommitGuard | None
@@ -368,7 +372,8 @@ class TaskBlock:
     task: asyncio.Task[Any]
     timeout: Timeout | None
     _timer: asyncio.TimerHandle | None = None
-    _error: BaseException | None = None
+    error: BaseException | None = None
+    _has_ended: bool = False
 
     async def __aenter__(self) -> None:
         """Start the timeout, if there is one."""
@@ -379,6 +384,7 @@ class TaskBlock:
 
     async def __aexit__(self, *_: object) -> None:
         """Raise the error of an interruption, even if the block has swallowed it."""
+        self._has_ended = True
         if self._timer is not None:
             self._timer.cancel()
         if self.parent is not None and self.parent.cancelling():
@@ -386,14 +392,14 @@ class TaskBlock:
             raise asyncio.CancelledError
         while self.task.cancelling():
             self.task.uncancel()  # by `interrupt`, or left over from the handler
-        if self._error is not None:
+        if self.error is not None:
             interrupt_aiosqlite(self.drivers)
-            raise self._error from None
+            raise self.error from None
 
     def interrupt(self, error: BaseException) -> None:
         """Make the running block raise the error."""
-        if self._error is None:
-            self._error = error
+        if self.error is None and not self._has_ended:
+            self.error = error
             self.task.cancel()
             interrupt_aiosqlite(self.drivers)  # now, because SQLAlchemy's cleanup waits for it
 

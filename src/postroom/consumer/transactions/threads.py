@@ -143,6 +143,11 @@ class ThreadBlock:
         if aborted is not None:
             raise aborted from None
 
+    @property
+    def error(self) -> BaseException | None:
+        """Why the block must stop."""
+        return self._job.aborted
+
     def interrupt(self, error: BaseException) -> None:
         """Make the block raise the error, unless it has ended; call it on the event loop."""
         job = self._job

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span_micros
+from postroom.abilities.workers import HandOver
 from postroom.lane import Lane
 from postroom.statement import Statement
 from postroom.store import NO_KEYS, Addressed, Kept
@@ -102,6 +103,13 @@ class MemoryWriter:
     def has_row(self, route: str, message_id: str) -> Statement:
         """Return the statement that counts 1 if the outbox has this row."""
         return _statement("has-row", lambda changes: changes.has_row(route, message_id))
+
+    def still_handed_over(self, row: HandOver) -> Statement:
+        """Return the statement that counts 1 if the row still waits for this worker."""
+        waiting = row._replace(lane=None)
+        return _statement(
+            "still-handed-over", lambda changes: int(bool(changes.tables.handed_over(waiting)))
+        )
 
     def unblocked(self, consumer: str, key: str | None) -> Statement:
         """Return the statement that counts 1 unless a stored message of the key must go first."""

@@ -12,6 +12,7 @@ from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
 from postroom.abilities.reconciling import SentRow
 from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
+from postroom.abilities.workers import HandOver, Worker, fingerprint
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
@@ -30,6 +31,7 @@ from postroom.store import (
     consumer_of,
     inbox_route,
 )
+from postroom.stores import worker_records
 from postroom.stores.actions import (
     RELEASE,
     Cutoffs,
@@ -571,6 +573,68 @@ class MemoryStore(MemoryWriter):
         if skipped:
             detail = skip_detail(record.name, skipped)
             await self.record("skip", actor=record.consumer, detail=detail, count=len(skipped))
+        return True
+
+    # The methods of `RecordsWorkers`
+
+    async def may_record_workers(self) -> bool:
+        """Return True: there is no schema."""
+        return True
+
+    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
+        """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""
+        running = {fingerprint(attempt.message_id) for attempt in worker.running}
+        tables = self._tables
+        with self._mutex:
+            tables.workers[worker.name] = worker_records.encode(worker), self._clock.now()
+            for name in forget:
+                tables.workers.pop(name, None)
+                tables.cancels.pop(name, None)
+            requests = tables.cancels.get(worker.name, {})
+            current = {attempt: requests[attempt] for attempt in requests if attempt in running}
+            tables.cancels[worker.name] = current
+            return dict(current)
+
+    async def workers(self) -> Sequence[Worker]:
+        """Return the workers by consumer and name."""
+        with self._mutex:
+            return worker_records.decode_all(self._tables.workers.values(), self._clock.now())
+
+    async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
+        """Ask a worker to cancel its attempt."""
+        with self._mutex:
+            self._tables.cancels.setdefault(worker, {}).setdefault(fingerprint(message_id), actor)
+
+    async def hand_over(self, rows: Sequence[HandOver], *, lease: timedelta) -> frozenset[int]:
+        """Make the rows wait for `lease` from now, blocking their keys; return their seqs."""
+        due_at = self._clock.now() + lease
+        changed = set()
+        with self._mutex:
+            for row in rows:
+                entry = self._tables.handed_over(row)
+                if entry is not None:
+                    self._tables.change(
+                        replace(
+                            entry, state=State.WAITING, blocks=True, due_at=due_at, error=row.error
+                        )
+                    )
+                    changed.add(entry.seq)
+        return frozenset(changed)
+
+    async def settle_handed_over(self, row: HandOver, settled: Settled, *, keep: bool) -> bool:
+        """Record the outcome; return False if the row is no longer this worker's."""
+        with self._mutex:
+            entry = self._tables.handed_over(row)
+            if entry is None:
+                return False
+            self._tables.require_commit(entry, settled.outcome)
+            ready = replace(entry, state=State.READY, blocks=False, due_at=None)
+            after = applied(ready, settled.outcome, self._clock.now())
+            if after.state is State.SENT and not keep:
+                self._tables.remove(entry)
+            else:
+                self._tables.change(after)
+            self._keep_now(hooks_of([settled], [entry.seq]))
         return True
 
     def _keep_now(self, kept: Sequence[Kept]) -> None:

@@ -8,6 +8,7 @@ from typing import assert_never
 
 from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.abilities.tasks import ScheduleRecord
+from postroom.abilities.workers import HandOver
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Outcome, Retry, Sent
@@ -77,6 +78,10 @@ class Tables:
         """By consumer and name."""
         self.claims: dict[bytes, datetime] = {}
         """When the claim of each unique put ends, by its digest."""
+        self.workers: dict[str, tuple[str, datetime]] = {}
+        """By name: the JSON and the time of the last heartbeat."""
+        self.cancels: dict[str, dict[str, str]] = {}
+        """By worker and fingerprint: who has cancelled the attempt."""
         self._last_seq = 0
 
     def append(self, entry: Entry) -> None:
@@ -130,6 +135,16 @@ class Tables:
         if row is None or row.message.id != entry.message.id or row.state is not State.READY:
             return None
         return row if lane_id_of(row) in lane_ids else None
+
+    def handed_over(self, handover: HandOver) -> Entry | None:
+        """Return the current row, if it waits for the worker or is ready in the given lane."""
+        entry = handover.entry
+        row = self.outbox.get(entry.seq)
+        if row is None or row.message.id != entry.message.id:
+            return None
+        if row.state is State.WAITING and row.error == handover.error:
+            return row
+        return None if handover.lane is None else self.ours(entry, self.owned([handover.lane]))
 
     def require_server(self, server: str | None) -> None:
         """Raise if the caller has worked with another server."""

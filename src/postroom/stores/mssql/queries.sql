@@ -697,6 +697,20 @@ select iif(object_id(N'postroom_server', N'U') is null, 0, 1)
 select iif(object_id(N'postroom_schedule', N'U') is null, 0, 1)
     * has_perms_by_name(N'postroom_schedule', N'OBJECT', N'SELECT');
 
+-- name: may-read-workers
+select iif(object_id(N'postroom_worker', N'U') is null, 0, 1)
+    * has_perms_by_name(N'postroom_worker', N'OBJECT', N'SELECT');
+
+-- name: may-change-workers
+{may-read-workers} * has_perms_by_name(N'postroom_worker', N'OBJECT', N'INSERT')
+    * has_perms_by_name(N'postroom_worker', N'OBJECT', N'UPDATE')
+    * has_perms_by_name(N'postroom_worker', N'OBJECT', N'DELETE')
+    * has_perms_by_name(N'postroom_cancel', N'OBJECT', N'SELECT')
+    * has_perms_by_name(N'postroom_cancel', N'OBJECT', N'DELETE');
+
+-- name: still-handed-over
+{has-row} and state = 'waiting' and error = :error;
+
 -- name: may-read-positions
 select iif(object_id(N'postroom_position', N'U') is null, 0, 1)
     * has_perms_by_name(N'postroom_position', N'OBJECT', N'SELECT');

@@ -622,6 +622,22 @@ select count(*) from information_schema.columns
 where table_schema = database() and table_name = 'postroom_schedule'
     and find_in_set('select', privileges);
 
+-- name: may-read-workers
+select count(*) from information_schema.columns
+where table_schema = database() and table_name = 'postroom_worker'
+    and find_in_set('select', privileges);
+
+-- name: may-change-workers
+-- The catalog lists no DELETE privilege here; a heartbeat that needs it reports its absence.
+select ({may-read-workers} and find_in_set('insert', privileges)
+    and find_in_set('update', privileges)) * count(*)
+from information_schema.columns
+where table_schema = database() and table_name = 'postroom_cancel'
+    and find_in_set('select', privileges);
+
+-- name: still-handed-over
+{has-row} and state = 'waiting' and cast(error as binary) = unhex(:error);
+
 -- name: may-read-positions
 select count(*) from information_schema.columns
 where table_schema = database() and table_name = 'postroom_position'

@@ -182,6 +182,7 @@ _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "passed": partial(_count, "passed"),
     "has-epoch": partial(_count, "has-epoch"),
     "has-row": partial(_count, "has-row"),
+    "still-handed-over": partial(_count, "still-handed-over"),
     "hurry": _hurry,
     "here": partial(_count, "here"),
     "on-server": partial(_count, "on-server"),

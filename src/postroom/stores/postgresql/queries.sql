@@ -1064,6 +1064,24 @@ where {blocking} and {hash-of-blocker} = hashtextextended(entry.key, 0)
 -- name: may-read-schedules
 select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_schedule');
 
+-- name: may-read-workers
+select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_worker');
+
+-- name: may-change-workers
+select count(*) = 6
+from (
+    values ('postroom_worker', 'select'), ('postroom_worker', 'insert'),
+        ('postroom_worker', 'update'), ('postroom_worker', 'delete'),
+        ('postroom_cancel', 'select'), ('postroom_cancel', 'delete')
+) as needed (name, privilege)
+where has_table_privilege(to_regclass(needed.name), needed.privilege);
+
+-- name: not-blocking
+false;
+
+-- name: still-handed-over
+{has-row} and state = 'waiting' and error = cast(:error as text);
+
 -- name: may-read-positions
 select has_table_privilege(oid, 'select') from pg_class where oid = to_regclass('postroom_position');
 

@@ -184,6 +184,71 @@ set expression = :expression, timezone = :timezone, covered_until = :covered_unt
     last_tick = :last_tick, next_tick = :next_tick, revision = :revision
 where consumer = :consumer and name = :name and created_at = :created_at and revision = :previous;
 
+-- name: may-read-workers
+-- A dialect with the tables overrides this, and defines `still-handed-over`.
+select 0;
+
+-- name: may-change-workers
+{may-read-workers};
+
+-- name: store-time
+select {now};
+
+-- name: workers
+select report, seen_at from postroom_worker;
+
+-- name: add-worker
+insert into postroom_worker (name, seen_at, heartbeats, report) values (:name, {now}, 1, :report);
+
+-- name: change-worker
+-- The counter makes the row differ, or MySQL might not count it as changed.
+update postroom_worker set seen_at = {now}, heartbeats = heartbeats + 1, report = :report
+where name = :name;
+
+-- name: delete-worker
+delete from postroom_worker where name = :name;
+
+-- name: cancels
+select fingerprint, actor from postroom_cancel where worker = :worker;
+
+-- name: add-cancel
+insert into postroom_cancel (worker, fingerprint, actor) values (:worker, :fingerprint, :actor);
+
+-- name: delete-cancel
+delete from postroom_cancel where worker = :worker and fingerprint = :fingerprint;
+
+-- name: delete-cancels
+delete from postroom_cancel where worker = :worker;
+
+-- name: row-owner
+select entry.state, entry.error, lane.epoch, {now}
+from postroom_outbox as entry
+join postroom_lane as lane on lane.route = entry.route and lane.number = entry.lane
+where entry.seq = :seq and entry.id = :id;
+
+-- name: set-waiting
+update postroom_outbox
+set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+    due_at = :due_at
+where seq = :seq;
+
+-- name: set-dead
+update postroom_outbox
+set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+    due_at = null, settled_at = {now}
+where seq = :seq;
+
+-- name: set-sent
+update postroom_outbox
+set state = 'sent', blocks = {not-blocking}, error = null, due_at = null, settled_at = {now}
+where seq = :seq;
+
+-- name: not-blocking
+0;
+
+-- name: delete-row
+delete from postroom_outbox where seq = :seq;
+
 -- name: first-lanes
 select route, epoch, owner from postroom_lane where number = 0;
 

@@ -48,6 +48,9 @@ class ServerStore(SqlStore):
         """Return the records; none without their table or its grant."""
         return await self._dialect.read(_records)
 
+    async def _require_commits(self, tx: Transaction, settled: Sequence[Settled]) -> None:
+        await require_commits(tx, settled)
+
 
 async def require_commits(tx: Transaction, settled: Sequence[Settled]) -> None:
     """Raise unless this server has the commits of the handled messages among these."""

@@ -6,11 +6,12 @@ from typing import cast
 
 from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.reserved_rows import retention_key
+from postroom.abilities.workers import HandOver
 from postroom.lane import Lane
 from postroom.outcome import Dead, Retry
 from postroom.statement import Scalar, Statement
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route
-from postroom.stores.rows import message_mark, new_row, seen_key, storable
+from postroom.stores.rows import marked_error, message_mark, new_row, seen_key, storable
 
 Values = Mapping[str, Scalar]
 
@@ -103,6 +104,13 @@ class SqlWriter:
     def has_row(self, route: str, message_id: str) -> Statement:
         """Return the statement that counts 1 if the outbox has this row."""
         return self._statement("has-row", [{"id": message_id, "route": route}])
+
+    def still_handed_over(self, row: HandOver) -> Statement:
+        """Return the statement that counts 1 if the row still waits for this worker."""
+        entry = row.entry
+        error = marked_error(entry, row.error)
+        values = {"id": entry.message.id, "route": entry.route, "error": error}
+        return self._statement("still-handed-over", [values])
 
     def unblocked(self, consumer: str, key: str | None) -> Statement:
         """Return the statement that counts 1 unless a stored message of the key must go first."""

@@ -13,6 +13,7 @@ from postroom._internal.reserved_rows import bucket_key
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.reconciling import SentRow
 from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
+from postroom.abilities.workers import HandOver, Worker
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
@@ -30,6 +31,7 @@ from postroom.store import (
     Stats,
     inbox_route,
 )
+from postroom.stores import worker_records
 from postroom.stores.actions import (
     RELEASE,
     Action,
@@ -46,6 +48,7 @@ from postroom.stores.sql import (
     archiving,
     browsing,
     erasing,
+    handovers,
     history,
     leases,
     migrations,
@@ -56,6 +59,7 @@ from postroom.stores.sql import (
     schedules,
     search,
     sequences,
+    workers,
 )
 from postroom.stores.sql.dialect import Dialect, Procedure, Transaction
 from postroom.stores.sql.queries import Migration
@@ -549,6 +553,48 @@ class SqlStore(SqlWriter):
         hooks = hooks_of(settled, done)
         if hooks:
             await self._keep_in(tx, hooks)
+
+    # The methods of `RecordsWorkers`
+
+    async def may_record_workers(self) -> bool:
+        """Return whether the tables exist, and the role has a worker's grants on them."""
+        return bool(await self._dialect.read(lambda tx: tx.value("may-change-workers")))
+
+    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
+        """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""
+        return await self._dialect.write(lambda tx: workers.record(tx, worker, forget))
+
+    async def workers(self) -> Sequence[Worker]:
+        """Return the workers by consumer and name."""
+        return worker_records.decode_all(*await self._worker_records())
+
+    async def _worker_records(self) -> tuple[list[tuple[str, datetime]], datetime]:
+        return await self._dialect.read(partial(workers.read, location=self._dialect.location))
+
+    async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
+        """Ask a worker to cancel its attempt."""
+        await self._dialect.write(
+            lambda tx: workers.request_cancel(tx, worker, message_id, actor), admin=True
+        )
+
+    async def hand_over(self, rows: Sequence[HandOver], *, lease: timedelta) -> frozenset[int]:
+        """Make the rows wait for `lease` from now, blocking their keys; return their seqs."""
+        return await self._dialect.write(lambda tx: handovers.hand_over(tx, rows, lease))
+
+    async def settle_handed_over(self, row: HandOver, settled: Settled, *, keep: bool) -> bool:
+        """Record the outcome; return False if the row is no longer this worker's."""
+
+        async def settle(tx: Transaction) -> bool:
+            if not await handovers.settle(tx, row, settled, keep=keep):
+                return False
+            await self._require_commits(tx, [settled])
+            await self._keep_hooks(tx, [settled], [row.entry.seq])
+            return True
+
+        return await self._dialect.write(settle)
+
+    async def _require_commits(self, tx: Transaction, settled: Sequence[Settled]) -> None:
+        """A store on a server that can fail over overrides this."""
 
     # The methods of `Erasable`
 

@@ -389,6 +389,12 @@ where blocker.blocks = 1 and blocker.key is not null
 -- name: may-read-schedules
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_schedule';
 
+-- name: may-read-workers
+select count(*) from sqlite_master where type = 'table' and name = 'postroom_worker';
+
+-- name: still-handed-over
+{has-row} and state = 'waiting' and error = :error;
+
 -- name: may-read-positions
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_position';
 

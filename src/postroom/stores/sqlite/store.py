@@ -3,7 +3,7 @@
 import asyncio
 import os
 import sqlite3
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY_PATH
+from postroom.abilities.workers import Worker
 from postroom.diagnostics import Problem
 from postroom.errors import SettingsError
 from postroom.lane import Lane
@@ -32,6 +33,7 @@ from postroom.stores.sqlite.drift import find_drift
 from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.setup import keep_wal, require_library, use_wal
+from postroom.stores.sqlite.worker_files import WorkerFiles
 
 _PACKAGE = "postroom.stores.sqlite"
 _NOW = "cast(strftime('%s', 'now') as integer) * 1000000"
@@ -79,6 +81,8 @@ class SqliteStore(SqlStore):
         self._dialect = SqliteDialect(self._file, self._location)
         self._progress = sweeping.Progress()
         self._leased_in: int | None = None
+        self._worker_files = WorkerFiles(self.path, self.prefix)
+        self._workers_with_files: set[str] = set()
 
     @property
     def url(self) -> str:
@@ -223,6 +227,32 @@ class SqliteStore(SqlStore):
         a relay and a consumer do, and a commit ends the wait of each.
         """
         await self._file.changed(lambda: self._clock.sleep(timeout.total_seconds()))
+
+    # The methods of `RecordsWorkers` that must work while a handler holds the write lock
+
+    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
+        """Write a heartbeat and delete the named workers; return who has cancelled its attempts."""
+        files = self._worker_files
+        if worker.running or worker.name in self._workers_with_files:
+            self._workers_with_files.add(worker.name)
+            requests = await asyncio.to_thread(files.record, worker, self._clock.now())
+            if worker.running:
+                return requests
+        await super().record_worker(worker, forget=forget)
+        if forget or worker.name in self._workers_with_files:
+            await asyncio.to_thread(files.delete, [worker.name, *forget])
+            self._workers_with_files.discard(worker.name)
+        return {}
+
+    async def _worker_records(self) -> tuple[list[tuple[str, datetime]], datetime]:
+        # Files first, because a worker deletes its file after it has written its row.
+        in_files = await asyncio.to_thread(self._worker_files.read)
+        in_table, now = await super()._worker_records()
+        return in_table + in_files, now
+
+    async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
+        """Ask a worker to cancel its attempt."""
+        await asyncio.to_thread(self._worker_files.request_cancel, worker, message_id, actor)
 
     def _current(self, lanes: Iterable[Lane]) -> Sequence[Lane]:
         """Return the lanes, or none if the file was replaced since they were leased.

@@ -19,6 +19,7 @@ from postroom.testing.conformance.store_search import SearchingTests
 from postroom.testing.conformance.store_settling import FenceTests, SettlingTests
 from postroom.testing.conformance.store_stored_messages import StoredMessageTests
 from postroom.testing.conformance.store_sweeping import SweepingTests
+from postroom.testing.conformance.store_workers import WorkerTests
 from postroom.testing.conformance.store_writing import WritingTests
 
 
@@ -37,6 +38,7 @@ class StoreSuite(
     SearchingTests,
     ChangingTests,
     PausingTests,
+    WorkerTests,
     PruningTests,
     LifecycleTests,
     WaitingTests,

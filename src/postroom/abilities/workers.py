@@ -1,0 +1,159 @@
+"""What a store adds so that running attempts can be seen, cancelled and handed over."""
+
+import hashlib
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Literal, NamedTuple, Protocol, runtime_checkable
+
+from postroom.lane import Lane
+from postroom.message import Entry
+from postroom.outcome import Settled
+from postroom.statement import Statement
+
+_STILL_RUNNING = "its handler is still running in "
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunningAttempt:
+    """A call of a handler that has lasted long enough to be recorded."""
+
+    message_id: str
+    type: str
+    handler: str
+    """The name of its task or function."""
+    key: str | None
+    attempt: int
+    started_at: datetime
+    progress: str = ""
+    """What the handler has last reported."""
+    limit: float | None = None
+    """The lower of its `timeout` and its `time_limit`, in seconds."""
+    cancelled_by: str | None = None
+    """Who has cancelled it; set once its worker has read the request."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FinishedAttempt:
+    """One of a worker's last attempts."""
+
+    fingerprint: str
+    """See `fingerprint`."""
+    type: str
+    handler: str
+    outcome: Literal["succeeded", "failed", "cancelled", "interrupted"]
+    finished_at: datetime
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HandlerStats:
+    """A worker's attempts at one task or message type. The counts start at `since`."""
+
+    type: str
+    handler: str
+    since: datetime
+    succeeded: int = 0
+    failed: int = 0
+    total_seconds: float = 0
+    max_seconds: float = 0
+    last_success_at: datetime | None = None
+    last_failure_at: datetime | None = None
+    last_error: str = ""
+    """The class of the exception; the failure history has its text."""
+    last_failed_id: str | None = None
+    """None unless the id is a UUID, because any other may hold personal data."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Worker:
+    """One consumer in one process, as of its last heartbeat."""
+
+    name: str
+    """The same as in `Stats.relays`."""
+    consumer: str
+    host: str
+    pid: int
+    version: str
+    concurrency: int
+    state: Literal["running", "stopping", "stopped", "lost"]
+    """A worker is `lost` if its next heartbeat has not come within `valid_seconds`."""
+    started_at: datetime
+    seen_at: datetime
+    valid_seconds: float
+    handlers: Sequence[HandlerStats] = ()
+    """One for each type that it handles."""
+    running: Sequence[RunningAttempt] = ()
+    """For a lost worker: what it was running when it was last seen."""
+    finished: Sequence[FinishedAttempt] = ()
+    """Oldest first."""
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether its running attempts count."""
+        return self.state in ("running", "stopping")
+
+
+class HandOver(NamedTuple):
+    """A stored message whose running attempt holds only its key, so that its lane can move."""
+
+    entry: Entry
+    worker: str
+    lane: Lane | None = None
+    """Its lane, until the worker knows that the row is waiting."""
+
+    @property
+    def error(self) -> str:
+        """The text in the waiting row, which fences the worker's writes."""
+        return _STILL_RUNNING + self.worker
+
+
+@runtime_checkable
+class RecordsWorkers(Protocol):
+    """Optional: a store that records the heartbeats of consumers."""
+
+    async def may_record_workers(self) -> bool:
+        """Return whether the tables exist, and the role has a worker's grants on them."""
+        ...
+
+    async def record_worker(self, worker: Worker, *, forget: Collection[str]) -> Mapping[str, str]:
+        """Write a heartbeat, and delete the named workers.
+
+        Returns who has cancelled its running attempts, by `fingerprint`. The store shifts the
+        worker's times so that `seen_at` is its own time.
+        """
+        ...
+
+    async def workers(self) -> Sequence[Worker]:
+        """Return the workers by consumer and name; raises SchemaMismatch without their table."""
+        ...
+
+    async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
+        """Ask a worker to cancel its attempt; the request lapses if that has already ended."""
+        ...
+
+    async def hand_over(self, rows: Sequence[HandOver], *, lease: timedelta) -> frozenset[int]:
+        """Make the rows wait for `lease` from now, blocking their keys; return their seqs.
+
+        It changes a row only if that waits for this worker, or is ready in `HandOver.lane`.
+        """
+        ...
+
+    async def settle_handed_over(self, row: HandOver, settled: Settled, *, keep: bool) -> bool:
+        """Record the outcome, under the same condition; a sweep then frees the key's held rows."""
+        ...
+
+    def still_handed_over(self, row: HandOver) -> Statement:
+        """Return the statement that counts 1 if the row still waits for this worker."""
+        ...
+
+
+def fingerprint(message_id: str) -> str:
+    """Return a short hash that stands for an id in records that `erase` does not search."""
+    return hashlib.sha256(message_id.encode("utf-8", "surrogatepass")).hexdigest()[:16]
+
+
+def running_in(entry: Entry) -> str | None:
+    """Return the worker that has handed the row over; it may have died since."""
+    error = entry.error or ""
+    return error.removeprefix(_STILL_RUNNING) if error.startswith(_STILL_RUNNING) else None

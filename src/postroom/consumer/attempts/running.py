@@ -1,0 +1,139 @@
+"""Track the attempts that are running, and end one that is cancelled or passes its time limit.
+
+Invariant: such a handler ends. It is interrupted first. If it continues anyway, as a thread can,
+the process is replaced.
+"""
+
+import asyncio
+import math
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from time import perf_counter
+from weakref import WeakSet
+
+from postroom._internal.replacement import request_replacement
+from postroom.abilities.workers import fingerprint
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.stats import AttemptStats
+from postroom.consumer.failures import CancelledByRequest, TimeLimitError
+from postroom.consumer.options import ConsumerOptions
+from postroom.errors import printable
+
+_LONG = 3.0
+"""The most seconds after which an attempt is recorded."""
+_RETURN_WITHIN = 3.0
+"""Seconds that an interrupted handler has to end before its process is replaced."""
+_BLOCKED_LOOP = 10.0
+"""Seconds without a turn of the event loop after which a time limit is enforced from a thread."""
+_in_process: "WeakSet[RunningAttempts]" = WeakSet()
+
+
+class RunningAttempts:
+    """The attempts of one consumer, from their admission to their outcome."""
+
+    def __init__(self, options: ConsumerOptions, stats: AttemptStats) -> None:
+        self._options = options
+        self.stats = stats
+        """Counts those that have ended."""
+        self.attempts: dict[Attempt, None] = {}
+        self.are_recorded = False
+        """Whether the store has the tables for heartbeats."""
+        self.is_stopping = False
+        self.tick = max(min(options.lease.total_seconds() / 15, 1), 0.05)
+        """Seconds between two looks at the attempts."""
+        self._forced: dict[Attempt, float] = {}
+        """When each was first interrupted; its thread may outlast the attempt."""
+        self._checked_at = perf_counter()
+        _in_process.add(self)
+
+    def long(self) -> list[Attempt]:
+        """Return the attempts to record and to hand over; during a stop, all but the quick ones."""
+        seconds = min(self._options.stalled_after, _LONG)
+        before = time.monotonic() - (self.tick / 2 if self.is_stopping else seconds)
+        return [attempt for attempt in self.attempts if attempt.started < before]
+
+    def time_limit(self, attempt: Attempt) -> float:
+        """Return the seconds after which the attempt's handler is ended."""
+        registration = attempt.registration
+        limit = (registration and registration.time_limit) or self._options.time_limit
+        return math.inf if limit is None else limit.total_seconds()
+
+    def cancel(self, requests: Mapping[str, str]) -> None:
+        """Interrupt the attempts with these fingerprints; the values say who has asked."""
+        for attempt in self.long() if requests else ():
+            actor = requests.get(fingerprint(attempt.message.id))
+            if actor is not None and not isinstance(attempt.forced, CancelledByRequest):
+                attempt.forced = CancelledByRequest(attempt.message.id, actor)
+                self._interrupt(attempt)
+
+    async def enforce_limits(self) -> None:
+        """End the handlers that must end, until cancelled."""
+        limits = self._options.handlers.time_limits(self._options.time_limit)
+        interval = min([self.tick, *(max(limit / 4, 0.01) for limit in limits)])
+        with self._watching_loop(is_needed=bool(limits)):
+            while True:
+                await asyncio.sleep(interval)
+                self._checked_at = perf_counter()
+                for attempt in self._overdue() if limits else ():
+                    if attempt.forced is None:
+                        attempt.forced = self._limit_error(attempt)
+                        self._interrupt(attempt)
+                for attempt in tuple(self._forced):
+                    self._follow_up(attempt)
+
+    def _overdue(self) -> list[Attempt]:
+        now = time.monotonic()
+        attempts = self.attempts.copy()  # the watchdog's thread calls this too
+        return [attempt for attempt in attempts if now - attempt.started > self.time_limit(attempt)]
+
+    def _limit_error(self, attempt: Attempt) -> TimeLimitError:
+        name = self._options.handlers.name_of(attempt.message)
+        seconds = self.time_limit(attempt)
+        return TimeLimitError(f"handler {name} exceeded its time limit of {seconds:g} s")
+
+    def _interrupt(self, attempt: Attempt) -> None:
+        self._forced.setdefault(attempt, time.monotonic())
+        if attempt.scope is not None and attempt.scope.block and attempt.forced is not None:
+            attempt.scope.block.interrupt(attempt.forced)
+
+    def _follow_up(self, attempt: Attempt) -> None:
+        is_in_handler = attempt.scope is not None and not attempt.scope.ended
+        if attempt not in self.attempts and not is_in_handler:
+            del self._forced[attempt]
+        elif time.monotonic() - self._forced[attempt] < _RETURN_WITHIN:
+            self._interrupt(attempt)  # after a deadlock, it may have begun again
+        elif not attempt.is_abandoned:
+            del self._forced[attempt]
+            attempt.is_abandoned = self._replace_process(attempt, str(attempt.forced))
+
+    def _replace_process(self, attempt: Attempt, problem: str) -> bool:
+        where = f"message {printable(attempt.message.id)} of consumer {self._options.name}"
+        return request_replacement(f"the handler of {where} does not end ({problem})")
+
+    @contextmanager
+    def _watching_loop(self, *, is_needed: bool) -> Iterator[None]:
+        """Enforce time limits from a thread, for a coroutine that blocks the event loop."""
+        done = threading.Event()
+
+        def watch() -> None:
+            while not done.wait(1):
+                if perf_counter() - self._checked_at > _BLOCKED_LOOP:
+                    for attempt in self._overdue()[:1]:
+                        problem = f"{self._limit_error(attempt)}, and the event loop is blocked"
+                        self._replace_process(attempt, problem)
+                        return
+
+        if is_needed:
+            threading.Thread(target=watch, name="postroom-time-limit", daemon=True).start()
+        try:
+            yield
+        finally:
+            done.set()
+
+
+def others_are_running() -> bool:
+    """Return whether this process runs a handler that has not been abandoned."""
+    attempts = (attempt for running in _in_process for attempt in running.attempts)
+    return any(attempt.started < math.inf and not attempt.is_abandoned for attempt in attempts)

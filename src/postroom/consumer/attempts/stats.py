@@ -1,0 +1,198 @@
+"""Count a consumer's attempts by message type, and remember the last ones, for its heartbeat."""
+
+import math
+import time
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Literal, NamedTuple
+from uuid import UUID
+
+from postroom._internal.observers import Observers
+from postroom.abilities.workers import FinishedAttempt, HandlerStats, Worker, fingerprint
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.failures import CancelledByRequest
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import Failed, Result
+from postroom.events import Noted
+from postroom.message import Message
+from postroom.retry import RetryAfter
+
+_WINDOW = 300.0
+"""The counts cover between one and two windows of this many seconds."""
+_KEPT = 50
+"""How many quick and how many long attempts are remembered."""
+_NOTED = 3.0
+"""Seconds from which an attempt gets a line in its message's timeline."""
+
+Ending = Literal["succeeded", "failed", "cancelled", "interrupted"]
+
+
+@dataclass(slots=True)
+class _Counts:
+    succeeded: int = 0
+    failed: int = 0
+    total_seconds: float = 0
+    max_seconds: float = 0
+
+
+class _Failure(NamedTuple):
+    at: float
+    error: str
+    message_id: str | None
+
+
+@dataclass(slots=True)
+class _Handler:
+    name: str
+    current: _Counts = field(default_factory=_Counts)
+    previous: _Counts = field(default_factory=_Counts)
+    last_success_at: float = -math.inf
+    last_failure: _Failure = field(default=_Failure(-math.inf, "", None))
+
+
+_Finished = tuple[float, str, str, Ending, float]
+"""The time, the message's id and type, how it ended, and its seconds."""
+
+
+class AttemptStats:
+    """Times are those of `time.monotonic`."""
+
+    def __init__(self, options: ConsumerOptions, observers: Observers, worker: str) -> None:
+        self._consumer = options.name
+        self._worker = worker
+        self._handlers = options.handlers
+        self._emit = observers.emit
+        self._by_type = {name: _Handler(label) for name, label in options.handlers.names().items()}
+        self._quick: deque[_Finished] = deque(maxlen=_KEPT)
+        self._long: deque[_Finished] = deque(maxlen=_KEPT)
+        self._previous_since = self._current_since = time.monotonic()
+        self.has_changed = False
+
+    def add_attempt(self, attempt: Attempt) -> None:
+        """Count an attempt whose handler was called."""
+        seconds = time.monotonic() - attempt.started
+        outcome = attempt.outcome
+        error = outcome.error if isinstance(outcome, Failed) else None
+        ending: Ending = "failed"
+        if isinstance(outcome, Result):
+            ending = "succeeded"
+        elif isinstance(error, CancelledByRequest):
+            ending = "cancelled"
+        elif error is None or (isinstance(error, RetryAfter) and not error.count_attempt):
+            ending = "interrupted"
+        self.add(attempt.message, ending, seconds, error, is_long=attempt.is_recorded)
+        if seconds >= _NOTED:
+            name = self._handlers.name_of(attempt.message)
+            text = f"{name} {ending} after {seconds:.1f} s in {self._worker}"
+            self._emit(Noted(consumer=self._consumer, message=attempt.message, text=text))
+
+    def add(
+        self,
+        message: Message,
+        ending: Ending,
+        seconds: float,
+        error: BaseException | None = None,
+        *,
+        is_long: bool = False,
+    ) -> None:
+        """Count one message."""
+        kind = message.type
+        handler = self._by_type.get(kind)
+        if handler is None:  # its handler was found by its topic or its envelope
+            kind = self._handlers.type_of(message)
+            handler = self._by_type[kind]
+        now = time.monotonic()
+        self.has_changed = True
+        (self._long if is_long else self._quick).append((now, message.id, kind, ending, seconds))
+        counts = handler.current
+        if ending == "succeeded":
+            counts.succeeded += 1
+            handler.last_success_at = now
+        elif ending == "failed":
+            counts.failed += 1
+            handler.last_failure = _Failure(now, type(error).__name__, _if_uuid(message.id))
+        else:
+            return
+        counts.total_seconds += seconds
+        counts.max_seconds = max(counts.max_seconds, seconds)
+
+    def adopt(self, ended: Worker, now: datetime) -> None:
+        """Keep the last success and failure of a worker whose record is about to be deleted."""
+
+        def monotonic(moment: datetime | None) -> float:
+            if moment is None:
+                return -math.inf
+            return time.monotonic() - (now - moment).total_seconds()
+
+        for stats in ended.handlers:
+            handler = self._by_type.get(stats.type)
+            if handler is None:
+                continue
+            handler.last_success_at = max(handler.last_success_at, monotonic(stats.last_success_at))
+            failed_at = monotonic(stats.last_failure_at)
+            if failed_at > handler.last_failure.at:
+                handler.last_failure = _Failure(failed_at, stats.last_error, stats.last_failed_id)
+
+    def handlers(self, moment: Callable[[float], datetime]) -> list[HandlerStats]:
+        """Return the counts; `moment` converts a time."""
+        now = time.monotonic()
+        if now - self._current_since >= _WINDOW:
+            self._previous_since = self._current_since
+            self._current_since = now
+            for handler in self._by_type.values():
+                handler.previous = handler.current
+                handler.current = _Counts()
+
+        def optional(at: float) -> datetime | None:
+            return moment(at) if math.isfinite(at) else None
+
+        return [
+            HandlerStats(
+                type=kind,
+                handler=handler.name,
+                since=moment(self._previous_since),
+                succeeded=handler.previous.succeeded + handler.current.succeeded,
+                failed=handler.previous.failed + handler.current.failed,
+                total_seconds=round(
+                    handler.previous.total_seconds + handler.current.total_seconds, 4
+                ),
+                max_seconds=round(
+                    max(handler.previous.max_seconds, handler.current.max_seconds), 4
+                ),
+                last_success_at=optional(handler.last_success_at),
+                last_failure_at=optional(handler.last_failure.at),
+                last_error=handler.last_failure.error,
+                last_failed_id=handler.last_failure.message_id,
+            )
+            for kind, handler in self._by_type.items()
+        ]
+
+    def finished(self, moment: Callable[[float], datetime]) -> list[FinishedAttempt]:
+        """Return the last attempts, oldest first."""
+        return [
+            FinishedAttempt(
+                fingerprint=fingerprint(message_id),
+                type=kind,
+                handler=self._by_type[kind].name,
+                outcome=ending,
+                finished_at=moment(at),
+                seconds=round(seconds, 4),
+            )
+            for at, message_id, kind, ending, seconds in sorted([*self._quick, *self._long])
+        ]
+
+
+def moments(now: datetime) -> Callable[[float], datetime]:
+    """Return a function that converts times of `time.monotonic`, given the time now."""
+    origin = time.monotonic()
+    return lambda at: now + timedelta(seconds=at - origin)
+
+
+def _if_uuid(message_id: str) -> str | None:
+    try:
+        UUID(message_id)
+    except ValueError:
+        return None
+    return message_id

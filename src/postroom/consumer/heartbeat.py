@@ -1,0 +1,193 @@
+"""Record a consumer's process, its long attempts and its counts, and read requests to cancel.
+
+Quick attempts are only counted in memory. No outcome depends on a heartbeat, so its errors never
+reach the consumer.
+"""
+
+import asyncio
+import math
+import os
+import socket
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime, timedelta
+from functools import cache
+from importlib import metadata
+from typing import Literal
+
+from postroom._internal.redact import without_credentials
+from postroom.abilities.workers import RecordsWorkers, RunningAttempt, Worker
+from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.attempts.stats import moments
+from postroom.consumer.failures import CancelledByRequest, reason_of, warning
+from postroom.errors import StoreUnavailable, printable
+from postroom.store import Store
+
+_RUNNING_TICKS = 2
+"""Ticks between two heartbeats while an attempt is recorded; a cancellation waits for one."""
+_ACTIVE, _IDLE = 5.0, 30.0
+"""Seconds between two heartbeats after a quick attempt, and otherwise."""
+_TIMEOUT, _SHORT_TIMEOUT = 5.0, 1.0
+_MAX_PROGRESS = 200
+_KEEP_ENDED = timedelta(minutes=10)
+"""How long a worker that has stopped or was lost stays in the list."""
+_KEEP_OTHERS = timedelta(days=35)
+"""The same for a consumer that has no worker left to keep its last success."""
+_FIX = "grant select, insert, update and delete on postroom_worker and postroom_cancel"
+
+
+class Heartbeat:
+    """The heartbeat of one running consumer."""
+
+    def __init__(self, parts: SharedParts, store: RecordsWorkers) -> None:
+        self._options = parts.options
+        self._name = parts.name
+        self._store = store
+        self._running = parts.attempts.running
+        self._stats = parts.attempts.running.stats
+        self._emit = parts.observers.emit
+        # On SQLite, a heartbeat that waits for a handler's lock must give way to one that lists it.
+        self._timeout = _TIMEOUT if parts.database.locks.has_row_locks else _SHORT_TIMEOUT
+        self._started = time.monotonic()
+        self._due_at = self._cleanup_at = 0.0
+        self._last: tuple[list[Attempt], bool] | None = None
+        """The long attempts and `is_stopping` at the last heartbeat."""
+        self._has_failed = self._has_warned = False
+
+    async def run(self) -> None:
+        """Send heartbeats until cancelled."""
+        running = self._running
+        with suppress(Exception):  # now, before a handler on SQLite can keep the store busy
+            running.are_recorded = await self._store.may_record_workers()
+        while True:
+            await asyncio.sleep(running.tick)
+            current = running.long(), running.is_stopping
+            is_news = current != self._last and running.are_recorded
+            if is_news or time.monotonic() >= self._due_at or self._is_activity_unreported():
+                await self._beat("stopping" if running.is_stopping else "running", self._timeout)
+
+    async def send_last(self) -> None:
+        """Record the stop, unless the database is failing or there is nothing to tell."""
+        has_news = self._last is not None or self._stats.has_changed
+        if has_news and self._running.are_recorded and not self._has_failed:
+            await self._beat("stopped", _SHORT_TIMEOUT)
+
+    def _is_activity_unreported(self) -> bool:
+        if not (self._stats.has_changed and self._running.are_recorded):
+            return False
+        return self._due_at - time.monotonic() > _ACTIVE
+
+    async def _beat(self, state: Literal["running", "stopping", "stopped"], timeout: float) -> None:
+        running = self._running
+        attempts = running.long()
+        self._last = attempts, running.is_stopping
+        interval = _ACTIVE if self._stats.has_changed else _IDLE
+        if attempts:
+            interval = _RUNNING_TICKS * running.tick
+        self._due_at = time.monotonic() + interval
+        try:
+            async with asyncio.timeout(timeout):
+                running.are_recorded = running.are_recorded or (
+                    await self._store.may_record_workers()
+                )
+                if not running.are_recorded:
+                    self._due_at = time.monotonic() + _IDLE
+                    return
+                forget = await self._ended_workers() if state == "running" and not attempts else []
+                worker = self._report(state, attempts, interval)
+                requests = await self._store.record_worker(worker, forget=forget)
+        except Exception as error:
+            self._note_failure(error)
+            return
+        self._has_failed = False
+        running.cancel(requests)
+
+    def _note_failure(self, error: Exception) -> None:
+        self._has_failed = True
+        if self._running.are_recorded:
+            self._due_at = min(self._due_at, time.monotonic() + _ACTIVE)
+        # The consumer reports an outage itself, and in the mode `broker` it needs no open store.
+        is_expected = isinstance(error, StoreUnavailable | TimeoutError)
+        if self._running.are_recorded and not is_expected and not self._has_warned:
+            self._has_warned = True
+            problem = f"its running attempts cannot be seen or cancelled: {reason_of(error)}"
+            self._emit(warning(self._options.name, problem, _FIX))
+
+    async def _ended_workers(self) -> list[str]:
+        """From time to time, return the workers whose records can be deleted."""
+        if time.monotonic() < self._cleanup_at or not isinstance(self._store, Store):
+            return []
+        self._cleanup_at = time.monotonic() + _KEEP_ENDED.total_seconds()
+        ended = [worker for worker in await self._store.workers() if not worker.is_alive]
+        if not ended:
+            return []
+        now = await self._store.now()
+        names = []
+        for worker in ended:
+            is_ours = worker.consumer == self._options.name
+            age = now - worker.seen_at
+            if worker.name != self._name and age > (_KEEP_ENDED if is_ours else _KEEP_OTHERS):
+                names.append(worker.name)
+                if is_ours:
+                    self._stats.adopt(worker, now)
+        return names
+
+    def _report(
+        self,
+        state: Literal["running", "stopping", "stopped"],
+        attempts: list[Attempt],
+        interval: float,
+    ) -> Worker:
+        options = self._options
+        now = options.clock.now()
+        moment = moments(now)
+        self._stats.has_changed = False
+        return Worker(
+            name=self._name,
+            consumer=options.name,
+            host=socket.gethostname(),
+            pid=os.getpid(),
+            version=_version(),
+            concurrency=options.concurrency,
+            state=state,
+            started_at=moment(self._started),
+            seen_at=now,
+            valid_seconds=interval + max(options.lease.total_seconds(), _TIMEOUT),
+            handlers=self._stats.handlers(moment),
+            running=[
+                self._describe(attempt, moment)
+                for attempt in attempts
+                if attempt in self._running.attempts
+            ],
+            finished=self._stats.finished(moment),
+        )
+
+    def _describe(self, attempt: Attempt, moment: Callable[[float], datetime]) -> RunningAttempt:
+        attempt.is_recorded = True
+        message = attempt.message
+        timeout = (attempt.registration and attempt.registration.timeout) or self._options.timeout
+        limit = self._running.time_limit(attempt)
+        if timeout is not None:
+            limit = min(limit, timeout.total_seconds())
+        progress = ""
+        if attempt.scope is not None:
+            progress = without_credentials(attempt.scope.progress)[:_MAX_PROGRESS]
+        forced = attempt.forced
+        return RunningAttempt(
+            message_id=message.id,
+            type=self._options.handlers.type_of(message),
+            handler=self._options.handlers.name_of(message),
+            key=message.key,
+            attempt=attempt.number,
+            started_at=moment(attempt.started),
+            progress=printable(progress),
+            limit=limit if math.isfinite(limit) else None,
+            cancelled_by=forced.actor if isinstance(forced, CancelledByRequest) else None,
+        )
+
+
+@cache
+def _version() -> str:
+    return metadata.version("postroom")

@@ -1,0 +1,164 @@
+"""Let a long attempt hold only its key, so that its lane can move to another process.
+
+Invariant: a message that was handed over starts nowhere else while its worker lives. Its row waits
+like a retry, which every release understands: the lane's owner holds the later rows of its key.
+The worker moves the due time ahead, as it renews a lease, and settles the row itself.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from datetime import timedelta
+from typing import cast
+
+from postroom._internal.cache import BoundedCache
+from postroom._internal.tasks import to_its_end
+from postroom.abilities.workers import HandOver, RecordsWorkers, running_in
+from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.stored.outcomes import HANDLED
+from postroom.consumer.stored.read_ahead import ReadAhead, Row
+from postroom.errors import StoreError
+from postroom.message import is_sensitive
+from postroom.outcome import Outcome, Retry, Settled
+from postroom.relay.leases import LaneLeases
+
+INTERRUPTED = Retry(delay=timedelta(0), error="its handler was interrupted", attempted=False)
+_RELEASE_TIMEOUT = 1.0
+
+
+class Handovers:
+    """The rows that this worker has handed over, and those of other workers that it reads."""
+
+    def __init__(self, parts: SharedParts, leases: LaneLeases, ahead: ReadAhead) -> None:
+        self._options = parts.options
+        self._name = parts.name
+        self._store = cast("RecordsWorkers", parts.options.store)
+        self._running = parts.attempts.running
+        self._fence = parts.database.fence
+        self._has_row_locks = parts.database.locks.has_row_locks
+        self._leases = leases
+        self._ahead = ahead
+        self.rows: dict[str, Row] = {}
+        """By message id, until they are settled."""
+        self.starts: dict[Row, float] = {}
+        """When each of them was taken."""
+        self._valid_until: dict[Row, float] = {}
+        self._added = asyncio.Event()
+        self._overdue = BoundedCache[tuple[int, str], None]()
+        """The rows of other workers that have been given more time."""
+
+    @property
+    def covers_transactions(self) -> bool:
+        """False on SQLite, where the handler has the only write lock."""
+        return self._running.are_recorded and self._has_row_locks
+
+    def candidates(self) -> list[Row]:
+        """Return the running rows that can be handed over."""
+        if not self._running.are_recorded:
+            return []
+        long = {
+            id(attempt.message)
+            for attempt in self._running.long()
+            if not attempt.is_batch and (attempt.leased is not None or self._has_row_locks)
+        }
+        heads = (rows[0] for _, rows in self._ahead.running.values())
+        return [
+            row
+            for row in heads
+            if (id(row.entry.message) in long or row.handover) and not row.is_forgotten
+        ]
+
+    async def hand_over(self, rows: Sequence[Row]) -> None:
+        """Make the rows wait, and drop them from their lanes; after an error they stay there."""
+        clock = self._options.clock
+        for row in rows:
+            # From now on its outcome needs `settle`, even if this write's reply is lost.
+            row.handover = HandOver(row.entry, self._name, row.lane)
+            self.rows[row.entry.message.id] = row
+            self.starts[row], _ = self._ahead.running[row.key]
+            self._valid_until[row] = clock.elapsed() + self._leases.granted_for(row.lane)
+        self._added.set()
+        for row in await self._extend(rows, may_be_ready=True):
+            row.handover = HandOver(row.entry, self._name)
+            if row.is_running:
+                self._ahead.abort(row.key)
+
+    async def keep_alive(self) -> None:
+        """Move the due times ahead, until cancelled."""
+        renewal = self._options.lease.total_seconds() / 3
+        delay = renewal
+        while True:
+            await self._added.wait()
+            await asyncio.sleep(delay)
+            if not self.rows:
+                self._added.clear()
+            rows = [row for row in self.rows.values() if not row.is_forgotten]
+            extended: Sequence[Row] = ()
+            with suppress(StoreError):  # the lease reports the outage
+                extended = await self._extend(rows) if rows else ()
+            delay = renewal if len(extended) == len(rows) else self._running.tick
+
+    async def _extend(self, rows: Sequence[Row], *, may_be_ready: bool = False) -> Sequence[Row]:
+        lease = self._options.lease
+        sent_at = self._options.clock.elapsed()
+        handovers = [
+            HandOver(row.entry, self._name, row.lane if may_be_ready else None) for row in rows
+        ]
+        waiting = await self._store.hand_over(handovers, lease=lease)
+        extended = [row for row in rows if row.entry.seq in waiting and row in self._valid_until]
+        for row in extended:
+            self._valid_until[row] = sent_at + lease.total_seconds()
+        return extended
+
+    def seconds_left(self, row: Row) -> float:
+        """Return the time until another process may start the row's message."""
+        in_lane = self._leases.granted_for(row.lane) if row.is_running else 0
+        if row.handover is None or row not in self._valid_until:
+            return in_lane
+        return max(self._valid_until[row] - self._options.clock.elapsed(), in_lane)
+
+    def postponement(self, row: Row) -> Retry | None:
+        """Return the outcome of a row that was read, if its handler may still be running."""
+        entry = row.entry
+        renewal = self._options.lease / 3
+        if entry.message.id in self.rows:
+            error = HandOver(entry, self._name).error
+            return Retry(delay=renewal, error=error, attempted=False)
+        worker = running_in(entry)
+        if worker is None or (entry.seq, worker) in self._overdue:
+            return None
+        # As for a lease: after a stall of the database, a live worker needs time to renew.
+        self._overdue[entry.seq, worker] = None
+        return Retry(delay=renewal, error=HandOver(entry, worker).error, attempted=False)
+
+    async def settle(self, row: Row, outcome: Outcome) -> bool:
+        """Record the outcome; return False if the row is no longer this worker's."""
+        entry = row.entry
+        handover = cast("HandOver", row.handover)
+        # A retry may be ready again by the next try, if this one commits and its reply is lost.
+        row.handover = HandOver(entry, self._name)
+        if row.is_forgotten:
+            handover = row.handover
+            outcome = INTERRUPTED
+        settled = self._fence.handled(entry) if outcome is HANDLED else Settled(entry, outcome)
+        keep = self._options.keep_handled and not is_sensitive(entry.message)
+        is_ours = await to_its_end(self._store.settle_handed_over(handover, settled, keep=keep))
+        return is_ours and not row.is_forgotten
+
+    def remove(self, row: Row) -> None:
+        """Stop extending the row."""
+        del self.rows[row.entry.message.id], self.starts[row], self._valid_until[row]
+
+    def forget(self) -> None:
+        """Drop the outcomes of all rows, because their server has been replaced."""
+        for row in self.rows.values():
+            row.is_forgotten = True
+
+    async def release(self) -> None:
+        """After a cancelled stop, let the next owner start the interrupted messages at once."""
+        with suppress(StoreError, TimeoutError):  # they become due after a lease
+            async with asyncio.timeout(_RELEASE_TIMEOUT):
+                for row in tuple(self.rows.values()):
+                    handover = HandOver(row.entry, self._name)
+                    settled = Settled(row.entry, INTERRUPTED)
+                    await self._store.settle_handed_over(handover, settled, keep=False)

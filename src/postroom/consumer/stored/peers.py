@@ -1,0 +1,63 @@
+"""Give the lanes to the workers that have a handler which this one lacks, as during a deploy."""
+
+import math
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
+from typing import cast
+
+from postroom.abilities.workers import RecordsWorkers
+from postroom.consumer.attempts.shared import SharedParts
+from postroom.errors import StoreError
+
+_REMEMBERED_LEASES = 4
+"""For how many leases a worker gives way after it has read such a message."""
+_TURN_LEASES = 2
+"""For how many leases each group of workers has the lanes, if none has all handlers."""
+
+
+class Peers:
+    """The message types that the consumer's other workers handle."""
+
+    def __init__(self, parts: SharedParts) -> None:
+        self._consumer = parts.options.name
+        self._lease = parts.options.lease.total_seconds()
+        self._store = cast("RecordsWorkers", parts.options.store)
+        self._running = parts.attempts.running
+        self._own_types = frozenset(parts.options.handlers.names())
+        self._groups: set[frozenset[str]] = set()
+        self._read_at = self._gives_way_until = -math.inf
+
+    async def have_handler(self, message_type: str) -> bool:
+        """Return whether another worker takes a type that is unknown here."""
+        await self._read()
+        if not any(message_type in types for types in self._groups - {self._own_types}):
+            return False
+        self._gives_way_until = time.monotonic() + _REMEMBERED_LEASES * self._lease
+        return True
+
+    async def refresh(self) -> None:
+        """Read the workers again while this one gives way."""
+        if time.monotonic() < self._gives_way_until:
+            await self._read()
+
+    def are_preferred(self, now: Callable[[], datetime]) -> bool:
+        """Return whether other workers should have the lanes; `now` returns the store's time."""
+        if time.monotonic() >= self._gives_way_until:
+            return False
+        groups = self._groups | {self._own_types}
+        largest = [types for types in groups if not any(types < other for other in groups)]
+        largest.sort(key=sorted)
+        turn = int(now().timestamp() / (_TURN_LEASES * self._lease))
+        return largest[turn % len(largest)] != self._own_types
+
+    async def _read(self) -> None:
+        if self._running.are_recorded and time.monotonic() - self._read_at > self._lease / 3:
+            with suppress(StoreError):  # the message is retried later in any case
+                self._groups = {
+                    frozenset(stats.type for stats in worker.handlers)
+                    for worker in await self._store.workers()
+                    if worker.consumer == self._consumer and worker.state == "running"
+                }
+                self._read_at = time.monotonic()

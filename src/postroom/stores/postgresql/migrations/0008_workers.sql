@@ -1,0 +1,17 @@
+-- Optional: without these tables, running attempts cannot be seen, cancelled or handed over.
+-- One row for each consumer in each process. `report` is JSON, with its long attempts and counts.
+create table postroom_worker (
+    name text collate "C" not null,
+    seen_at bigint not null,
+    heartbeats bigint not null,
+    report text not null,
+    primary key (name)
+);
+
+-- A request to cancel a running attempt. The fingerprint is the start of the SHA-256 of its id.
+create table postroom_cancel (
+    worker text collate "C" not null,
+    fingerprint text collate "C" not null,
+    actor text not null,
+    primary key (worker, fingerprint)
+);

@@ -1,0 +1,80 @@
+"""Keep the heartbeats of workers with running attempts, and requests to cancel, in files.
+
+A handler's transaction holds SQLite's only write lock, so nobody could write them to a table. The
+directory is beside the database, and exists only while it has a file.
+"""
+
+import json
+from collections.abc import Collection
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from secrets import token_hex
+
+from postroom._internal.clock import nearest_moment, to_micros
+from postroom.abilities.workers import Worker, fingerprint
+from postroom.errors import StoreError
+from postroom.stores import worker_records
+
+
+class WorkerFiles:
+    """The files of one database and table prefix; its methods block."""
+
+    def __init__(self, database: Path, prefix: str) -> None:
+        self._database = database
+        self._prefix = prefix
+
+    @property
+    def _directory(self) -> Path:
+        return Path(f"{self._database.resolve()}-{self._prefix}workers")
+
+    def record(self, worker: Worker, now: datetime) -> dict[str, str]:
+        """Replace the worker's heartbeat; return who has cancelled its running attempts."""
+        name = fingerprint(worker.name)
+        self._write(f"{name}.json", json.dumps([worker_records.encode(worker), to_micros(now)]))
+        running = {fingerprint(attempt.message_id) for attempt in worker.running}
+        requests = {}
+        for path in self._directory.glob(f"{name}.*.cancel"):
+            attempt = path.name.split(".")[1]
+            with suppress(OSError):
+                if attempt in running:
+                    requests[attempt] = json.loads(path.read_text())
+                else:
+                    path.unlink()
+        return requests
+
+    def delete(self, workers: Collection[str]) -> None:
+        """Delete the files of these workers."""
+        with suppress(OSError):  # another worker may have files there
+            for worker in workers:
+                for path in self._directory.glob(f"{fingerprint(worker)}.*"):
+                    path.unlink(missing_ok=True)
+            self._directory.rmdir()
+
+    def read(self) -> list[tuple[str, datetime]]:
+        """Return each worker's JSON with the time of its heartbeat."""
+        records = []
+        with suppress(OSError):  # the directory may be deleted at any time
+            for path in self._directory.glob("*.json"):
+                with suppress(OSError, ValueError, TypeError):
+                    report, seen_at = json.loads(path.read_text())
+                    records.append((report, nearest_moment(seen_at)))
+        return records
+
+    def request_cancel(self, worker: str, message_id: str, actor: str) -> None:
+        """Add the request."""
+        self._write(f"{fingerprint(worker)}.{fingerprint(message_id)}.cancel", json.dumps(actor))
+
+    def _write(self, name: str, text: str) -> None:
+        directory = self._directory
+        draft = directory / f"{name}.{token_hex(4)}.tmp"
+        try:
+            directory.mkdir(exist_ok=True)
+            draft.touch(self._database.stat().st_mode & 0o666)  # as private as the database
+            draft.write_text(text)
+            draft.replace(directory / name)
+        except OSError as error:
+            raise StoreError(
+                f"cannot write to {directory}: {error.strerror}; use the worker's user, and make "
+                "the database's directory writable"
+            ) from error

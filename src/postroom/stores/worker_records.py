@@ -1,0 +1,59 @@
+"""Convert a worker's heartbeat to the JSON that every store keeps, and back. Pure functions.
+
+Times are stored as seconds before the heartbeat, so a worker's clock need not match the store's.
+Unknown members are ignored, so that a later release can add some.
+"""
+
+import json
+from collections.abc import Iterable, Mapping
+from dataclasses import fields, replace
+from datetime import datetime, timedelta
+from typing import Any, TypeVar, cast
+
+from postroom.abilities.workers import FinishedAttempt, HandlerStats, RunningAttempt, Worker
+
+T = TypeVar("T")
+
+_LISTS: Mapping[str, type] = {
+    "handlers": HandlerStats,
+    "running": RunningAttempt,
+    "finished": FinishedAttempt,
+}
+
+
+def encode(worker: Worker) -> str:
+    """Return the worker as JSON in ASCII."""
+
+    def convert(value: Any) -> object:
+        if isinstance(value, datetime):
+            return round((worker.seen_at - value).total_seconds(), 3)
+        return {field.name: getattr(value, field.name) for field in fields(value)}
+
+    return json.dumps(worker, default=convert, separators=(",", ":"))
+
+
+def decode_all(records: Iterable[tuple[str, datetime]], now: datetime) -> list[Worker]:
+    """Return the workers of these texts and times; of two with one name, the later counts."""
+    workers: dict[str, Worker] = {}
+    for text, seen_at in sorted(records, key=lambda record: record[1]):
+        try:
+            worker = _build(Worker, json.loads(text), seen_at)
+            is_overdue = abs((now - seen_at).total_seconds()) > worker.valid_seconds
+        except (ValueError, TypeError, AttributeError, OverflowError):
+            continue  # another program wrote it; the next heartbeat replaces it
+        if worker.is_alive and is_overdue:
+            worker = replace(worker, state="lost")
+        workers[worker.name] = worker
+    return sorted(workers.values(), key=lambda worker: (worker.consumer, worker.name))
+
+
+def _build(kind: type[T], members: Mapping[str, Any], seen_at: datetime) -> T:
+    values: dict[str, Any] = {}
+    for name in members.keys() & {field.name for field in fields(cast("Any", kind))}:
+        value = members[name]
+        if name in _LISTS:
+            value = tuple(_build(_LISTS[name], item, seen_at) for item in value)
+        elif (name.endswith("_at") or name == "since") and value is not None:
+            value = seen_at - timedelta(seconds=value)
+        values[name] = value
+    return kind(**values)

@@ -1,0 +1,173 @@
+"""Test the optional protocol `RecordsWorkers`."""
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from postroom.abilities.tasks import DeadWithHook
+from postroom.abilities.workers import (
+    FinishedAttempt,
+    HandlerStats,
+    HandOver,
+    RecordsWorkers,
+    RunningAttempt,
+    Worker,
+    fingerprint,
+    running_in,
+)
+from postroom.lane import Lane
+from postroom.message import State
+from postroom.outcome import Settled
+from postroom.store import Kept, inbox_route
+from postroom.testing.conformance.stage import (
+    LEASE,
+    SECOND,
+    Stage,
+    StoreHooks,
+    message,
+    retry,
+    sent,
+)
+
+_ROUTE = inbox_route("billing")
+
+
+class WorkerTests(StoreHooks):
+    """Heartbeats, requests to cancel, and rows that are handed over."""
+
+    async def test_a_heartbeat_is_read_in_the_stores_time_until_it_expires(
+        self, stage: Stage
+    ) -> None:
+        store = _recording(stage)
+        skewed = _worker(stage, "a'\0é")
+        stage.clock.advance(timedelta(hours=1))
+        expected = _worker(stage, "a'\0é")
+
+        assert await store.may_record_workers()
+        for _ in range(2):
+            assert await store.record_worker(skewed, forget=()) == {}
+        assert list(await store.workers()) == [expected]
+        stage.clock.advance(LEASE + SECOND)
+        assert list(await store.workers()) == [replace(expected, state="lost")]
+        await store.record_worker(replace(_worker(stage), name="w2"), forget=["w1"])
+        assert [worker.name for worker in await store.workers()] == ["w2"]
+
+    async def test_a_request_to_cancel_lasts_as_long_as_its_attempt(self, stage: Stage) -> None:
+        store = _recording(stage)
+        await store.record_worker(_worker(stage, "a"), forget=())
+        await store.request_cancel("w1", "a", actor="Zoë")
+        await store.request_cancel("w1", "a", actor="Zoë")
+        await store.request_cancel("w2", "b", actor="bob")
+
+        for _ in range(2):
+            requests = await store.record_worker(_worker(stage, "a", "b"), forget=())
+            assert requests == {fingerprint("a"): "Zoë"}
+        await store.record_worker(_worker(stage), forget=())
+        assert await store.record_worker(_worker(stage, "a"), forget=()) == {}
+
+    async def test_a_row_that_is_handed_over_blocks_only_its_key(self, stage: Stage) -> None:
+        store = _recording(stage)
+        row, lanes = await _hand_over(stage)
+
+        assert running_in(await stage.row("long")) == "w1"
+        assert await stage.send_all(lanes) == ["other"]
+        assert await stage.run(store.still_handed_over(row)) == 1
+        assert await stage.run(store.still_handed_over(row._replace(worker="w2"))) == 0
+        assert await store.settle_handed_over(row, sent(row.entry), keep=False)
+        await stage.store.sweep(lanes, limit=10, orphans=True)
+        assert await stage.send_all(lanes) == ["next"]
+        assert await stage.ids() == ["next", "other"]
+
+    async def test_a_worker_that_stops_extending_a_row_is_fenced_off(self, stage: Stage) -> None:
+        store = _recording(stage)
+        row, lanes = await _hand_over(stage)
+
+        stage.clock.advance(LEASE - SECOND)
+        assert await store.hand_over([row], lease=LEASE) == {row.entry.seq}
+        stage.clock.advance(LEASE - SECOND)
+        assert (await stage.store.sweep(lanes, limit=10, orphans=False)).due == 0
+        stage.clock.advance(2 * SECOND)
+        assert (await stage.store.sweep(lanes, limit=10, orphans=False)).due == 1
+
+        stale = row._replace(lane=Lane(_ROUTE, row.entry.lane, 0))
+        assert await store.hand_over([row, stale], lease=LEASE) == set()
+        assert not await store.settle_handed_over(stale, sent(row.entry), keep=False)
+        assert await stage.run(store.still_handed_over(row)) == 0
+        assert await stage.state("long") is State.READY
+
+    async def test_a_retry_of_a_row_that_was_handed_over_counts_once(self, stage: Stage) -> None:
+        store = _recording(stage)
+        row, _ = await _hand_over(stage)
+
+        assert await store.settle_handed_over(row, retry(row.entry), keep=False)
+        assert not await store.settle_handed_over(row, retry(row.entry), keep=False)
+
+        entry = await stage.row("long")
+        assert (entry.state, entry.blocks, entry.attempts) == (State.WAITING, True, 1)
+        assert (entry.error, entry.due_at) == ("refused", stage.clock.now() + SECOND)
+
+    async def test_a_row_that_was_handed_over_dies_with_its_hook(self, stage: Stage) -> None:
+        store = _recording(stage)
+        row, _ = await _hand_over(stage)
+        dead = DeadWithHook("given up", blocks=False, hook=Kept("billing", message("hook")))
+
+        assert await store.settle_handed_over(row, Settled(row.entry, dead), keep=False)
+
+        entry = await stage.row("long")
+        assert (entry.state, entry.blocks, entry.attempts) == (State.DEAD, False, 1)
+        assert await stage.state("hook") is State.READY
+
+    async def test_a_row_that_was_handed_over_is_kept_as_sent(self, stage: Stage) -> None:
+        row, _ = await _hand_over(stage)
+
+        assert await _recording(stage).settle_handed_over(row, sent(row.entry), keep=True)
+
+        entry = await stage.row("long")
+        assert (entry.state, entry.blocks, entry.error) == (State.SENT, False, None)
+
+
+async def _hand_over(stage: Stage) -> tuple[HandOver, list[Lane]]:
+    """Hand a row over, and give its lane to another worker; return the row and that one's lanes."""
+    await stage.put(message("long", "k"), message("next", "k"), message("other"), route=_ROUTE)
+    lanes = await stage.lease("w1", routes={_ROUTE: True})
+    entry = await stage.row("long")
+    (lane,) = (lane for lane in lanes if lane.number == entry.lane)
+    row = HandOver(entry, "w1", lane)
+    assert await _recording(stage).hand_over([row], lease=LEASE) == {entry.seq}
+    await stage.store.leave("w1")
+    return HandOver(entry, "w1"), list(await stage.lease("w2", routes={_ROUTE: True}))
+
+
+def _worker(stage: Stage, *running: str) -> Worker:
+    now = stage.clock.now()
+    earlier = now - 9 * SECOND
+    finished = FinishedAttempt(
+        fingerprint="f", type="t", handler="h", outcome="failed", finished_at=earlier, seconds=1.5
+    )
+    return Worker(
+        name="w1",
+        consumer="billing",
+        host="host",
+        pid=1,
+        version="1",
+        concurrency=8,
+        state="running",
+        started_at=earlier,
+        seen_at=now,
+        valid_seconds=LEASE.total_seconds(),
+        handlers=(HandlerStats(type="t", handler="h", since=earlier, last_success_at=earlier),),
+        running=tuple(
+            RunningAttempt(
+                message_id=message_id, type="t", handler="h", key=None, attempt=1, started_at=now
+            )
+            for message_id in running
+        ),
+        finished=(finished,),
+    )
+
+
+def _recording(stage: Stage) -> RecordsWorkers:
+    if not isinstance(stage.store, RecordsWorkers):
+        pytest.skip("the store records no workers")
+    return stage.store

@@ -1,0 +1,333 @@
+"""Long calls: seeing, cancelling and bounding them, and moving their lanes."""
+
+import asyncio
+import itertools
+import sqlite3
+import threading
+import time
+from contextlib import asynccontextmanager, closing
+from datetime import timedelta
+
+import pytest
+from sqlalchemy import text
+
+from postroom import Postroom, Query, RetryPolicy, Settings, State
+from postroom._internal import replacement
+from postroom.abilities.workers import fingerprint, running_in
+from postroom.consumer.attempts import running
+from postroom.lane import lane_of
+from postroom.stores.memory import MemoryStore
+from tests.support.waiting import until
+from tests.tasks.conftest import engine_url
+
+LEASE = 3
+SAME_LANE = [key for key in map(str, range(2000)) if lane_of(key, "") == lane_of("long", "")][:3]
+
+
+class Jobs:
+    """The applications of several workers, and what their tasks did."""
+
+    def __init__(self, store_url):
+        self.store_url = store_url
+        self.release = threading.Event()
+        self.log = []
+        self.error = None
+        self._numbers = itertools.count()
+
+    def app(self, *, transaction=False, is_async=False, has_quick=True, task=None, **options):
+        number = next(self._numbers)
+        app = Postroom.from_url(engine_url(self.store_url), settings=Settings(broker="memory:"))
+        options = {"lease": LEASE, "poll": 0.05, **options}
+        consumer = app.consumer("tasks", broker=None, **options)
+
+        def long(context, name: str, *, obeys: bool = True):
+            self.log.append((name, number))
+            if transaction:
+                context.connection.execute(text("insert into effect values (1)"))
+            while not self._step(context):
+                if obeys:
+                    context.raise_if_cancelled()
+                time.sleep(0.01)
+            if not transaction:
+                app.quick.defer(context, "follow-up")
+
+        async def long_async(context, name: str):
+            self.log.append((name, number))
+            while not self._step(context):
+                await asyncio.sleep(0.01)
+
+        def quick(name: str):
+            self.log.append((name, number))
+
+        declare = app.task(name="long", consumer=consumer, transaction=transaction, **task or {})
+        app.long = declare(long_async if is_async else long)
+        if has_quick:
+            app.quick = app.task(consumer=consumer, transaction=transaction)(quick)
+        return app
+
+    def _step(self, context):
+        context.report_progress("<b>row 7</b>")
+        is_released = self.release.is_set()
+        if is_released and self.error is not None:
+            raise self.error
+        return is_released
+
+    @asynccontextmanager
+    async def worker(self, **options):
+        async with self.app(**options) as app:
+            await app.store.migrate()
+            with app.begin() as session:
+                session.execute(text("create table if not exists effect (n integer)"))
+            app.stop = asyncio.Event()
+            app.running = asyncio.create_task(app.run_consumer(app.consumers[0], app.stop))
+            try:
+                yield app
+            finally:
+                self.release.set()
+                app.stop.set()
+                await asyncio.wait([app.running])
+            if not app.running.cancelled():
+                app.running.result()
+
+    def names(self):
+        return [name for name, _ in self.log]
+
+
+@pytest.fixture
+def jobs(store_url):
+    return Jobs(store_url)
+
+
+def defer(app, task, name, *, key=None, **arguments):
+    with app.begin() as session:
+        (message,) = task.using(key=key).defer(session, name, **arguments)
+    return message.id
+
+
+async def recorded(app):
+    async def read():
+        workers = await operator.store.workers()
+        return [(worker, call) for worker in workers if worker.is_alive for call in worker.running]
+
+    # On SQLite, the worker's own store is busy waiting for the handler's lock.
+    async with Postroom(app.settings) as operator:
+        ((worker, attempt),) = await until(read)
+    return worker, attempt
+
+
+async def rows(app, *states):
+    return await app.store.find(Query(states=states), limit=100)
+
+
+async def drained(app):
+    async def is_drained():
+        return not await rows(app, State.READY, State.WAITING, State.HELD)
+
+    await until(is_drained)
+
+
+def effects(app):
+    with app.begin() as session:
+        return session.execute(text("select count(*) from effect")).scalar()
+
+
+@pytest.mark.parametrize(
+    "kind", [{"transaction": True}, {}, {"is_async": True}], ids=["transaction", "sync", "async"]
+)
+async def test_a_long_call_is_seen_and_cancelled_and_its_key_continues(jobs, kind):
+    async with jobs.worker(on_dead="park", **kind) as app:
+        with app.begin() as session:
+            (message,) = app.long.using(key="k").defer(session, "long")
+            app.quick.using(key="k").defer(session, "next")
+        worker, attempt = await recorded(app)
+        await app.store.request_cancel(worker.name, message.id, actor="ann")
+        await until(lambda: jobs.names() == ["long", "next"])
+        (dead,) = await rows(app, State.DEAD)
+        assert effects(app) == 0
+
+    assert (attempt.message_id, attempt.handler, attempt.key) == (message.id, "long", "k")
+    assert (attempt.attempt, attempt.progress) == (1, "<b>row 7</b>")
+    assert (dead.error, dead.blocks) == ("cancelled by ann", False)
+    assert replacement.replacement_reason() is None
+
+
+async def test_the_last_heartbeat_has_the_counts_and_the_last_attempts(jobs):
+    async with jobs.worker(retry=RetryPolicy(max_attempts=1)) as app:
+        jobs.error = KeyError("secret")
+        jobs.release.set()
+        failed = defer(app, app.long, "long")
+        done = defer(app, app.quick, "quick")
+        await drained(app)
+        app.stop.set()
+        await app.running
+        (worker,) = await app.store.workers()
+
+    long, quick = worker.handlers
+    assert (worker.state, worker.running) == ("stopped", ())
+    assert (long.handler, long.failed, long.last_error) == ("long", 1, "KeyError")
+    assert (long.last_failed_id, long.last_success_at) == (failed, None)
+    assert (quick.succeeded, quick.failed, quick.last_success_at is None) == (1, 0, False)
+    outcomes = {attempt.fingerprint: attempt.outcome for attempt in worker.finished}
+    assert outcomes == {fingerprint(failed): "failed", fingerprint(done): "succeeded"}
+
+
+@pytest.mark.parametrize("transaction", [False, True], ids=["call", "transaction"])
+@pytest.mark.parametrize("fails", [False, True], ids=["succeeds", "fails"])
+async def test_a_long_call_holds_only_its_key_during_a_deploy(jobs, transaction, fails):
+    if transaction and jobs.store_url.startswith("sqlite"):
+        pytest.skip("the handler has SQLite's only write lock")
+    options = {"transaction": transaction, "retry": RetryPolicy(max_attempts=1)}
+    async with jobs.worker(**options) as old:
+        defer(old, old.long, "long", key="long")
+        defer(old, old.quick, "next", key="long")
+        await recorded(old)
+        old.stop.set()
+        async with jobs.worker(**options) as new:
+            for key in SAME_LANE:
+                defer(new, new.quick, key, key=key)
+            await until(lambda: len(jobs.log) == 4)
+            (waiting,) = await rows(new, State.WAITING)
+            assert running_in(waiting)
+            assert sorted(jobs.log) == sorted([("long", 0), *((key, 1) for key in SAME_LANE)])
+            jobs.error = KeyError() if fails else None
+            jobs.release.set()
+            await old.running
+            await drained(new)
+            dead = await rows(new, State.DEAD)
+            assert effects(new) == int(transaction and not fails)
+
+    assert [entry.attempts for entry in dead] == ([1] if fails else [])
+    assert set(jobs.log[4:]) == {("next", 1), *([] if fails or transaction else [("follow-up", 1)])}
+
+
+@pytest.mark.soak
+async def test_a_call_that_was_handed_over_outlasts_its_lease(jobs):
+    async with jobs.worker(is_async=True) as old:
+        defer(old, old.long, "long", key="long")
+        defer(old, old.quick, "next", key="long")
+        await recorded(old)
+        old.stop.set()
+        async with jobs.worker(is_async=True) as new:
+            await asyncio.sleep(3 * LEASE)
+            assert jobs.log == [("long", 0)]
+            jobs.release.set()
+            await drained(new)
+
+    assert jobs.log == [("long", 0), ("next", 1)]
+
+
+async def test_other_keys_leave_a_worker_whose_slots_are_all_taken(jobs):
+    async with jobs.worker(concurrency=1) as busy:
+        defer(busy, busy.long, "long", key="long")
+        await recorded(busy)
+        async with jobs.worker() as idle:
+            defer(idle, idle.quick, "other", key=SAME_LANE[0])
+            await until(lambda: jobs.log == [("long", 0), ("other", 1)])
+
+
+async def test_interrupted_stops_count_no_crash(tmp_path):
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    for deploy in range(4):
+        jobs.release.clear()
+        async with jobs.worker(is_async=True, starts=2) as app:
+            if deploy == 0:
+                defer(app, app.long, "long")
+            await until(lambda: len(jobs.log) == deploy + 1)  # noqa: B023
+            app.stop.set()
+            app.running.cancel()
+            await asyncio.wait([app.running])
+        with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
+            # As if the process had been killed before it gave up its lanes.
+            connection.execute("update postroom_lane set owner = 'killed', epoch = epoch + 1")
+            connection.execute(
+                "update postroom_outbox set state = 'ready', due_at = null, blocks = 0"
+            )
+
+    assert jobs.names() == ["long"] * 4
+
+
+async def test_a_worker_without_the_task_gives_way_to_one_that_has_it(tmp_path):
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    async with jobs.worker(has_quick=False), jobs.worker() as new:
+
+        async def are_both_recorded():
+            return len(await new.store.workers()) == 2
+
+        await until(are_both_recorded)
+        for number in range(40):
+            defer(new, new.quick, str(number))
+        await until(lambda: len(jobs.log) == 40)
+
+    assert {number for _, number in jobs.log} == {1}
+
+
+@pytest.mark.parametrize("transaction", [False, True], ids=["call", "transaction"])
+async def test_a_thread_that_ignores_its_time_limit_has_its_process_replaced(
+    tmp_path, monkeypatch, transaction
+):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    task = {"time_limit": 0.2, "retry": RetryPolicy(max_attempts=1)}
+    async with jobs.worker(transaction=transaction, task=task) as app:
+        monkeypatch.setattr(running, "request_replacement", lambda _: app.stop.set() or True)
+        defer(app, app.long, "long", obeys=False)
+        await asyncio.wait_for(app.running, 30)
+        (dead,) = await rows(app, State.DEAD)
+
+    assert dead.error.startswith("handler long exceeded its time limit of 0.2 s")
+    assert dead.attempts == 1
+
+
+async def test_a_handler_that_obeys_its_time_limit_keeps_its_process(tmp_path):
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    async with jobs.worker(time_limit=0.1, retry=RetryPolicy(max_attempts=1)) as app:
+        defer(app, app.long, "long")
+        (dead,) = await until(lambda: rows(app, State.DEAD))
+
+    assert dead.error.startswith("handler long exceeded its time limit of 0.1 s")
+    assert replacement.replacement_reason() is None
+
+
+async def test_a_coroutine_that_blocks_the_loop_beyond_the_lease_succeeds():
+    store = MemoryStore()
+    app = Postroom(Settings(broker="memory:"), store=store)
+    consumer = app.consumer("tasks", broker=None, begin=store.begin, lease=timedelta(seconds=1))
+    mails = []
+
+    @app.task(consumer=consumer, transaction=False)
+    async def mail():
+        mails.append("begun")
+        time.sleep(1.6)  # noqa: ASYNC251
+        await asyncio.sleep(0.05)
+        mails.append("sent")
+
+    stop = asyncio.Event()
+    async with app:
+        with store.begin() as transaction:
+            mail.defer(transaction)
+        working = asyncio.create_task(app.run_consumer(consumer, stop))
+        await drained(app)
+        stop.set()
+        await working
+
+    assert mails == ["begun", "sent"]
+
+
+async def test_without_the_tables_a_long_call_keeps_its_lane(tmp_path):
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    async with jobs.app() as app:
+        await app.store.migrate()
+        with app.begin() as session:
+            session.execute(text("drop table postroom_worker"))
+        stop = asyncio.Event()
+        working = asyncio.create_task(app.run_consumer(app.consumers[0], stop))
+        defer(app, app.long, "long")
+        await until(lambda: jobs.log)
+        stop.set()
+        await asyncio.sleep(0.5)
+        (entry,) = await rows(app)
+        jobs.release.set()
+        await working
+
+        assert entry.state is State.READY
+        assert entry.seq not in [row.seq for row in await rows(app)]
