@@ -19,9 +19,10 @@ from postroom.route import Route
 from postroom.store import inbox_route
 from tests.sweep.checker import LEASE, MAX_ATTEMPTS, NOTICE, PATIENCE, RETRY_AFTER
 from tests.sweep.faults import process
-from tests.sweep.history import CONSUMER_OPTIONS, TASKS
+from tests.sweep.history import CONSUMER_OPTIONS
 from tests.sweep.journal import Run
 from tests.sweep.lanes import lane_for
+from tests.sweep.plan import TASKS
 from tests.sweep.tasks import PERIODIC, hook_label, tick_label
 
 LEDGER = "ledger"
@@ -248,6 +249,7 @@ class _Handler:
             tenant.last_handled_in = tenant.database.transactions
         tenant.journal.runs.append(run)
         try:
+            self._commit_if_planned(tenant, run, context)
             if self._plan.puts:
                 await self._put_effect(context, run, len(tenant.journal.runs))
             work = self._work(tenant, run, context.message, order.secret)
@@ -259,6 +261,15 @@ class _Handler:
             run.ended = min(run.ended, world.clock.elapsed())
             lane = lane_for(inbox_route(run.consumer), context.message)
             run.lease_ended = tenant.lanes.lease_ends.get((run.process, lane), 0)
+
+    def _commit_if_planned(self, tenant, run, context):
+        """Commit the inbox row alone, and fail before the effect."""
+        put = tenant.journal.puts.get(context.message.id)
+        is_planned = put and (put.consumer, put.behaviour) == (self._plan.name, "commits")
+        if is_planned and self._world.in_memory and put.label not in tenant.fixed:
+            context.connection.commit()
+            run.outcome = "fatal"
+            raise RuntimeError(f"{put.label} fails after its own commit")
 
     async def _work(self, tenant, run, message, secret):
         is_watched = self._plan.handler["inbox"] and (run.is_call or not self._plan.puts)

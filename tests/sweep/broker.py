@@ -100,6 +100,7 @@ class FaultyBroker(MemoryBroker):
         if self._active:
             await active.enter_async_context(self._active[subscription.group.name])
         async for delivery in subscription:
+            self._on_receipt(subscription.group.name, delivery.message)
             # A failure here loses a delivery that the broker has sent.
             await self._call(
                 "broker.receive",
@@ -109,6 +110,9 @@ class FaultyBroker(MemoryBroker):
                 lasting_effect=False,
             )
             yield _Delivery(delivery, self._call, partial(self._on_ack, subscription.group.name))
+
+    def _on_receipt(self, group, message):
+        pass
 
     async def _on_ack(self, group, message):
         pass
@@ -134,6 +138,11 @@ class SimulatedBroker(FaultyBroker):
             record.kept_lane = self._is_leased(message)
             record.answer = "confirmed" if answer is None else type(answer).__name__
         return answers
+
+    def _on_receipt(self, group, message):
+        tenant, _ = self._put_of(message)
+        receipt = group.partition("@")[0], process.get(), self._clock.elapsed()
+        tenant.journal.receipts.append(receipt)
 
     async def _on_ack(self, group, message):
         tenant, _ = self._put_of(message)

@@ -5,7 +5,7 @@ from itertools import product
 from unittest.mock import patch
 
 from postroom.consumer.attempts.calls import Calls
-from tests.sweep.history import Step
+from tests.sweep.plan import Step
 from tests.sweep.regressions import consumer, play, put
 from tests.sweep.run import run_repeatably
 

@@ -11,6 +11,7 @@ _RECOVERY = 3 * LEASE
 """Seconds after a fault in which work may still be slow."""
 _STANDSTILL = 30
 _IDLE_SAMPLES = 5
+_UNHELD_SAMPLES = 3
 NOTICE = "notice"
 """Stands for the consumer in the effect of a handler's unique put."""
 _CLAIM_TOLERANCE = 0.01
@@ -59,7 +60,8 @@ def _problems_of_tenant(plan, journal, all_runs):
         yield from () if left else rules.losses()
         for rule in (rules.repeats, rules.order, rules.dead_letters, rules.starts, rules.pauses):
             yield from rule()
-        yield from rules.cancellations()
+        for rule in (rules.cancellations, rules.deliveries_in_pauses, rules.holds):
+            yield from rule()
         for rule in (rules.follow_ups, rules.commits, rules.reruns, rules.attempts, rules.versions):
             yield from rule()
         if plan.unique and consumer.puts:
@@ -98,6 +100,13 @@ def _settles(journal):
     for at in journal.unowned_settles:
         if not _is_disturbed(journal, 0, at, {"failover"}):  # a standby grants an epoch again
             yield f"settled without its lane: at {at:.1f} s"
+    dead_at = {}
+    for label, at in journal.dead_settles:
+        last, dead_at[label] = dead_at.get(label), at
+        if last is None or _is_disturbed(journal, last, at, {"failover"}):
+            continue
+        if not any(other.label == label and last < other.at < at for other in journal.publishes):
+            yield f"replay undone: {label} at {at:.1f} s"
 
 
 def _publishes(plan, journal):
@@ -353,7 +362,7 @@ class _ConsumerRules:
         if "table of claims" in reason or "SchemaMismatch" in reason:
             # That table is optional, so a missing grant fails only the handlers that need it.
             return any(kind == "claim refused" for kind, _, _ in journal.faults)
-        return self._behaviour(put) in {"fails", "fatal"}
+        return self._behaviour(put) in {"fails", "fatal", "commits"}
 
     def _behaviour(self, put):
         return put.behaviour if put.consumer == self._name else "works"
@@ -406,6 +415,29 @@ class _ConsumerRules:
                 if applies and run.began < pause.ended and not run.continues_batch:
                     yield f"started in a pause: {run.label} in {self._name} at {run.began:.1f} s"
 
+    def deliveries_in_pauses(self):
+        """A paused consumer unsubscribes; after a failover, it does not even store what it has."""
+        journal = self._journal
+        for pause in journal.pauses:
+            if pause.follows_failover:
+                yield from self._in_pause("stored", journal.stores, pause, _STALLS - {"delay"})
+            yield from self._in_pause("received", journal.receipts, pause, {"freeze"})
+
+    def _in_pause(self, verb, records, pause, excuses):
+        for name, process, at in records if pause.consumer == self._name else ():
+            applies = (name, process) == (self._name, pause.process)
+            is_late = applies and pause.began + 0.1 < at < pause.ended
+            if is_late and not _is_disturbed(self._journal, pause.began, at, excuses):
+                yield f"{verb} in a pause: {name} at {at:.1f} s"
+
+    def holds(self):
+        """Blocked rows that stay ready would fill each read, and hide the other keys."""
+        samples = self._journal.samples
+        for first, last in zip(samples, samples[_UNHELD_SAMPLES:], strict=False):
+            for name, label in sorted(first.unheld & last.unheld):
+                if name == self._name and self._could_run(first.at, last.at, recovery=LEASE):
+                    yield f"not held: {label} in {name} at {last.at:.1f} s"
+
     def rate_limit(self):
         rate = self._options["rate_limit"]
         times = [run.began for run in self._runs]
@@ -422,11 +454,11 @@ class _ConsumerRules:
             if has_work and started < rate * (end - start) / 4 and self._could_run(start, end):
                 yield f"rate limit unused: {self._name} at {start:.1f} s"
 
-    def _could_run(self, start, end):
+    def _could_run(self, start, end, recovery=_RECOVERY):
         journal = self._journal
         waits = [
-            *((began, ended + _RECOVERY) for _, began, ended in journal.faults),
-            *((at, at + _RECOVERY) for _, at in journal.crashes),
+            *((began, ended + recovery) for _, began, ended in journal.faults),
+            *((at, at + recovery) for _, at in journal.crashes),
             *((pause.began, pause.ended + LEASE) for pause in journal.pauses),
             *((run.began, run.ended) for run in self._all_runs if run.ended - run.began > 0.1),
             (0, LEASE * (self._plan.processes - 1)),  # the first rebalance

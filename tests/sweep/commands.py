@@ -14,7 +14,7 @@ from postroom.errors import (
 )
 from postroom.message import State
 from postroom.operations import Operations, Selection
-from postroom.store import Query
+from postroom.store import Query, inbox_route
 from tests.sweep.faults import process
 from tests.sweep.journal import Pause
 
@@ -191,10 +191,10 @@ class Operator:
 
     async def release(self, consumer):
         async with self._command() as operations:
-            if ids := await self._tenant.stored_ids(consumer, State.DEAD):
+            if ids := await self._tenant.parked_ids(inbox_route(consumer)):
                 self._journal.unordered |= self._tenant.pairs(ids, consumer)
                 await operations.release(Selection(consumer=consumer, ids=ids)).apply(actor=_ACTOR)
-            if ids := await self._tenant.refused_ids(consumer):
+            if ids := await self._tenant.parked_ids(self._tenant.route_of(consumer)):
                 self._journal.unordered |= self._tenant.pairs(ids)
                 selection = Selection(route=self._tenant.route_of(consumer), ids=ids)
                 await operations.release(selection).apply(actor=_ACTOR)

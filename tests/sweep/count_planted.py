@@ -1,7 +1,8 @@
 """Count the planted bugs that a range of histories finds.
 
-One pass without bugs records in which histories each guard decides something. A bug can change
-only those, so it is played on them alone, in a forked process, until one fails.
+Each bug is first played on its recorded seed, in a forked process. For the others, one pass without
+bugs records in which histories each guard decides something. A bug can change only those, so it is
+played on them alone, until one fails.
 """
 
 import argparse
@@ -13,6 +14,7 @@ import logging
 import multiprocessing
 import signal
 from collections import Counter, defaultdict
+from functools import cache, partial
 from types import CodeType, FunctionType
 
 from tests.sweep import checker, history, world
@@ -140,7 +142,7 @@ def _seeds_by_bug(bugs, seeds, functions):
 
 def _search(bug, seeds, functions):
     _load(bug.file, bug.planted_source(), functions)
-    for seed in sorted(seeds, key=lambda seed: (seed != bug.seed, -min(seeds[seed], 3))):
+    for seed in seeds:
         if problem := _first_problem(seed):
             return f"seed {seed}, {problem[:80]}"
     return None
@@ -161,6 +163,18 @@ def _in_fork(function, *arguments):
         raise SystemExit(1) from None
     finally:
         child.join()
+
+
+def _found_on_recorded_seeds(bugs, seeds, functions):
+    """Return the names of the bugs whose recorded history fails with them, and only with them."""
+    problem_without_bug = cache(partial(_in_fork, _first_problem))
+    found = set()
+    for name, bug in bugs.items():
+        result = bug.seed in seeds and _in_fork(_search, bug, [bug.seed], functions)
+        if result and not problem_without_bug(bug.seed):
+            found.add(name)
+            print(f"{name}: {result}", flush=True)
+    return found
 
 
 def _imported_functions(bugs):
@@ -184,12 +198,14 @@ def main():
     gc.freeze()
     gc.disable()
     seeds = range(options.seed, options.seed + options.count)
-    deciding, failing = _in_fork(_seeds_by_bug, played, seeds, functions)
-    found = set()
-    for name, bug in played.items():
-        if result := _in_fork(_search, bug, deciding[name], functions):
+    found = _found_on_recorded_seeds(played, seeds, functions)
+    rest = {name: bug for name, bug in played.items() if name not in found}
+    deciding, failing = _in_fork(_seeds_by_bug, rest, seeds, functions) if rest else ({}, [])
+    for name, counts in deciding.items():
+        likeliest_first = sorted(counts, key=lambda seed: -min(counts[seed], 3))
+        if result := _in_fork(_search, rest[name], likeliest_first, functions):
             found.add(name)
-        reach = f"its guard decides in {len(deciding[name])} histories"
+        reach = f"its guard decides in {len(counts)} histories"
         print(f"{name}: {result or 'NOT FOUND'}; {reach}", flush=True)
     covered = {name for name, bug in bugs.items() if bug.covered_by} - found
     missed = len(bugs) - len(found) - len(covered)

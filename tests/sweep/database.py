@@ -18,7 +18,7 @@ from postroom.connections.at_once import Awaited
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.store import Query
 from tests.sweep.backends import Memory
-from tests.sweep.faults import process
+from tests.sweep.faults import POOL, process
 from tests.sweep.loop import ProcessLock
 
 # The store contract reports a deadlock as an outage.
@@ -163,6 +163,7 @@ class FaultyDatabase:
             if process.get() is None or any(name == "keep" for name, _ in self._statements):
                 self._wake()
 
+        await self._injector.reach(POOL, "after")
         async with self.lock:
             previous, self._statements = self._subject(), []
             try:

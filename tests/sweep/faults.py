@@ -12,6 +12,8 @@ WHILE = 25
 """Seconds for which a lasting fault fails every call of its name; longer than a lease."""
 IN_TRANSACTION = ("begin", "sql.", "commit")
 """The prefixes of the calls on a connection of `begin`."""
+POOL = "pool"
+"""Names the wait for a connection, which delays no other transaction."""
 _REPEATS = 2
 """Identical calls, such as idle polls, are each failed only the first times that they occur."""
 
@@ -152,9 +154,12 @@ class PlannedInjector(Injector):
         self.outages = []
         self.slow_calls = []
         """Tuples with the prefixes of the calls that have a high latency."""
+        self.stalls = {}
+        """By a call's name and `before` or `after`: the seconds for which it stands still."""
         self._breakpoints = []
 
     def plan(self, name, kind, when, seconds):
+        """`when` is that of a `Fault`, or `while-after`: each call fails after its effect."""
         self._planned[name] = kind, when, self._clock.elapsed() + seconds
 
     async def wait_for_call(self, name, when, *, skip, delay, timeout):
@@ -166,8 +171,11 @@ class PlannedInjector(Injector):
         return point.reached.result() if point.reached.done() else None
 
     async def reach(self, name, when):
-        if not (self._breakpoints or self.slow_calls) or process.get() == "operator":
+        is_watched = self._breakpoints or self.slow_calls or self.stalls
+        if not is_watched or process.get() in {"operator", None}:
             return
+        if delay := self.stalls.get((name, when)):
+            await asyncio.sleep(delay)
         # A late reading of the store's clock would make messages expire late, as documented.
         if name != "store.now" and any(map(name.startswith, self.slow_calls)):
             await asyncio.sleep(random.uniform(0, 0.03 if name.startswith(IN_TRANSACTION) else 0.3))
@@ -200,9 +208,9 @@ class PlannedInjector(Injector):
             return None
         if kind == "kill" and call.process == "operator":
             return None
-        if when != "while" or kind == "kill":
+        if not when.startswith("while") or kind == "kill":
             del self._planned[call.name]
-        return Fault(call, kind, when)
+        return Fault(call, kind, when.removeprefix("while-"))
 
     async def _fail(self, fault, errors):
         await self._on_fault(fault)

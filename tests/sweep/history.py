@@ -5,8 +5,10 @@ Most faults wait for a call of a busy process, because at a random time they wou
 """
 
 import random
-from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from dataclasses import replace
+
+from tests.sweep.plan import TASKS, ConsumerPlan, Plan, Step, TaskPlan, Trigger
+from tests.sweep.races import choose_races
 
 CONSUMER_OPTIONS = {
     "mode": ("direct", "store-first", "broker"),
@@ -92,8 +94,6 @@ _CALLS = (
     *("sql.on-server", "store.server", "store.record_server"),
     *("broker.publish", "broker.publish", "broker.receive", "broker.ack", "broker.reject"),
 )
-TASKS = "tasks"
-"""The name of the consumer that runs the tasks, and of its route in the plan."""
 _FEATURE_CALLS = {
     "tasks": ("store.settle", "store.settle", "commit"),
     "periodic": (
@@ -110,75 +110,6 @@ _FEATURE_ACTIONS = (
     *("fail", "fail", "fail", "fail", "kill", "freeze", "restart", "restore", "fail_over"),
     *("replay_dead", "prune", "pause"),
 )
-
-
-@dataclass(frozen=True)
-class ConsumerPlan:
-    name: str
-    route: str
-    options: dict
-    handler: dict
-    takes_batches: bool
-    puts: bool = True
-    """Without a put, the effect is a successful call whose inbox row was committed."""
-    is_mixed: bool = False
-    """Whether the handler of the second message type has a transaction, unlike the first."""
-
-
-@dataclass(frozen=True)
-class TaskPlan:
-    max_attempts: int | None
-    """None leaves the retries to the consumer's policy."""
-    hook_behaviour: str | None
-    """None if the tasks have no hooks."""
-    ticks: range
-    """The seconds at which the periodic task is due; they end, so that a history can."""
-    missed: str
-    tick_behaviour: str
-    """That of the second tick."""
-
-
-@dataclass(frozen=True)
-class Plan:
-    processes: int
-    is_async: bool
-    holds_keys: bool
-    """Whether the broker delivers a key's next message only after the previous one has ended."""
-    routes: dict
-    """By name: `broker`, `local` or `both`."""
-    consumers: list
-    tenants: tuple = (None,)
-    """Their names; None stands for a single outbox."""
-    relay: dict = field(default_factory=dict)
-    lanes: int = 64
-    """Applies to the memory store."""
-    tasks: TaskPlan | None = None
-    unique: bool = False
-    """Whether the producer and the handlers also make unique puts."""
-    sensitive: bool = False
-    refusal_stops_key: bool = True
-    """Whether the broker skips the rest of a key after it has refused a message."""
-    route_on_dead: str = "continue"
-    publish_attempts: int = 99
-
-
-class Trigger(NamedTuple):
-    """The call for which a step waits; `handler` stands for the run of a handler."""
-
-    name: str
-    when: str
-    """`before` the call, or `after` it has taken effect."""
-    skip: int
-    delay: float
-    """Seconds for which the call then stands still."""
-
-
-class Step(NamedTuple):
-    at: float
-    action: str
-    arguments: dict
-    tenant: str | None = None
-    during: Trigger | None = None
 
 
 def generate(seed):
@@ -213,7 +144,8 @@ def generate(seed):
         plan, steps = _with_features(feature_rng, plan, steps, behaviours, length)
     steps.sort(key=lambda step: step.at)
     shift = max(-steps[0].at, 0)
-    return plan, [step._replace(at=round(step.at + shift, 2)) for step in steps]
+    steps = [step._replace(at=round(step.at + shift, 2)) for step in steps]
+    return plan, steps + choose_races(random.Random(f"races {seed}"), plan)
 
 
 def _incident(rng, plan, kind, at):

@@ -81,6 +81,7 @@ class Pause:
     """The process that reported it; None for the operator's command."""
     began: float
     ended: float = math.inf
+    follows_failover: bool = False
 
 
 class Sample(NamedTuple):
@@ -89,6 +90,8 @@ class Sample(NamedTuple):
     is_healthy: bool
     has_ready_rows: frozenset
     """The names of those consumers."""
+    unheld: frozenset
+    """The pairs that are ready, although a waiting or parked row blocks their key."""
 
 
 @dataclass
@@ -112,6 +115,12 @@ class Journal:
     commits: list = field(default_factory=list)
     """Likewise, for the inbox rows that followed a call or a handler that put nothing."""
     publishes: list = field(default_factory=list)
+    receipts: list = field(default_factory=list)
+    """The consumer, process and time of each delivery from the broker."""
+    stores: list = field(default_factory=list)
+    """Likewise, of each delivery that was stored."""
+    dead_settles: list = field(default_factory=list)
+    """The label and time of each settle by which a relay gave up a message."""
     unleased_calls: list = field(default_factory=list)
     """Calls that began without a lease on their lane."""
     unowned_settles: list = field(default_factory=list)

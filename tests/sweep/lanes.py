@@ -3,6 +3,8 @@
 from typing import NamedTuple
 
 from postroom.lane import lane_of
+from postroom.outcome import Dead
+from postroom.store import consumer_of
 from tests.sweep.checker import LEASE
 from tests.sweep.faults import process
 
@@ -64,6 +66,11 @@ class LaneRecorder:
         lanes = {(row.entry.route, row.entry.lane) for row in settled if row.entry.seq in done}
         if lanes - self.owned():
             self._journal.unowned_settles.append(self._clock.elapsed())
+        for row in settled:
+            is_dead = isinstance(row.outcome, Dead) and row.outcome.attempted
+            if is_dead and row.entry.seq in done and consumer_of(row.entry.route) is None:
+                label = self._journal.puts[row.entry.message.id].label
+                self._journal.dead_settles.append((label, self._clock.elapsed()))
 
     def _left(self, _result, relay):
         self._renewed((), relay)

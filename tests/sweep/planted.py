@@ -84,7 +84,8 @@ BUGS = {
         "consumer/attempts/batches.py",
         "if batch.tries > 1:",
         "if False:",
-        covered_by="tests/consumer/test_last_checks.py",
+        "lost",
+        seed=94,
     ),
     "stale-version-is-applied": Bug(
         "consumer/attempts/deduplication.py",
@@ -104,7 +105,8 @@ BUGS = {
         "consumer/attempts/deduplication.py",
         "if guard is not None and guard.exposed:",
         "if False:",
-        covered_by="tests/consumer/test_committing.py; no simulated handler commits by itself",
+        "lost",
+        seed=7,
     ),
     # Handlers without a transaction
     "call-commits-without-its-lane": Bug(
@@ -132,7 +134,8 @@ BUGS = {
         "consumer/attempts/calls.py",
         "except Exception:\n            return False",
         "except Exception:\n            return True",
-        covered_by="tests/consumer/test_shared_steps.py",
+        "reordered",
+        seed=33,
     ),
     "duplicate-is-called": Bug(
         "consumer/attempts/calls.py", "return checked", "pass", "called after its commit", seed=24
@@ -176,7 +179,8 @@ BUGS = {
         "consumer/stored/messages.py",
         "await self._worker.finish_calls()",
         "pass",
-        covered_by="tests/consumer/test_calls.py",
+        "call cancelled",
+        seed=42,
     ),
     # Pauses, expiry and the rate limit
     "no-check-before-the-handler": Bug(
@@ -190,7 +194,8 @@ BUGS = {
         "consumer/attempts/batches.py",
         "batch.admission.start()",
         "pass",
-        covered_by="tests/consumer/test_last_checks.py",
+        "started in a pause",
+        seed=16,
     ),
     "call-starts-without-a-last-check": Bug(
         "consumer/attempts/calls.py",
@@ -210,13 +215,15 @@ BUGS = {
         "consumer/receiving/subscription.py",
         "self._state.end(_BY_OPERATOR)",
         "pass",
-        covered_by="`Admission.start` still refuses each handler",
+        "received in a pause",
+        seed=11,
     ),
     "expired-message-starts": Bug(
         "consumer/stored/worker.py",
         "expiry <= self.sweeper.now() - _EXPIRY_GRACE",
         "False",
-        covered_by="tests/consumer/test_last_checks.py",
+        "started after its expiry",
+        seed=72,
     ),
     "delayed-tokens-start-at-once": Bug(
         "consumer/attempts/admission.py",
@@ -303,7 +310,8 @@ BUGS = {
         "consumer/transactions/server_fence.py",
         "pause.actor == PAUSE_ACTOR",
         "False",
-        covered_by="tests/consumer/test_last_checks.py",
+        "stored in a pause",
+        seed=38,
     ),
     "settle-trusts-a-lost-commit": Bug(
         "consumer/transactions/server_fence.py",
@@ -316,7 +324,8 @@ BUGS = {
         "consumer/stored/worker.py",
         "() if self._is_read_outdated else",
         "() if False else",
-        covered_by="tests/consumer/test_last_checks.py",
+        "never committed",
+        seed=21,
     ),
     # Stored messages
     "key-continues-after-a-failure": Bug(
@@ -337,7 +346,8 @@ BUGS = {
         "consumer/stored/read_ahead.py",
         "self._stopped.add(key)",
         "pass",
-        covered_by="tests/consumer/test_read_ahead.py",
+        "reordered",
+        seed=33,
     ),
     "read-passes-an-unsettled-failure": Bug(
         "consumer/stored/read_ahead.py",
@@ -360,7 +370,8 @@ BUGS = {
         "consumer/stored/worker.py",
         "_hold(read.lanes, blocked)",
         "_hold(read.lanes, ())",
-        covered_by="tests/consumer/test_last_checks.py",
+        "not held",
+        seed=1,
     ),
     "stored-message-runs-beside-its-delivery": Bug(
         "consumer/stored/worker.py",
@@ -403,13 +414,15 @@ BUGS = {
         "consumer/receiving/delivery.py",
         "if self._is_copy(message):",
         "if False:",
-        covered_by="tests/operations/test_local_and_published.py",
+        "retried early",
+        seed=1,
     ),
     "failed-dead-lettering-is-not-retried": Bug(
         "consumer/receiving/delivery.py",
         "await self._acks.send(delivery, delivery.retry(delay, reason))",
         "pass",
-        covered_by="tests/consumer/test_outages.py",
+        "stuck",
+        seed=15,
     ),
     "store-first-acknowledges-in-an-outage": Bug(
         "consumer/receiving/delivery.py",
@@ -479,7 +492,8 @@ BUGS = {
         "relay/publisher.py",
         "timeout <= 0:\n            return []",
         "timeout <= 0:\n            ours, timeout = tuple(entries), 2",
-        covered_by="tests/relay/test_lanes.py",
+        "published without a lease",
+        seed=7,
     ),
     "unknown-outcome-counts-as-sent": Bug(
         "relay/results.py",
@@ -523,7 +537,8 @@ BUGS = {
         "relay/route_worker.py",
         "isinstance(outcome, Dead) and outcome.blocks",
         "False",
-        covered_by="tests/relay/test_replay_during_settle.py",
+        "replay undone",
+        seed=3,
     ),
     "relay-ignores-a-pause": Bug(
         "relay/leases.py", "or self.is_paused(route):", "or False:", "published in a pause", seed=4
@@ -535,19 +550,22 @@ BUGS = {
         "relay/leases.py",
         "if lane not in self._busy)",
         "if True)",
-        covered_by="tests/relay/test_running.py",
+        "published without a lease",
+        seed=6,
     ),
     "lease-counts-from-the-reply": Bug(
         "relay/leases.py",
         "self._valid_until = sent_at +",
         "self._valid_until = self._clock.elapsed() +",
-        covered_by="tests/relay/test_lanes.py",
+        "call outlasted its lease",
+        seed=6,
     ),
     "lane-is-used-after-a-failed-renewal": Bug(
         "relay/leases.py",
         "self._unconfirmed |= set(self._lanes.values()).difference(busy)",
         "pass",
-        covered_by="tests/relay/test_lanes.py",
+        "call without a lease",
+        seed=98,
     ),
     "sensitive-row-is-kept": Bug(
         "relay/route_worker.py", "if keep and any(", "if False and any(", "secret shown", seed=5
@@ -570,7 +588,8 @@ BUGS = {
         "operations/changes/guard.py",
         "if due_before == NEVER:",
         "if True:",
-        covered_by="tests/operations/test_guards.py",
+        "repeated",
+        seed=74,
     ),
     "inbox-is-pruned-before-sent-rows": Bug(
         "operations/changes/guard.py", "inbox >= sent", "True", "not refused", seed=19
@@ -596,7 +615,7 @@ BUGS = {
         seed=102,
     ),
     "repair-does-not-warn": Bug(
-        "operations/reconcile/repair.py", '"out_of_order"', '"skipped"', "reordered", seed=350
+        "operations/reconcile/repair.py", '"out_of_order"', '"skipped"', "reordered", seed=11
     ),
     # Stores
     "settle-ignores-the-epoch": Bug(

@@ -137,6 +137,8 @@ class Processes:
             tenant.journal.reported_outages.append(world.clock.elapsed())
         if isinstance(event, events.Handling):
             tenant.note_handling(event.consumer, event.message)
+        if isinstance(event, events.Stored):
+            tenant.journal.stores.append((event.consumer, process.get(), world.clock.elapsed()))
         if isinstance(event, events.Dead):
             tenant.note_dead(None, event.entry.message, event.error)
         if isinstance(event, events.DeadLettered):
@@ -150,4 +152,6 @@ class Processes:
             consumer = consumer_of(event.route) or f"route {event.route}"
             tenant.end_pauses(consumer, process.get())
             if isinstance(event, events.OperatorPaused):
-                tenant.journal.pauses.append(Pause(consumer, process.get(), tenant.clock.elapsed()))
+                pause = Pause(consumer, process.get(), tenant.clock.elapsed())
+                pause.follows_failover = event.actor == "on_failover"
+                tenant.journal.pauses.append(pause)

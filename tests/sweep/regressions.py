@@ -5,7 +5,8 @@ import traceback
 
 from tests.sweep import checker, world
 from tests.sweep.backends import Memory
-from tests.sweep.history import CONSUMER_OPTIONS, HANDLER_OPTIONS, ConsumerPlan, Plan, Step
+from tests.sweep.history import CONSUMER_OPTIONS, HANDLER_OPTIONS
+from tests.sweep.plan import ConsumerPlan, Plan, Step
 from tests.sweep.run import run_repeatably
 
 CASES = []

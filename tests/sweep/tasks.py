@@ -7,9 +7,9 @@ from datetime import datetime, timedelta
 from unittest.mock import patch
 
 from postroom.outcome import Dead
-from tests.sweep.history import TASKS
 from tests.sweep.journal import Put
 from tests.sweep.loop import LoopClock
+from tests.sweep.plan import TASKS
 
 PERIODIC = "tick"
 _START = LoopClock().now()
@@ -89,6 +89,7 @@ class TaskRecorder:
         store, journal = self._tenant.store, self._journal
         for record in await store.schedules():
             journal.schedule_began = _seconds(record.created_at)
+        journal.skips = []
         for entry in await store.audit(limit=10_000):
             if span := re.fullmatch(f"missed ticks of {PERIODIC}, (.+) to (.+)", entry.detail):
                 first, last = (_seconds(datetime.fromisoformat(text)) for text in span.groups())

@@ -17,10 +17,11 @@ from tests.sweep.application import LEDGER, create_app, second_type
 from tests.sweep.commands import Operator, from_position
 from tests.sweep.commits import CommitRecorder
 from tests.sweep.database import FaultyDatabase
-from tests.sweep.history import COMMANDS, TASKS
+from tests.sweep.history import COMMANDS
 from tests.sweep.journal import Journal, Put, Sample, UniquePut
 from tests.sweep.lanes import LaneRecorder, lane_for
 from tests.sweep.leaks import SECRET, LeakSearch
+from tests.sweep.plan import TASKS
 from tests.sweep.tasks import TaskRecorder
 
 _ALL = 10_000
@@ -93,9 +94,9 @@ class Tenant:
     def action(self, name):
         return getattr(self._operator, name) if name in COMMANDS else getattr(self, f"_{name}")
 
-    async def recover(self):
+    async def recover(self, since):
         """Do what the manual asks after an incident, until only expired messages are dead."""
-        if any(kind == "failover" for kind, _, _ in self.journal.faults):
+        if any(kind == "failover" and at >= since for kind, at, _ in self.journal.faults):
             await self._repair_in_pause()  # a process that was down may pause only now
         if self._tasks:
             await self._tasks.wait_for_last_tick()
@@ -124,6 +125,7 @@ class Tenant:
     async def _put(self, *, consumer, count, interval, keys, behaviour, seconds, variant, **marks):
         """Put messages; `unique` has values and a window, `refusal` an index and a kind.
 
+        `behaviour` has an index, or None for all messages, and a name.
         `sensitive` and `second_type` have a flag for each message in turn.
         """
         flags = cycle(marks.get("sensitive", [False]))
@@ -135,7 +137,7 @@ class Tenant:
         special, behaviour = behaviour
         puts = []
         for index, key in enumerate(islice(cycle(keys or [None]), count)):
-            own = behaviour if index == special else "works"
+            own = behaviour if special in {index, None} else "works"
             put = Put(next(self.world.labels), route, key and f"key-{key}", consumer, own, seconds)
             put = put._replace(refusal=refusals.get(index), has_second_type=next(second_types))
             puts.append((put._replace(is_sensitive=next(flags)), next(values)))
@@ -322,7 +324,18 @@ class Tenant:
         unfinished |= await self._unfinished_in_broker()
         is_healthy = bool(unfinished) and self.world.processes.are_healthy()
         now = self.clock.elapsed()
-        return Sample(now, frozenset(unfinished), is_healthy, frozenset(has_ready_rows))
+        unheld = self._unheld(rows)
+        return Sample(now, frozenset(unfinished), is_healthy, frozenset(has_ready_rows), unheld)
+
+    def _unheld(self, rows):
+        blocked, unheld = set(), set()
+        for row in sorted(rows, key=lambda row: row.seq):
+            key, consumer = (row.route, row.message.key), consumer_of(row.route)
+            if row.blocks and row.message.key and row.state is not State.HELD:
+                blocked.add(key)
+            elif consumer and key in blocked and row.state is State.READY:
+                unheld |= self.pairs([row.message.id], consumer)
+        return frozenset(unheld)
 
     async def _unfinished_in_broker(self):
         unfinished = set()
@@ -377,6 +390,10 @@ class Tenant:
     async def stored_ids(self, consumer, *states):
         rows = await self.store.find(Query(route=inbox_route(consumer), states=states), limit=_ALL)
         return [row.message.id for row in rows]
+
+    async def parked_ids(self, route):
+        rows = await self.store.find(Query(route=route, states=[State.DEAD]), limit=_ALL)
+        return [row.message.id for row in rows if row.blocks]
 
     async def dead_ids(self, consumer):
         """Return the consumer's dead letters, except those that expired."""

@@ -168,7 +168,7 @@ def test_the_generator_uses_every_action_and_value():
     steps = [step for steps in histories for step in steps]
     consumers = [consumer for plan in plans for consumer in plan.consumers]
 
-    assert {step.action for step in steps} == {"put", *history.FAULTS, *history.COMMANDS}
+    assert {step.action for step in steps} == {"put", "stall", *history.FAULTS, *history.COMMANDS}
     for name, values in history.CONSUMER_OPTIONS.items():
         assert {consumer.options[name] for consumer in consumers} == set(values)
 

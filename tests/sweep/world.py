@@ -4,15 +4,15 @@ import asyncio
 import traceback
 from copy import deepcopy
 from functools import partial
-from itertools import count
+from itertools import count, groupby
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.sweep.backends import Memory
 from tests.sweep.broker import SimulatedBroker
-from tests.sweep.checker import LEASE
+from tests.sweep.checker import LEASE, problems_in
 from tests.sweep.database import intercepting
-from tests.sweep.faults import IN_TRANSACTION, Outage, PlannedInjector, process
+from tests.sweep.faults import IN_TRANSACTION, POOL, Outage, PlannedInjector, process
 from tests.sweep.loop import LoopClock, virtual_time
 from tests.sweep.processes import Processes
 from tests.sweep.tasks import missing_ticks_early
@@ -79,20 +79,27 @@ class World:
                 archive = archives / str(tenant.name)
                 archive.mkdir()
                 tenant.start(archive)
-            try:
-                async with asyncio.timeout(_DEADLINE):
-                    await asyncio.gather(*(self.start(self._perform(step)) for step in steps))
-                    await asyncio.gather(*(self.start(tenant.recover()) for tenant in tenants))
-            except TimeoutError:
-                self.errors.append("the history did not end")
-            for tenant in tenants:
-                await tenant.note_effects()
-            # The cancelled tasks still change the journals.
-            return deepcopy([tenant.journal for tenant in tenants])
+            journals = [tenant.journal for tenant in tenants]
+            for _, part in groupby(steps, lambda step: step.part):
+                await self._play_part(part)
+                if any(problems_in(self.plan, journals)):
+                    break  # a later fault could excuse it
+            return deepcopy(journals)  # the cancelled tasks still change them
         finally:
             self._verbose = False
             self.injector.closed = True
             await asyncio.get_running_loop().cancel_other_tasks()
+
+    async def _play_part(self, steps):
+        tenants, began = self.tenants.values(), self.clock.elapsed()
+        try:
+            async with asyncio.timeout(_DEADLINE):
+                await asyncio.gather(*(self.start(self._perform(step)) for step in steps))
+                await asyncio.gather(*(self.start(tenant.recover(began)) for tenant in tenants))
+        except TimeoutError:
+            self.errors.append("the history did not end")
+        for tenant in tenants:
+            await tenant.note_effects()
 
     def start(self, work):
         """Run the work in a task; an exception is a problem of the history."""
@@ -116,7 +123,7 @@ class World:
             if caller and "number" in arguments:
                 arguments["number"] = int(caller[1])
         self.trace("STEP", step.action, step.arguments, step.tenant or "")
-        if step.action in {"fail", "cut_off", "delay", "slow"}:
+        if step.action in {"fail", "cut_off", "delay", "slow", "stall"}:
             action = getattr(self, f"_{step.action}")
         elif step.action in {"kill", "freeze", "restart"}:
             action = getattr(self.processes, step.action)
@@ -155,6 +162,16 @@ class World:
         self.injector.slow_calls.append(prefixes)
         await asyncio.sleep(seconds)
         self.injector.slow_calls.remove(prefixes)
+
+    async def _stall(self, name, when, delay, seconds):
+        if name.startswith((POOL, *IN_TRANSACTION)) and not self.in_memory:
+            return  # interrupting the wait needs a real thread
+        self.note_fault("delay", seconds + delay)
+        if name == "store.lease":
+            self.note_fault("renewal", seconds + delay)
+        self.injector.stalls[name, when] = delay
+        await asyncio.sleep(seconds)
+        del self.injector.stalls[name, when]
 
     async def wait(self, seconds):
         """Without seconds, wait until a lease has ended and its successor starts a handler."""
