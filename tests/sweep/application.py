@@ -136,8 +136,9 @@ def _consumer(world, plan, routes, declare):
     for name in ("on_failover", "derive_ids"):  # the simulation also runs on older releases
         if options[name] == CONSUMER_OPTIONS[name][0]:
             del options[name]
-    if not _may_time_out(world, plan.handler["transaction"] or plan.is_mixed):
+    if not may_time_out(world, plan.handler["transaction"] or plan.is_mixed):
         options["timeout"] = None
+        options.pop("time_limit", None)
     consumer = declare(
         plan.name,
         broker=None if world.plan.routes[plan.route] == "local" else "default",
@@ -170,14 +171,14 @@ def _register(world, plan, consumer, message_type):
     )
 
 
-def _may_time_out(world, has_transaction):
+def may_time_out(world, has_transaction):
     """Interrupting other transactions needs a real thread, or closes the shared connection."""
     return not has_transaction or (world.plan.is_async and world.in_memory)
 
 
 def _handler_options(world, plan):
-    may_time_out = _may_time_out(world, plan.handler["transaction"])
-    return plan.handler | ({} if may_time_out else {"timeout": None})
+    has_timeout = may_time_out(world, plan.handler["transaction"])
+    return plan.handler | ({} if has_timeout else {"timeout": None})
 
 
 def _tasks(world, plan, app, consumer):
@@ -259,8 +260,10 @@ class _Handler:
             raise
         finally:
             run.ended = min(run.ended, world.clock.elapsed())
-            lane = lane_for(inbox_route(run.consumer), context.message)
-            run.lease_ended = tenant.lanes.lease_ends.get((run.process, lane), 0)
+            route = inbox_route(run.consumer)
+            rights = lane_for(route, context.message), (route, context.message.id)
+            ends = tenant.lanes.lease_ends
+            run.lease_ended = max(ends.get((run.process, right), 0) for right in rights)
 
     def _commit_if_planned(self, tenant, run, context):
         """Commit the inbox row alone, and fail before the effect."""
@@ -303,7 +306,8 @@ class _Handler:
         behaviour = "works" if put.label in tenant.fixed else put.behaviour
         if behaviour not in {"fails", "fatal", "kills", "ignored"}:
             tenant.fixed.add(put.label)
-        seconds = 11 if behaviour == "hangs-once" else put.seconds
+        seconds = 11 if behaviour.startswith("hangs") else put.seconds
+        behaviour = behaviour.replace("hangs-and-fails", "fails-once")
         # On a database, an open transaction also keeps the leases from being renewed.
         must_be_short = self._plan.handler["transaction"] and not world.in_memory
         await asyncio.sleep(0.01 if must_be_short else seconds)

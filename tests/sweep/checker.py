@@ -7,6 +7,12 @@ LEASE = 6
 MAX_ATTEMPTS = 4
 RETRY_AFTER = 4
 PATIENCE = 10
+TIME_LIMIT = 7.5
+LISTED_AFTER = 2
+_CANCELLED_WITHIN = 2.5
+_REPLACED_WITHIN = 4
+"""Seconds after which a handler that ignores an interruption has its process replaced."""
+_HANDED_OVER_WITHIN = 5
 _RECOVERY = 3 * LEASE
 """Seconds after a fault in which work may still be slow."""
 _STANDSTILL = 30
@@ -20,10 +26,11 @@ _ROUND = 2.5
 """Seconds for which a relay may go on publishing what it has read."""
 _EXPIRY_GRACE = 1.1
 _LEASE_CHECK = 1.1
-_SHORTEST_TIMEOUT = 7.9
+_SHORTEST_TIMEOUT = 7.4
 _UNCOUNTED = 10
 """Seconds for which an error that may be an outage counts no attempt."""
 _STALLS = {"delay", "freeze", "timeout"}
+_HEARTBEAT_LOSSES = {*_STALLS, "kill", "outage", "refusal", "deadlock", "failover"}
 _LEASE_LOSSES = {"kill", "freeze", "renewal", "failover"}
 """The kinds of faults after which another process may repeat what one has done."""
 
@@ -62,6 +69,7 @@ def _problems_of_tenant(plan, journal, all_runs):
             yield from rule()
         for rule in (rules.cancellations, rules.deliveries_in_pauses, rules.holds):
             yield from rule()
+        yield from (*rules.forced_ends(), *rules.waits_for_long_calls())
         for rule in (rules.follow_ups, rules.commits, rules.reruns, rules.attempts, rules.versions):
             yield from rule()
         if plan.unique and consumer.puts:
@@ -247,8 +255,39 @@ class _ConsumerRules:
             if run.ended > run.lease_ended + _LEASE_CHECK:
                 yield f"call outlasted its lease: {run.label} in {self._name}"
             is_early = run.outcome == "cancelled" and run.ended - run.began < _SHORTEST_TIMEOUT
+            is_early &= (self._name, run.label) not in journal.cancels
             if is_early and not _is_disturbed(journal, run.began - LEASE, run.ended, _LEASE_LOSSES):
                 yield f"call cancelled: {run.label} in {self._name}"
+
+    def forced_ends(self):
+        """A long attempt is listed, and ends after a cancellation or its time limit."""
+        journal = self._journal
+        for (name, label), at in journal.unlisted:
+            if name == self._name and not _is_disturbed(journal, at - LEASE, at, _HEARTBEAT_LOSSES):
+                yield f"not listed: {label} in {name} at {at:.1f} s"
+        has_limit = self._options.get("time_limit") and self._plan.is_async
+        for run in self._runs:
+            due = run.began + TIME_LIMIT + _LEASE_CHECK if has_limit and run.is_call else run.ended
+            asked = journal.cancels.get((self._name, run.label), -1)
+            if run.began < asked:
+                due = min(due, asked + _CANCELLED_WITHIN)
+            if not self._plan.is_async:
+                replaced = (at for name, at in journal.replacements if name == run.process)
+                due = run.ended if any(at < due + _REPLACED_WITHIN for at in replaced) else due
+                due += _REPLACED_WITHIN
+            if run.ended > due and not _is_disturbed(journal, run.began, due, _HEARTBEAT_LOSSES):
+                yield f"not ended: {run.label} in {self._name}"
+
+    def waits_for_long_calls(self):
+        """During a stop, messages without a key go to another process."""
+        journal = self._journal
+        began = {run.label: run.began for run in reversed(self._runs)}
+        for put in self._puts.values():
+            due = put.at + _HANDED_OVER_WITHIN + 8 / (self._options["rate_limit"] or 100)
+            if put.is_urgent and put.consumer == self._name and began.get(put.label, 0) > due:
+                faults = [kind for kind, start, end in journal.faults if end > put.at - _RECOVERY]
+                if faults.count("restart") == len(faults) == 1:
+                    yield f"waited for a long call: {put.label} in {self._name}"
 
     def reruns(self):
         """A message runs again only for a reason, and not before its delay is over."""
@@ -354,6 +393,8 @@ class _ConsumerRules:
         journal = self._journal
         if "expired" in reason:
             return put.expires_at < journal.samples[-1].at
+        if "cancelled by" in reason:
+            return (self._name, put.label) in journal.cancels
         if "the process ended" in reason:
             # A last start is safe from a message that is known to crash, but not from a new cause.
             killers = {pair for pair, _ in journal.crashes}
@@ -396,6 +437,9 @@ class _ConsumerRules:
 
     def _may_overlap(self, earlier, later):
         """Nothing stops a frozen process, and only an awaited call is stopped with its lease."""
+        is_replaced = any(name == earlier.process for name, _ in self._journal.replacements)
+        if is_replaced and earlier.ended < later.began + _LEASE_CHECK:
+            return True  # its outcome is recorded just before its process exits
         if earlier.process == later.process:
             kinds = {"kill"}  # of one tenant, within the process
         elif earlier.is_call and self._plan.is_async:
@@ -419,7 +463,8 @@ class _ConsumerRules:
         """A paused consumer unsubscribes; after a failover, it does not even store what it has."""
         journal = self._journal
         for pause in journal.pauses:
-            if pause.follows_failover:
+            # A stored message that waits for a version is reported in the same way.
+            if pause.follows_failover and self._options["versions"] != "park-gaps":
                 yield from self._in_pause("stored", journal.stores, pause, _STALLS - {"delay"})
             yield from self._in_pause("received", journal.receipts, pause, {"freeze"})
 

@@ -15,6 +15,8 @@ from postroom.errors import (
 from postroom.message import State
 from postroom.operations import Operations, Selection
 from postroom.store import Query, inbox_route
+from tests.sweep.application import may_time_out
+from tests.sweep.checker import LISTED_AFTER
 from tests.sweep.faults import process
 from tests.sweep.journal import Pause
 
@@ -92,6 +94,29 @@ class Operator:
         async with self._command() as operations:
             self._tenant.end_pauses(consumer, None)
             await operations.resume(consumer, route=route, actor=_ACTOR)
+
+    async def cancel(self, consumer):
+        """Cancel the consumer's attempts that have been running for a while."""
+        tenant, now = self._tenant, self._tenant.clock.elapsed()
+        plan = self._plans[consumer]
+        if not may_time_out(tenant.world, plan.handler["transaction"] or plan.is_mixed):
+            return
+        running = {
+            (consumer, run.label)
+            for run in self._journal.runs
+            if run.consumer == consumer and run.began < now - LISTED_AFTER and run.ended > now
+        }
+        async with self._command():
+            for worker in await tenant.store.workers():
+                is_ours = worker.is_alive and worker.consumer == consumer
+                for attempt in worker.running if is_ours else ():
+                    pairs = tenant.pairs([attempt.message_id], consumer)
+                    running -= pairs
+                    self._journal.cancels |= dict.fromkeys(pairs, now)
+                    self._journal.unordered |= pairs  # its dead letter parks no key
+                    await tenant.store.request_cancel(worker.name, attempt.message_id, actor=_ACTOR)
+            if not (plan.takes_batches and plan.options["batch"] > 1):  # only its first is listed
+                self._journal.unlisted += [(pair, now) for pair in sorted(running)]
 
     async def retry_waiting(self, consumer):
         async with self._command() as operations:

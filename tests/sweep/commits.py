@@ -14,29 +14,30 @@ class CommitRecorder:
         self._journal = journal
         self._lanes = lanes
         self._uncommitted = defaultdict(dict)
-        """By process, then by consumer and message id: the last successful run, and its lane."""
+        """By process, consumer and message id: the last successful run, its lane and its row."""
         self._owned = set()
-        """The lanes that the open transaction's process had at any of its statements."""
+        """The lanes and rows that the open transaction's process had at any of its statements."""
         database.on_statement = self._note_statement
         database.around_commit = self._observing_commit
 
     def expect(self, run, message):
         """Look for the inbox row of this successful run in its process's next commits."""
-        lane = lane_for(inbox_route(run.consumer), message)
-        self._uncommitted[run.process][run.consumer, message.id] = run, lane
+        route = inbox_route(run.consumer)
+        rights = {lane_for(route, message), (route, message.id)}
+        self._uncommitted[run.process][run.consumer, message.id] = run, rights
 
     def _note_statement(self, is_first):
         if is_first:
             self._owned = set()
         if self._uncommitted.get(process.get()):
-            self._owned |= self._lanes.owned()
+            self._owned |= self._lanes.owned() | self._lanes.held()
 
     @asynccontextmanager
     async def _observing_commit(self):
         await self._take_marked()  # by another process, or by an operator
         yield
-        for run, lane in await self._take_marked():
-            run.committed_without_lane = run.is_call and lane not in self._owned
+        for run, rights in await self._take_marked():
+            run.committed_without_lane = run.is_call and not rights & self._owned
             self._journal.commits.append((run.consumer, run.label))
 
     async def _take_marked(self):

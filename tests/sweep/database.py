@@ -38,6 +38,8 @@ _READS = {
     "count_marked",
     "server",
     "schedules",
+    "workers",
+    "may_record_workers",
 }
 _WAKING = {"replay", "give", "leave", "advance_schedule"}
 

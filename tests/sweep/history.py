@@ -7,6 +7,7 @@ Most faults wait for a call of a busy process, because at a random time they wou
 import random
 from dataclasses import replace
 
+from tests.sweep.long_calls import with_long_calls
 from tests.sweep.plan import TASKS, ConsumerPlan, Plan, Step, TaskPlan, Trigger
 from tests.sweep.races import choose_races
 
@@ -145,7 +146,8 @@ def generate(seed):
     steps.sort(key=lambda step: step.at)
     shift = max(-steps[0].at, 0)
     steps = [step._replace(at=round(step.at + shift, 2)) for step in steps]
-    return plan, steps + choose_races(random.Random(f"races {seed}"), plan)
+    steps += choose_races(random.Random(f"races {seed}"), plan)
+    return with_long_calls(random.Random(f"long calls {seed}"), plan, steps)
 
 
 def _incident(rng, plan, kind, at):

@@ -20,6 +20,8 @@ class Put(NamedTuple):
     refusal: str | None = None
     """How the broker fails it."""
     has_second_type: bool = False
+    is_urgent: bool = False
+    """Whether another process is free for it, while a long call runs."""
     version: int | None = None
     at: float = 0
 
@@ -129,6 +131,12 @@ class Journal:
     """The pair and the time of each acknowledgement without an inbox row or a stored row."""
     dead: dict = field(default_factory=dict)
     """By pair: the first reason."""
+    cancels: dict = field(default_factory=dict)
+    """By pair: when an operator asked to cancel its running attempt."""
+    unlisted: list = field(default_factory=list)
+    """The pair and the time of each long attempt that no worker listed."""
+    replacements: list = field(default_factory=list)
+    """The process and the time of each request to replace it."""
     dead_in_outbox: set = field(default_factory=set)
     """The labels that a relay has given up."""
     resent: set = field(default_factory=set)

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from postroom.lane import lane_of
 from postroom.outcome import Dead
-from postroom.store import consumer_of
+from postroom.store import consumer_of, inbox_route
 from tests.sweep.checker import LEASE
 from tests.sweep.faults import process
 
@@ -25,6 +25,8 @@ class LaneRecorder:
         """By route and lane number: the relay. It mirrors the database."""
         self.lease_ends = {}
         """By process and lane: the end of the last lease that included it."""
+        self.holders = {}
+        """By route and message id: the process that has handed it over, until another starts it."""
         self._clock = clock
         self._journal = journal
         self._leases = {}
@@ -33,6 +35,8 @@ class LaneRecorder:
         database.after_call["give"].append(self._given)
         database.after_call["leave"].append(self._left)
         database.after_call["settle"].append(self._settled)
+        database.after_call["hand_over"].append(self._handed_over)
+        database.after_call["settle_handed_over"].append(self._settled_handed_over)
 
     def is_leased(self, lane):
         """Return whether the calling process may assume that it has the lane."""
@@ -46,6 +50,27 @@ class LaneRecorder:
         """Return the lanes that the database has assigned to the calling process."""
         owners = self.owners.items()
         return {lane for lane, relay in owners if self._leases[relay].process == process.get()}
+
+    def held(self):
+        """Return the messages that the calling process has handed over."""
+        return {row for row, holder in self.holders.items() if holder == process.get()}
+
+    def note_start(self, consumer, message):
+        self.holders.pop((inbox_route(consumer), message.id), None)
+
+    def _handed_over(self, seqs, rows):
+        for row in rows:
+            if row.entry.seq in seqs:
+                name = row.entry.route, row.entry.message.id
+                if row.lane and (row.lane.route, row.lane.number) in self.owned():
+                    self.holders[name] = process.get()
+                self.lease_ends[process.get(), name] = self._clock.elapsed() + LEASE
+
+    def _settled_handed_over(self, is_done, row, _settled):
+        entry = row.entry
+        is_ours = (entry.route, entry.message.id) in self.held()
+        if is_done and not (is_ours or (entry.route, entry.lane) in self.owned()):
+            self._journal.unowned_settles.append(self._clock.elapsed())
 
     def _renewed(self, granted, relay):
         lanes = {(lane.route, lane.number) for lane in granted}

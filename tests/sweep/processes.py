@@ -2,9 +2,12 @@
 
 import asyncio
 import re
-from contextlib import AsyncExitStack
+import sys
+from contextlib import AsyncExitStack, nullcontext
 from dataclasses import dataclass, field
 from itertools import count
+from unittest.mock import patch
+from weakref import WeakSet
 
 from postroom import Outboxes, Postroom, events
 from postroom.store import consumer_of
@@ -93,6 +96,22 @@ class Processes:
         began = self._world.clock.elapsed()
         await target.ended.wait()
         self._world.faults.append(("restart", began, self._world.clock.elapsed() + seconds))
+
+    def replaceable(self):
+        """Return a block in which a request for a replacement stops the calling process."""
+
+        def request_replacement(_reason):
+            now = self._world.clock.elapsed()
+            for tenant in self._world.tenants.values():
+                tenant.journal.replacements.append((process.get(), now))
+            for number, current in self._current.items():
+                if current.name == process.get():
+                    self._world.start(self.restart(number, 1.1))
+            return True
+
+        module = sys.modules.get("postroom.consumer.attempts.running")  # 0.4.0 has none
+        replacing = {"request_replacement": request_replacement, "_in_process": WeakSet()}
+        return patch.multiple(module, **replacing) if module else nullcontext()
 
     async def _serve(self, started):
         process.set(started.name)

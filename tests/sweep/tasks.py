@@ -48,6 +48,10 @@ class TaskRecorder:
         tenant.database.after_call["advance_schedule"].append(self._note_ticks)
         if self._plan.hook_behaviour:
             tenant.database.after_call["settle"].append(self._note_hooks)
+            tenant.database.after_call["settle_handed_over"].append(self._note_own_hook)
+
+    def _note_own_hook(self, is_done, _row, settled):
+        self._note_hooks([settled.entry.seq] if is_done else [], (), [settled])
 
     def _note_ticks(self, is_written, _record, ticks, _skipped):
         journal = self._journal

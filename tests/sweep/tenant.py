@@ -92,7 +92,11 @@ class Tenant:
         self.world.start(self._watch())
 
     def action(self, name):
-        return getattr(self._operator, name) if name in COMMANDS else getattr(self, f"_{name}")
+        return (
+            getattr(self._operator, name)
+            if name in (*COMMANDS, "cancel")
+            else getattr(self, f"_{name}")
+        )
 
     async def recover(self, since):
         """Do what the manual asks after an incident, until only expired messages are dead."""
@@ -140,6 +144,7 @@ class Tenant:
             own = behaviour if special in {index, None} else "works"
             put = Put(next(self.world.labels), route, key and f"key-{key}", consumer, own, seconds)
             put = put._replace(refusal=refusals.get(index), has_second_type=next(second_types))
+            put = put._replace(is_urgent=marks.get("is_urgent", False))
             puts.append((put._replace(is_sensitive=next(flags)), next(values)))
         for together in [[put] for put in puts] if interval else [puts]:
             with suppress(_RollBack):
@@ -437,6 +442,7 @@ class Tenant:
 
     def note_handling(self, consumer, message):
         plan = self._plan_of(consumer)
+        self.lanes.note_start(consumer, message)
         has_transaction = plan.handler["transaction"] or (
             plan.is_mixed and message.type == second_type(plan.route)
         )

@@ -47,6 +47,7 @@ NOT_VARIED = {
     "idle_poll": "applies only to a shared pool",
     "limits": "is set by the application",
     "observers": "is set by the application",
+    "time_limit": "is set by `with_long_calls`",
     "topic": "is set by the route",
 }
 
@@ -168,7 +169,8 @@ def test_the_generator_uses_every_action_and_value():
     steps = [step for steps in histories for step in steps]
     consumers = [consumer for plan in plans for consumer in plan.consumers]
 
-    assert {step.action for step in steps} == {"put", "stall", *history.FAULTS, *history.COMMANDS}
+    actions = {"put", "stall", "cancel", *history.FAULTS, *history.COMMANDS}
+    assert {step.action for step in steps} == actions
     for name, values in history.CONSUMER_OPTIONS.items():
         assert {consumer.options[name] for consumer in consumers} == set(values)
 

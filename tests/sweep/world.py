@@ -39,6 +39,7 @@ def play(backend, seed, plan, steps, *, verbose=False):
             TemporaryDirectory() as archives,
             backend.with_lanes(plan.lanes),
             missing_ticks_early(plan),
+            world.processes.replaceable(),
             intercepting(*(tenant.database for tenant in world.tenants.values())),
             virtual_time(world.clock, seed) as runner,
         ):
@@ -187,7 +188,7 @@ class World:
         self.note_fault(fault.kind, 1)
         if (fault.call.name, fault.kind) == ("sql.claim", "refusal"):
             self.note_fault("claim refused", 1)
-        if fault.call.name == "store.lease":
+        if fault.call.name in {"store.lease", "store.hand_over", "store.settle_handed_over"}:
             self.note_fault("renewal", 1)
         if fault.kind == "kill":
             await self.processes.kill_current()

@@ -155,5 +155,9 @@ def fingerprint(message_id: str) -> str:
 
 def running_in(entry: Entry) -> str | None:
     """Return the worker that has handed the row over; it may have died since."""
-    error = entry.error or ""
+    return worker_named_by(entry.error or "")
+
+
+def worker_named_by(error: str) -> str | None:
+    """Return `running_in` for a row with this error."""
     return error.removeprefix(_STILL_RUNNING) if error.startswith(_STILL_RUNNING) else None

@@ -236,7 +236,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("claim", "may-prune-claims", "may-read-schedules"),
         *("schedules", "has-schedule", "add-schedule", "change-schedule"),
         *("may-read-workers", "may-change-workers", "store-time", "not-blocking", "workers"),
-        *("add-worker", "change-worker", "delete-worker"),
+        *("errors-among", "add-worker", "change-worker", "delete-worker"),
         *("cancels", "add-cancel", "delete-cancel", "delete-cancels"),
         *("highest-outbox", "highest-failure", "highest-audit"),
         *("archived", "erase-detail", "erase-error", "erase-failure"),

@@ -17,6 +17,7 @@ from postroom._internal.replacement import request_replacement
 from postroom.abilities.workers import fingerprint
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats
+from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.failures import CancelledByRequest, TimeLimitError
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import printable
@@ -46,6 +47,8 @@ class RunningAttempts:
         self._forced: dict[Attempt, float] = {}
         """When each was first interrupted; its thread may outlast the attempt."""
         self._checked_at = perf_counter()
+        self.turns = process_turns()
+        """Shared by the consumers of one process."""
         _in_process.add(self)
 
     def long(self) -> list[Attempt]:
@@ -135,5 +138,6 @@ class RunningAttempts:
 
 def others_are_running() -> bool:
     """Return whether this process runs a handler that has not been abandoned."""
-    attempts = (attempt for running in _in_process for attempt in running.attempts)
+    consumers = (running for running in _in_process if running.turns is process_turns())
+    attempts = (attempt for running in consumers for attempt in running.attempts)
     return any(attempt.started < math.inf and not attempt.is_abandoned for attempt in attempts)

@@ -12,7 +12,7 @@ from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
 from postroom.abilities.reconciling import SentRow
 from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
-from postroom.abilities.workers import HandOver, Worker, fingerprint
+from postroom.abilities.workers import HandOver, Worker, fingerprint, running_in
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
@@ -385,6 +385,7 @@ class MemoryStore(MemoryWriter):
             return self._replay(query, [by_seq[seq] for seq in seqs if seq in by_seq], actor)
 
     def _replay(self, query: Query, rows: Sequence[Entry], actor: str) -> int:
+        rows = [row for row in rows if not (row.state is State.WAITING and running_in(row))]
         self._tables.forget(rows)
         for row in rows:
             was_published = row.state is State.SENT and consumer_of(row.route) is None

@@ -8,10 +8,18 @@ from typing import Any
 from postroom._internal.browsing import Participants
 from postroom._internal.clock import nearest_moment
 from postroom._internal.pruning import IDLE_INTERVALS
+from postroom.abilities.workers import worker_named_by
 from postroom.message import Entry, State
 from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats, consumer_of
 from postroom.stores.actions import Action, audit_detail, idle_interval
-from postroom.stores.rows import entry_of, inbox_status, micros, record_of, reprocessed_column
+from postroom.stores.rows import (
+    entry_of,
+    inbox_status,
+    micros,
+    record_of,
+    reprocessed_column,
+    unmarked_error,
+)
 from postroom.stores.sql import positions
 from postroom.stores.sql.dialect import Dialect, Match, Transaction
 from postroom.stores.sql.leases import heartbeats
@@ -148,6 +156,8 @@ async def apply(
         if "lock-rows" in tx.sql:
             matches = [one for one in matches if one.seq in selected]
         matches = [one for one in matches if (one.route, one.lane) in locked]
+    if action.name == "replay":
+        matches = await _not_running(tx, matches)
     if not matches:
         return 0
     if action.name == "replay":
@@ -163,6 +173,14 @@ async def apply(
     if count:
         await record(tx, action.audited, actor, detail or audit_detail(query), count)
     return count
+
+
+async def _not_running(tx: Transaction, matches: list[Match]) -> list[Match]:
+    """Leave out the rows that were handed over: ready again, they would run twice at once."""
+    waiting = [row.seq for row in matches if row.state == State.WAITING and consumer_of(row.route)]
+    rows = await tx.rows("errors-among", seqs=waiting) if waiting else ()
+    running = {seq for seq, error in rows if worker_named_by(unmarked_error(error or ""))}
+    return [row for row in matches if row.seq not in running]
 
 
 async def _replay(

@@ -413,6 +413,9 @@ and case when entry.state in ('scheduled', 'dead') then 0 else 1 end <> 0 {page}
 -- name: headers-among
 select entry.seq, entry.headers from postroom_outbox as entry where {where-seqs};
 
+-- name: errors-among
+select entry.seq, entry.error from postroom_outbox as entry where {where-seqs};
+
 -- name: set-headers
 update postroom_outbox set headers = :headers where seq = :seq;
 

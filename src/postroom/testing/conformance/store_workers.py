@@ -19,7 +19,7 @@ from postroom.abilities.workers import (
 from postroom.lane import Lane
 from postroom.message import State
 from postroom.outcome import Settled
-from postroom.store import Kept, inbox_route
+from postroom.store import Kept, Query, inbox_route
 from postroom.testing.conformance.stage import (
     LEASE,
     SECOND,
@@ -71,6 +71,7 @@ class WorkerTests(StoreHooks):
         row, lanes = await _hand_over(stage)
 
         assert running_in(await stage.row("long")) == "w1"
+        assert await stage.replay(Query(route=_ROUTE, states=[State.WAITING])) == 0
         assert await stage.send_all(lanes) == ["other"]
         assert await stage.run(store.still_handed_over(row)) == 1
         assert await stage.run(store.still_handed_over(row._replace(worker="w2"))) == 0
