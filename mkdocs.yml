@@ -79,6 +79,7 @@ nav:
       - guides/webhooks.md
       - guides/middleware.md
       - guides/slow-handlers.md
+      - guides/running-work.md
       - guides/partitions.md
       - guides/saga.md
       - guides/foreign-messages.md

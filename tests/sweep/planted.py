@@ -175,6 +175,34 @@ BUGS = {
         "overlap",
         seed=28,
     ),
+    "handed-over-row-is-not-extended": Bug(
+        "consumer/stored/handovers.py",
+        "await self._extend(rows) if rows else ()",
+        "rows",
+    ),
+    "handed-over-call-commits-unchecked": Bug(
+        "consumer/attempts/calls.py",
+        "if not (handover and await transaction.joined.run(store.still_handed_over(handover))):",
+        "if not handover:",
+    ),
+    "long-call-keeps-its-lane": Bug(
+        "consumer/stored/handovers.py", "if not self._running.are_recorded:", "if True:"
+    ),
+    "running-row-is-retried": Bug(
+        "stores/memory/store.py", "row.state is State.WAITING and running_in(row)", "False"
+    ),
+    "cancellation-is-ignored": Bug("consumer/heartbeat.py", "running.cancel(requests)", "pass"),
+    "time-limit-is-ignored": Bug(
+        "consumer/attempts/running.py", "if attempt.forced is None:", "if False:"
+    ),
+    "hung-thread-keeps-its-process": Bug(
+        "consumer/attempts/running.py", "elif not attempt.is_abandoned:", "elif False:"
+    ),
+    "abandoned-call-frees-its-key-early": Bug(
+        "consumer/attempts/calls.py",
+        "if attempt.is_abandoned and not others_are_running():",
+        "if attempt.forced:",
+    ),
     "lease-ends-before-the-last-call": Bug(
         "consumer/stored/messages.py",
         "await self._worker.finish_calls()",

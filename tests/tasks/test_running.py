@@ -261,20 +261,22 @@ async def test_a_worker_without_the_task_gives_way_to_one_that_has_it(tmp_path):
     assert {number for _, number in jobs.log} == {1}
 
 
+@pytest.mark.parametrize("timeout", [None, 0.1])
 @pytest.mark.parametrize("transaction", [False, True], ids=["call", "transaction"])
 async def test_a_thread_that_ignores_its_time_limit_has_its_process_replaced(
-    tmp_path, monkeypatch, transaction
+    tmp_path, monkeypatch, transaction, timeout
 ):
     monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
     jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
-    task = {"time_limit": 0.2, "retry": RetryPolicy(max_attempts=1)}
+    task = {"timeout": timeout, "time_limit": 0.2, "retry": RetryPolicy(max_attempts=1)}
     async with jobs.worker(transaction=transaction, task=task) as app:
         monkeypatch.setattr(running, "request_replacement", lambda _: app.stop.set() or True)
         defer(app, app.long, "long", obeys=False)
         await asyncio.wait_for(app.running, 30)
         (dead,) = await rows(app, State.DEAD)
 
-    assert dead.error.startswith("handler long exceeded its time limit of 0.2 s")
+    limit = "timeout of 0.1 s" if timeout and transaction else "time limit of 0.2 s"
+    assert dead.error.startswith(f"handler long exceeded its {limit}")
     assert dead.attempts == 1
 
 

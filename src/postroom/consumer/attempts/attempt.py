@@ -6,7 +6,6 @@ effect would lose the message, and an effect without the row would repeat it.
 `Attempts.run` has all the steps, in order.
 """
 
-import math
 import sys
 import time
 from collections.abc import Awaitable, Callable
@@ -140,10 +139,8 @@ class Attempts:
             # 7. Conclude: apply the policy `ignore`, and report the outcome.
             return await self._conclude(attempt, outcome)
         finally:
-            del self.running.attempts[attempt]
+            self.running.end(attempt)
             self.crash_loops.end_turn(attempt)
-            if attempt.started < math.inf:
-                self.running.stats.add_attempt(attempt)
             if attempt.span is not NO_SPAN:
                 _end_span(attempt.span, attempt.outcome)
 

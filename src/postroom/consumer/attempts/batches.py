@@ -202,7 +202,7 @@ class Batches:
             if isinstance(error, CancelledByRequest):
                 self._failures.delayed[error.message_id] = error
         finally:
-            del self._running.attempts[batch.attempt]
+            self._running.end(batch.attempt)
             batch.span.end(ended)
         divided = events.BatchDivided(consumer=consumer, count=len(messages), error=reason)
         self._observers.emit(divided)

@@ -45,11 +45,21 @@ class RunningAttempts:
         self.tick = max(min(options.lease.total_seconds() / 15, 1), 0.05)
         """Seconds between two looks at the attempts."""
         self._forced: dict[Attempt, float] = {}
-        """When each was first interrupted; its thread may outlast the attempt."""
+        """When each was first interrupted, or passes its limit; its thread may outlast the attempt."""
         self._checked_at = perf_counter()
         self.turns = process_turns()
         """Shared by the consumers of one process."""
         _in_process.add(self)
+
+    def end(self, attempt: Attempt) -> None:
+        """Remove and count the attempt; a thread that a `timeout` has left keeps its time limit."""
+        del self.attempts[attempt]
+        if attempt.scope is None:  # its handler was not called
+            return
+        if not attempt.is_batch:
+            self.stats.add_attempt(attempt)
+        if not attempt.scope.ended and math.isfinite(limit := self.time_limit(attempt)):
+            self._forced.setdefault(attempt, attempt.started + limit)
 
     def long(self) -> list[Attempt]:
         """Return the attempts to record and to hand over; during a stop, all but the quick ones."""
@@ -109,7 +119,8 @@ class RunningAttempts:
             self._interrupt(attempt)  # after a deadlock, it may have begun again
         elif not attempt.is_abandoned:
             del self._forced[attempt]
-            attempt.is_abandoned = self._replace_process(attempt, str(attempt.forced))
+            problem = attempt.forced or self._limit_error(attempt)
+            attempt.is_abandoned = self._replace_process(attempt, str(problem))
 
     def _replace_process(self, attempt: Attempt, problem: str) -> bool:
         where = f"message {printable(attempt.message.id)} of consumer {self._options.name}"
