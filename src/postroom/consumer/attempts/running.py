@@ -45,7 +45,7 @@ class RunningAttempts:
         self.tick = max(min(options.lease.total_seconds() / 15, 1), 0.05)
         """Seconds between two looks at the attempts."""
         self._forced: dict[Attempt, float] = {}
-        """When each was first interrupted, or passes its limit; its thread may outlast the attempt."""
+        """When each was first interrupted or passes its limit; its thread may outlast it."""
         self._checked_at = perf_counter()
         self.turns = process_turns()
         """Shared by the consumers of one process."""
