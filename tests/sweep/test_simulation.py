@@ -18,7 +18,7 @@ from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
 
-FIXED_SEEDS = range(1, 61, 15)
+FIXED_SEEDS = range(1, 45, 11)
 SHRUNK_BUGS = (
     "relay-deletes-before-publishing",
     "relay-publishes-newest-first",
