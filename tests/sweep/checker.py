@@ -301,7 +301,10 @@ class _ConsumerRules:
             if last.is_call and last.outcome == "returned" and run.attempt <= last.attempt:
                 sees_duplicates = kind == "broker" and not self._consumer.handler["inbox"]
                 gave_up = is_disturbed and run.began > last.ended + 3 * LEASE
-                if not (sees_duplicates or gave_up or journal.reprocessed[self._name, run.label]):
+                pair = self._name, run.label
+                # A call that returns just as it is cancelled is a dead letter, and is replayed.
+                is_requested = journal.reprocessed[pair] or pair in journal.cancels
+                if not (sees_duplicates or gave_up or is_requested):
                     yield f"called again: {run.label} in {self._name}"
             if _skips_delay(last, run):
                 has_copy = kind == "broker" and self._may_arrive_twice(run.label)
