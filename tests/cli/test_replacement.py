@@ -340,7 +340,8 @@ def test_a_limit_replaces_the_process_and_interrupts_no_handler(jobs, command, o
         running.until(lambda: running.output.count("event=consumer-started") == 2)
         (jobs.path / "release").touch()
         put(jobs, kind)
-        running.until(lambda: len(pids(jobs, kind)) == 2 and not psutil.pid_exists(old))
+        running.until(lambda: running.output.count("is being replaced") == 2)
+        running.until(lambda: not psutil.pid_exists(old))
 
         assert running.stop() == 0
     summary = json.loads(re.search(r"(?ms)^\{.*\}", running.output)[0])

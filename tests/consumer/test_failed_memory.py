@@ -108,7 +108,7 @@ WAYS = {
 }
 
 
-@pytest.mark.soak_except("chained", ("with_an_attribute", "call"))
+@pytest.mark.soak_except("chained", ("sqlite3", "with_an_attribute"))
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("fail", [plain, chained, with_an_attribute, delayed])
 async def test_the_memory_of_a_failed_handler_is_freed(billing, way, fail):

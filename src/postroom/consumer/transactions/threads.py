@@ -202,6 +202,7 @@ class ThreadPool:
             if not job.done:
                 self._unfinished[job] = in_handler
         error = job.aborted or job.error
+        job.error = None  # its frames lead back to the job
         if error is not None:
             raise error
         return job.value
