@@ -47,6 +47,15 @@ def decode_all(records: Iterable[tuple[str, datetime]], now: datetime) -> list[W
     return sorted(workers.values(), key=lambda worker: (worker.consumer, worker.name))
 
 
+def lost_with_key(workers: Iterable[Worker], key: str) -> list[str]:
+    """Return the workers whose last heartbeat still names the key, for `erase` to delete."""
+    return [
+        worker.name
+        for worker in workers
+        if not worker.is_alive and any(attempt.key == key for attempt in worker.running)
+    ]
+
+
 def _build(kind: type[T], members: Mapping[str, Any], seen_at: datetime) -> T:
     values: dict[str, Any] = {}
     for name in members.keys() & {field.name for field in fields(cast("Any", kind))}:

@@ -46,6 +46,7 @@ class RunningAttempts:
         """Seconds between two looks at the attempts."""
         self._forced: dict[Attempt, float] = {}
         """When each was first interrupted or passes its limit; its thread may outlast it."""
+        self._has_forced = asyncio.Event()
         self._checked_at = perf_counter()
         self.turns = process_turns()
         """Shared by the consumers of one process."""
@@ -87,6 +88,9 @@ class RunningAttempts:
         interval = min([self.tick, *(max(limit / 4, 0.01) for limit in limits)])
         with self._watching_loop(is_needed=bool(limits)):
             while True:
+                if not (limits or self._forced):
+                    self._has_forced.clear()
+                    await self._has_forced.wait()
                 await asyncio.sleep(interval)
                 self._checked_at = perf_counter()
                 for attempt in self._overdue() if limits else ():
@@ -108,6 +112,7 @@ class RunningAttempts:
 
     def _interrupt(self, attempt: Attempt) -> None:
         self._forced.setdefault(attempt, time.monotonic())
+        self._has_forced.set()
         if attempt.scope is not None and attempt.scope.block and attempt.forced is not None:
             attempt.scope.block.interrupt(attempt.forced)
 

@@ -342,8 +342,12 @@ class MemoryStore(MemoryWriter):
         self, subject: Subject, *, only_by_id: bool, actor: str, dry_run: bool
     ) -> Counter[Trace]:
         """Erase and count what other records hold about the key."""
+        lost = worker_records.lost_with_key(await self.workers(), subject.key)
         with self._mutex:
             counts = erase_traces(self._tables, subject, only_by_id=only_by_id, dry_run=dry_run)
+            counts.update(["records"] * len(lost))
+            for name in () if dry_run else lost:
+                self._tables.workers.pop(name, None)
             erased = counts.total() - (0 if subject.mentions else counts["mentions"])
             self._acted("erase", actor, "failures and other records", erased, dry_run=dry_run)
             return counts

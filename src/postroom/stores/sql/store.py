@@ -3,6 +3,7 @@
 import logging
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import partial
 from typing import TypeVar
@@ -16,7 +17,7 @@ from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.abilities.workers import HandOver, Worker
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
-from postroom.errors import StoreError, StoreUnavailable
+from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
@@ -620,7 +621,16 @@ class SqlStore(SqlWriter):
             batch = chosen[start : start + erasing.BATCH]
             write = partial(erasing.apply_edits, edits=batch, actor=actor)
             await self._dialect.write(write, admin=True)
-        return Counter(edit.trace for edit in edits)
+        counts = Counter(edit.trace for edit in edits)
+        with suppress(SchemaMismatch):  # the table is optional
+            if lost := worker_records.lost_with_key(await self.workers(), subject.key):
+                counts["records"] += len(lost)
+                await self._delete_workers(() if dry_run else lost)
+        return counts
+
+    async def _delete_workers(self, names: Collection[str]) -> None:
+        if names:
+            await self._dialect.write(lambda tx: workers.delete(tx, names), admin=True)
 
     # The methods of `Browsable`
 

@@ -16,15 +16,20 @@ async def record(tx: Transaction, worker: Worker, forget: Collection[str]) -> di
     values = {"name": worker.name, "report": worker_records.encode(worker)}
     if not await tx.change("change-worker", **values):
         await tx.change("add-worker", **values)
-    for name in sorted(forget):
-        await tx.change("delete-worker", name=name)
-        await tx.change("delete-cancels", worker=name)
+    await delete(tx, forget)
     requests = dict(await tx.rows("cancels", worker=worker.name))
     running = {fingerprint(attempt.message_id) for attempt in worker.running}
     for ended in sorted(requests.keys() - running):
         await tx.change("delete-cancel", worker=worker.name, fingerprint=ended)
         del requests[ended]
     return requests
+
+
+async def delete(tx: Transaction, names: Collection[str]) -> None:
+    """Delete the workers and their requests."""
+    for name in sorted(names):
+        await tx.change("delete-worker", name=name)
+        await tx.change("delete-cancels", worker=name)
 
 
 async def read(tx: Transaction, location: str) -> tuple[list[tuple[str, datetime]], datetime]:

@@ -250,6 +250,10 @@ class SqliteStore(SqlStore):
         in_table, now = await super()._worker_records()
         return in_table + in_files, now
 
+    async def _delete_workers(self, names: Collection[str]) -> None:
+        await asyncio.to_thread(self._worker_files.delete, names)
+        await super()._delete_workers(names)
+
     async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
         """Ask a worker to cancel its attempt."""
         await asyncio.to_thread(self._worker_files.request_cancel, worker, message_id, actor)

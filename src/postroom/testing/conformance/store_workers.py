@@ -2,9 +2,11 @@
 
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
+from postroom.abilities.erasing import Erasable, Subject
 from postroom.abilities.tasks import DeadWithHook
 from postroom.abilities.workers import (
     FinishedAttempt,
@@ -52,6 +54,20 @@ class WorkerTests(StoreHooks):
         assert list(await store.workers()) == [replace(expected, state="lost")]
         await store.record_worker(replace(_worker(stage), name="w2"), forget=["w1"])
         assert [worker.name for worker in await store.workers()] == ["w2"]
+
+    async def test_erasing_a_key_deletes_a_lost_worker_that_was_running_it(
+        self, stage: Stage
+    ) -> None:
+        store = _recording(stage)
+        if not isinstance(store, Erasable):
+            pytest.skip("the store cannot erase")
+        erase = partial(store.erase_traces, only_by_id=False, actor="bob", dry_run=False)
+        await store.record_worker(_worker(stage, "a"), forget=())
+        stage.clock.advance(LEASE + SECOND)
+
+        assert (await erase(Subject("joe", mentions=False))).total() == 0
+        assert await erase(Subject("ann", mentions=False)) == {"records": 1}
+        assert list(await store.workers()) == []
 
     async def test_a_request_to_cancel_lasts_as_long_as_its_attempt(self, stage: Stage) -> None:
         store = _recording(stage)
@@ -160,7 +176,7 @@ def _worker(stage: Stage, *running: str) -> Worker:
         handlers=(HandlerStats(type="t", handler="h", since=earlier, last_success_at=earlier),),
         running=tuple(
             RunningAttempt(
-                message_id=message_id, type="t", handler="h", key=None, attempt=1, started_at=now
+                message_id=message_id, type="t", handler="h", key="ann", attempt=1, started_at=now
             )
             for message_id in running
         ),
