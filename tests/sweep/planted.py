@@ -179,6 +179,8 @@ BUGS = {
         "consumer/stored/handovers.py",
         "await self._extend(rows) if rows else ()",
         "rows",
+        "call cancelled",
+        seed=6,
     ),
     "handed-over-call-commits-unchecked": Bug(
         "consumer/attempts/calls.py",
@@ -186,22 +188,42 @@ BUGS = {
         "if not handover:",
     ),
     "long-call-keeps-its-lane": Bug(
-        "consumer/stored/handovers.py", "if not self._running.are_recorded:", "if True:"
+        "consumer/stored/handovers.py",
+        "if not self._running.are_recorded:",
+        "if True:",
+        "waited for a long call",
+        seed=15,
     ),
     "running-row-is-retried": Bug(
-        "stores/memory/store.py", "row.state is State.WAITING and running_in(row)", "False"
+        "stores/memory/store.py",
+        "row.state is State.WAITING and running_in(row)",
+        "False",
+        "overlap",
+        seed=23,
     ),
-    "cancellation-is-ignored": Bug("consumer/heartbeat.py", "running.cancel(requests)", "pass"),
+    "cancellation-is-ignored": Bug(
+        "consumer/heartbeat.py", "running.cancel(requests)", "pass", "not ended", seed=4
+    ),
     "time-limit-is-ignored": Bug(
-        "consumer/attempts/running.py", "if attempt.forced is None:", "if False:"
+        "consumer/attempts/running.py",
+        "if attempt.forced is None:",
+        "if False:",
+        "not ended",
+        seed=156,
     ),
     "hung-thread-keeps-its-process": Bug(
-        "consumer/attempts/running.py", "elif not attempt.is_abandoned:", "elif False:"
+        "consumer/attempts/running.py",
+        "elif not attempt.is_abandoned:",
+        "elif False:",
+        "not ended",
+        seed=4,
     ),
     "abandoned-call-frees-its-key-early": Bug(
         "consumer/attempts/calls.py",
         "if attempt.is_abandoned and not others_are_running():",
         "if attempt.forced:",
+        "overlap",
+        seed=4,
     ),
     "lease-ends-before-the-last-call": Bug(
         "consumer/stored/messages.py",
