@@ -1,23 +1,26 @@
 """The operator API: find, replay, discard, release and prune rows."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers
 from postroom._internal.pruning import IDLE_INTERVALS
+from postroom._internal.running_rows import refusal, running_rows
 from postroom.errors import SettingsError
 from postroom.events import DeskActed, Observer
-from postroom.message import Entry
-from postroom.store import AuditRecord, InboxStatus, Query, Stats, Store
+from postroom.message import Entry, State
+from postroom.store import AuditRecord, InboxStatus, Query, Stats, Store, consumer_of
 
 
 class Desk:
     """Operator commands for rows that are not in flight.
 
     Every change takes a limit and is recorded in the audit log under `actor`. With `dry_run=True`,
-    it only counts exactly what the same call would change.
+    it only counts exactly what the same call would change. `replay` and
+    `discard` raise InvalidOperation if they match a message that is listed as running.
     """
 
     def __init__(
@@ -39,6 +42,7 @@ class Desk:
 
     async def replay(self, query: Query, *, limit: int = 1000, dry_run: bool = False) -> int:
         """Send matching dead rows again (sent or waiting ones if the query names that state)."""
+        await self._refuse_running(query, {State.WAITING}.intersection(query.states))
         count = await self._store.replay(query, limit=limit, actor=self._actor, dry_run=dry_run)
         return self._done("replay", count, dry_run=dry_run)
 
@@ -49,8 +53,16 @@ class Desk:
         discarded stored message is marked in its consumer's inbox, so that no duplicate takes
         effect.
         """
+        states = set(query.states or [State.WAITING])
+        if consumer_of(query.route or "") is None:
+            states.discard(State.READY)
+        await self._refuse_running(query, states)
         count = await self._store.discard(query, limit=limit, actor=self._actor, dry_run=dry_run)
         return self._done("discard", count, dry_run=dry_run)
+
+    async def _refuse_running(self, query: Query, states: set[State]) -> None:
+        if rows := await running_rows(self._store, replace(query, states=states)):
+            raise refusal(row.message.id for row in rows)
 
     async def release(self, query: Query, *, limit: int = 1000, dry_run: bool = False) -> int:
         """Unblock keys with a matching dead head, which stays dead; return how many heads."""

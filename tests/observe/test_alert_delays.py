@@ -22,6 +22,7 @@ AS_IN_THE_GUIDE = {"scrape_interval": "15s"}
 """Rules are evaluated once a minute by default."""
 MAX_DELAY = 300
 INTERVAL, LEASE, LATE_AFTER = 10, 15, 60
+TIMEOUT = 30
 
 
 class Scenario(NamedTuple):
@@ -29,6 +30,8 @@ class Scenario(NamedTuple):
     """The statement that each tick runs, once the faults have begun."""
     limits: dict[str, int]
     """By alert: the seconds after the fault's tick from which `postroom status` reports it."""
+    options: str = ""
+    """Further arguments of the task."""
 
 
 SCENARIOS = {
@@ -39,6 +42,12 @@ SCENARIOS = {
     ),
     "failing_schedule": Scenario(
         "raise LookupError('no such report')", {"PostroomHandlerFailing": 1}
+    ),
+    "long_call": Scenario("time.sleep(60)", {}, "transaction=False"),
+    "hung_task": Scenario(
+        "time.sleep(3600)",
+        {"PostroomHandlerSlow": TIMEOUT},
+        f"transaction=False, timeout={TIMEOUT}",
     ),
 }
 """Each has a consumer of that name, with one periodic task and one worker."""
@@ -54,7 +63,7 @@ app = Postroom.from_url({url!r})
 CONSUMER = """
 if os.environ.get("SCENARIO") in (None, "{name}"):
 
-    @app.periodic({interval}, consumer=app.consumer("{name}", broker=None))
+    @app.periodic({interval}, consumer=app.consumer("{name}", broker=None), {options})
     def tick_of_{name}():
         if Path("faults").exists():
             if not Path("{name}.began").exists():
@@ -79,7 +88,9 @@ def prometheus(request, tmp_path):
             return f"http://{address}"
 
         consumers = (
-            CONSUMER.format(name=name, interval=INTERVAL, fault=scenario.fault)
+            CONSUMER.format(
+                name=name, interval=INTERVAL, fault=scenario.fault, options=scenario.options
+            )
             for name, scenario in SCENARIOS.items()
         )
         (tmp_path / "reports.py").write_text(APPLICATION.format(url=url) + "".join(consumers))

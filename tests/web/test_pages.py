@@ -112,6 +112,7 @@ async def test_an_empty_system_says_so(visitor):
         "No dead letters",
         "No blocked keys",
         "Nothing is scheduled",
+        "No worker is recorded",
         "No problems in the configuration",
         "No consumers",
         "No changes yet",

@@ -7,8 +7,8 @@ import httpx
 
 from postroom.web import Console, User
 
-LISTS = ("", "search", "dead", "held", "scheduled", "doctor", "reconcile", "audit")
-PAGES = (*LISTS, "pause", "resume", "message", "preview", "apply", "progress", "counts")
+LISTS = ("", "search", "dead", "held", "scheduled", "workers", "doctor", "reconcile", "audit")
+PAGES = (*LISTS, "pause", "resume", "cancel", "message", "preview", "apply", "progress", "counts")
 
 
 def console_of(postroom, *consumers, role="operator", **options):

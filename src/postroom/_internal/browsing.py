@@ -76,6 +76,10 @@ class Browsable(Protocol):
         """Return, for each of these rows, the number of held rows with its route and key."""
         ...
 
+    async def types(self, query: Query, *, limit: int) -> Sequence[str]:
+        """Return the type of each matching row, in any order."""
+        ...
+
 
 class Participants(NamedTuple):
     """Who uses a database."""

@@ -12,7 +12,8 @@ from postroom._internal.pruning import VersionAges
 from postroom.abilities.archiving import Archivable
 from postroom.abilities.reconciling import Reconcilable
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
-from postroom.errors import InvalidOperation, StoreError
+from postroom.abilities.workers import RecordsWorkers, Worker
+from postroom.errors import InvalidOperation, SchemaMismatch, StoreError
 from postroom.lane import Pause
 from postroom.store import (
     AuditWriter,
@@ -81,6 +82,14 @@ async def first_seqs(store: Store, seqs: Sequence[int]) -> Mapping[int, int] | N
 async def schedules(store: Store) -> Sequence[ScheduleRecord]:
     """Return the records of periodic tasks; raises SchemaMismatch without their table."""
     return await store.schedules() if isinstance(store, RunsTasks) else ()
+
+
+async def workers(store: Store) -> Sequence[Worker]:
+    """Return the recorded workers; none without their table or its grant."""
+    try:
+        return await store.workers() if isinstance(store, RecordsWorkers) else ()
+    except SchemaMismatch:
+        return ()
 
 
 # Refusals

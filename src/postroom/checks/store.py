@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 from postroom._internal import optional
 from postroom._internal.clock import span
 from postroom._internal.external import Replicating, ReplicationStatus, is_external
+from postroom.abilities.workers import RecordsWorkers
 from postroom.broker import Broker
 from postroom.checks.finding import Finding, from_driver
 from postroom.drivers import file_of
@@ -123,6 +124,21 @@ async def unmigrated(about: str, store: Store) -> Finding | None:
         problem=f"it lacks migrations ({', '.join(pending)})"
         + (f", so {effects}" if effects else ""),
         fix=revision if await _uses_alembic(store) else "run `postroom init` on it",
+        severity="warning",
+    )
+
+
+async def worker_grants(about: str, store: Store) -> Finding | None:
+    """Report a role that cannot record workers, although their tables exist."""
+    if not isinstance(store, RecordsWorkers) or await store.may_record_workers():
+        return None
+    if any(name.endswith("_workers") for name in await optional.pending_migrations(store)):
+        return None
+    return Finding(
+        about=about,
+        problem="this role lacks grants on postroom_worker or postroom_cancel; if the workers use "
+        f"it, {_WITHOUT['workers']}",
+        fix="grant select, insert, update and delete on both tables",
         severity="warning",
     )
 

@@ -8,7 +8,7 @@ _TASKS = {
     "Run": ("run", "dev", "relay", "consume"),
     "Inspect": ("status", "find", "show", "console", "monitor", "audit"),
     "Check": ("doctor", "reconcile", "rehearse", "lab"),
-    "Handle failures": ("dead", "held", "retry", "discard", "pause", "resume"),
+    "Handle failures": ("dead", "held", "retry", "discard", "cancel", "pause", "resume"),
     "Repeat finished messages": ("replay", "reprocess"),
     "Delete data": ("prune", "erase"),
 }

@@ -10,6 +10,7 @@ import typer
 
 from postroom.cli.commands import (
     audit,
+    cancel,
     console,
     dead,
     debezium,
@@ -67,7 +68,7 @@ for part in (console.app, find.app, show.app, reconcile.app, rehearse.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")
-for part in (pause.app, replay.app, waiting.app, prune.app, erase.app):
+for part in (pause.app, replay.app, waiting.app, cancel.app, prune.app, erase.app):
     app.add_typer(part)
 for part in (audit.app, debezium.app, lab.app):
     app.add_typer(part)

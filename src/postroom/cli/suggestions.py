@@ -13,11 +13,12 @@ from postroom.route import DEFAULT_BROKER
 
 _ELSEWHERE = " in an empty folder"
 _UNQUOTED_COMMAND = re.compile(r"(?:^|(?<=: ))postroom (?!--app )([^;]+)")
-_CHANGES = {"replay_dead", "retry_waiting", "release"}
+_CHANGES = {"replay_dead", "retry_waiting", "release", "cancel"}
 _COMMANDS = {
     "replay_dead": ("dead", "replay"),
     "retry_waiting": ("retry",),
     "release": ("held", "release"),
+    "cancel": ("cancel",),
     "run_relay": ("relay",),
     "run_consumer": ("consume",),
     "status": ("status",),

@@ -127,7 +127,7 @@ groups:
           runbook: guides/runbook.md#postroomhandlerfailing
 
       - alert: PostroomHandlerSlow
-        expr: max by (outbox, consumer) (postroom_problems{code="handler_slow"})
+        expr: max by (outbox, consumer, task) (postroom_problems{code="handler_slow"})
         for: 1m
         labels:
           severity: warning

@@ -5,6 +5,7 @@ Start with `Operations(postroom)`.
 
 from postroom.checks.finding import Finding
 from postroom.operations.api import Operations
+from postroom.operations.changes.cancel import CancelResult
 from postroom.operations.changes.change import Change
 from postroom.operations.changes.erase import ErasedCounts, EraseResult, Erasure
 from postroom.operations.changes.forecast import ConsumerForecast
@@ -28,6 +29,7 @@ from postroom.operations.reconcile.candidates import MissingMessage
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.rehearsal import Rehearsal, RehearsedType
 from postroom.operations.row_pages import BlockedKey
+from postroom.operations.running import RunningMessage
 from postroom.operations.search import Search, SearchResult
 from postroom.operations.selection import Selection
 from postroom.operations.status.doctor import CheckReport
@@ -42,6 +44,7 @@ __all__ = [
     "Applied",
     "BlockedKey",
     "BrokerStatus",
+    "CancelResult",
     "Change",
     "ChangeResult",
     "CheckReport",
@@ -78,6 +81,7 @@ __all__ = [
     "ReplayControl",
     "ReplayProgress",
     "RouteStatus",
+    "RunningMessage",
     "Search",
     "SearchResult",
     "Selection",

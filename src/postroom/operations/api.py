@@ -14,6 +14,7 @@ from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.message import Entry
 from postroom.operations.changes import exact, track
 from postroom.operations.changes.archived import plan_archived
+from postroom.operations.changes.cancel import TIMEOUT, CancelResult, cancel
 from postroom.operations.changes.change import Change, Plan
 from postroom.operations.changes.erase import Erasure, Unsent
 from postroom.operations.changes.execute import checked_actor
@@ -50,10 +51,10 @@ T = TypeVar("T")
 class Operations:
     """Operator queries and guarded changes on an open `Postroom`.
 
-    The async methods other than `apply`, `pause` and `resume` are queries, which change no message
-    and take no write lock. The others return a change to `preview` and `apply`; its `limit` takes
-    the oldest matches, and None takes all. `consumers` add their own databases; one that is down is
-    a warning.
+    The async methods other than `apply`, `cancel`, `pause` and `resume` are queries, which change
+    no message and take no write lock. The others return a change to `preview` and `apply`; its
+    `limit` takes the oldest matches, and None takes all. `consumers` add their own databases; one
+    that is down is a warning.
 
         async with Postroom.from_settings() as postroom:
             change = Operations(postroom).replay_dead(Selection(consumer="billing"))
@@ -339,6 +340,27 @@ class Operations:
         """Count where the messages of a preview are now; always passive."""
         check_arguments(Operations.outcome, InvalidOperation, token=token, consumers=consumers)
         return await track.outcome(await self._sources(consumers), decode(self._postroom, token))
+
+    # Running attempts
+
+    async def cancel(
+        self,
+        message_id: str,
+        *,
+        actor: str,
+        consumer: str | None = None,
+        timeout: timedelta = TIMEOUT,
+        consumers: Sequence[Consumer] = (),
+    ) -> CancelResult:
+        """Stop a running handler or task, so that its message becomes a dead letter.
+
+        It waits up to `timeout` for the result; before that, up to five seconds for an attempt that
+        has just started. A message that is not running is left as it is. `consumer` chooses if
+        several are running it. Raises MessageNotFound, or InvalidOperation if the database does
+        not record workers.
+        """
+        sources = await Sources(self._postroom, consumers, passive=True, groups=self._groups).open()
+        return await cancel(sources, message_id, consumer=consumer, actor=actor, timeout=timeout)
 
     # Pauses
 

@@ -11,7 +11,8 @@ from postroom.store import Pause
 
 _COMMAND = re.compile(
     r"(?:(?<=[`(])|(?<=: ))postroom (?=(?:init(?!` in an empty|` writes)|relay|consume|status"
-    r"|doctor|topology|find|show|dead|held|replay|retry|discard|prune|audit|resume|debezium)\b)"
+    r"|doctor|topology|find|show|dead|held|replay|retry|discard|cancel|prune|audit|resume"
+    r"|debezium)\b)"
 )
 
 

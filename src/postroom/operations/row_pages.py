@@ -8,6 +8,7 @@ from itertools import islice
 
 from postroom._internal.browsing import Browsable, Place
 from postroom._internal.clock import to_micros
+from postroom._internal.running_rows import is_handed_over
 from postroom.message import Entry, State
 from postroom.operations.selection import count_rows, is_head, scan_rows
 from postroom.operations.sources import Database, Sources
@@ -57,7 +58,7 @@ async def blocked_page(
         return {one.seq: await _count_held(store, one) for one in own}
 
     page = await _page(sources, first, offset, limit)
-    heads = [(home, row) for home, row in page.rows if is_head(row)]
+    heads = [(home, row) for home, row in page.rows if is_head(row) and not is_handed_over(row)]
     held = await sources.each(counts)
     return [
         BlockedKey(key=head.message.key or "", head=head, held=held[home].get(head.seq, 0))

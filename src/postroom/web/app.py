@@ -27,7 +27,7 @@ from postroom.web.charts import MAX_GAP
 from postroom.web.context import Context, RedactError, read_form
 from postroom.web.errors import PageError, page_error
 from postroom.web.jobs import Jobs
-from postroom.web.pages import actions, lists, message, overview
+from postroom.web.pages import actions, lists, message, overview, workers
 from postroom.web.pages.message import Redact
 from postroom.web.pages.reconcile import ReconcilePage
 from postroom.web.rendering import ASSETS, HEADERS, asset, html
@@ -90,6 +90,8 @@ class Console:
             "dead": lists.dead,
             "held": lists.held,
             "scheduled": lists.scheduled,
+            "workers": workers.workers,
+            "cancel": workers.cancel,
             "audit": lists.audit,
             "message": partial(message.message, redact),
             "pause": actions.pause_or_resume,

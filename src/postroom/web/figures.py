@@ -55,6 +55,7 @@ def consumer_rows(
         queued = sum(map(queue_size, queues))
         dead = consumer.counts[State.DEAD] + sum(queue.dead for queue in queues)
         running = consumer.running or max((queue.consumers or 0 for queue in queues), default=0)
+        running = running or len({attempt.worker for attempt in consumer.attempts})
         times = [consumer.oldest_at, *(queue.oldest_at for queue in queues)]
         yield (
             replace(consumer, running=running, oldest_at=min(filter(None, times), default=None)),

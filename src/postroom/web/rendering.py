@@ -12,6 +12,7 @@ from starlette.responses import HTMLResponse, Response
 
 from postroom._internal.clock import span
 from postroom._internal.redact import redacted
+from postroom._internal.running_rows import shown_state
 from postroom._internal.store_clock import store_now
 from postroom.operations.notices import first_line, has_outage
 from postroom.store import consumer_of, inbox_route
@@ -55,6 +56,15 @@ def seconds(value: float) -> str:
     return span(timedelta(seconds=value))
 
 
+def duration(value: float | None) -> str:
+    """Format how long a handler ran, such as `12 ms` or `4.2 s`."""
+    if value is None:
+        return "\N{EN DASH}"
+    if value < 1:
+        return f"{number(1000 * value)} ms"
+    return f"{number(value)} s" if value < 60 else seconds(value)  # noqa: PLR2004
+
+
 def number(value: float) -> str:
     """Format a count or a rate, such as `12,345` or `0.4`."""
     return f"{value:,.1f}".removesuffix(".0") if value < 100 else f"{value:,.0f}"  # noqa: PLR2004
@@ -85,6 +95,8 @@ def _environment() -> Environment:
     environment.filters |= {
         "number": number,
         "seconds": seconds,
+        "duration": duration,
+        "state": shown_state,
         "counted": _counted,
         "utc": _utc,
         "relative": _relative,

@@ -19,7 +19,7 @@ from postroom.cli.runtime import DryRun, Json, Yes, examples
 from postroom.cli.targets import Targets, run_on_targets
 from postroom.errors import InvalidOperation
 from postroom.operations import EraseResult, Erasure
-from postroom.operations.changes.erase import Unsent, require_choice
+from postroom.operations.changes.erase import Unsent, refuse_running, require_choice
 from postroom.operations.members import (
     AnyApp,
     AnyConsumer,
@@ -95,6 +95,7 @@ def erase(  # noqa: PLR0913 - one for each option
             result = preview = await erasure.preview()
             applies = not dry_run and not has_outage(preview.warnings)
             if applies:
+                refuse_running(preview.warnings, unsent)
                 with suggesting({InvalidOperation: _CHOOSE}):
                     require_choice(preview.unsent, unsent)
             targets.print_notices({"": preview.warnings}, _HINTS)

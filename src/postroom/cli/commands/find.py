@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from postroom._internal.external import error_of
+from postroom._internal.running_rows import shown_state
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.filters import Key, Limit, Type, parse_selection
 from postroom.cli.loader import Consumers
@@ -196,7 +197,7 @@ def _row(entry: Entry) -> tuple[object, ...]:
         message.type,
         message.key,
         route_title(entry.route),
-        entry.state.value,
+        shown_state(entry),
         entry.attempts,
         first_line(error_of(entry)),
     )

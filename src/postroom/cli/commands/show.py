@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from postroom._internal import optional
+from postroom._internal.running_rows import shown_state
 from postroom.app import Postroom
 from postroom.cli.commands.find import Complete, print_search_notices
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
@@ -38,11 +39,12 @@ from postroom.cli.runtime import (
 from postroom.cli.suggestions import repair_line
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State
-from postroom.operations import Operations, Repair, Timeline, TimelineStep
+from postroom.operations import ConsumerOutcome, Operations, Repair, Timeline, TimelineStep
 from postroom.operations.members import for_outbox
 from postroom.operations.notices import first_line
+from postroom.operations.running import running_messages
 from postroom.operations.selection import UNSTORABLE, spellings
-from postroom.store import consumer_of, route_title
+from postroom.store import consumer_of, inbox_route, route_title
 
 app = typer.Typer()
 
@@ -108,7 +110,7 @@ def show(
     if as_json:
         print_json(fields | _document(context, timeline, named))
     else:
-        print_fields(fields)
+        print_fields(fields | _running_fields(timeline, rows[0] if rows else None))
         _print_timeline(context, timeline, named)
         if not (timeline.consumers or timeline.waits):
             eprint(_NO_SUBSCRIBER.format(fields["topic"]) if paths else _NO_CONSUMER)
@@ -124,6 +126,9 @@ async def _locate(context: typer.Context, message_id: str) -> str:
             rows = await Operations(postroom).message(message_id)
         except MessageNotFound:
             ids = spellings(message_id)
+            running = running_messages(await optional.workers(postroom.store))
+            if any(attempt.message_id in ids for attempt in running):
+                return 1
             return any([await optional.is_known_handled(postroom.store, one) for one in ids])
         return 2 if any(consumer_of(one.route) is None for one in rows) else 1
 
@@ -148,7 +153,19 @@ def _without_row(timeline: Timeline) -> dict[str, Any]:
     """Return the keys of a row, with None for what is no longer known."""
     known = {} if timeline.message is None else message_document(timeline.message)
     unknown = {name: None for name in entry_document(_ANY_ROW) if name != "payload"}
+    for attempt in () if known else timeline.attempts:
+        known = {"type": attempt.type, "key": attempt.key}
     return unknown | {"id": timeline.id} | known
+
+
+def _running_fields(timeline: Timeline, row: Entry | None) -> dict[str, Any]:
+    """Return the fields that replace those of a running message's row, which is ready or waits."""
+    routes = {inbox_route(attempt.consumer) for attempt in timeline.attempts}
+    if row is None:
+        return {"state": "running"} if routes else {}
+    if row.route in routes or shown_state(row) == "running":
+        return {"state": "running", "error": None, "due_at": None, "blocks": None}
+    return {}
 
 
 def _document(
@@ -166,6 +183,7 @@ def _document(
         "correlation_id": timeline.correlation_id,
         "timeline": [asdict(one) for one in timeline.steps],
         "consumers": [asdict(one) for one in timeline.consumers],
+        "running": [asdict(attempt) for attempt in timeline.attempts],
         "waits": [
             asdict(wait) | {"repairs": [repair(one) for one in wait.repairs]}
             for wait in timeline.waits
@@ -179,9 +197,8 @@ def _print_timeline(context: typer.Context, timeline: Timeline, paths: Mapping[s
     print_table(("time", "where", "event"), map(_row, timeline.steps))
     if timeline.consumers:
         echo("")
-        print_table(
-            ("consumer", "outcome"), ((one.consumer, one.text) for one in timeline.consumers)
-        )
+        rows = [(outcome.consumer, _outcome(timeline, outcome)) for outcome in timeline.consumers]
+        print_table(("consumer", "outcome"), rows)
     for wait in timeline.waits:
         echo("")
         # A line break in an id or a name could pass for a suggested command.
@@ -191,6 +208,12 @@ def _print_timeline(context: typer.Context, timeline: Timeline, paths: Mapping[s
             advice = _advice(repair) if line.startswith("POSTROOM_STORE=") else repair.text
             echo(f"  -> {advice}:".replace("\n", "\\x0a"))
             echo(f"     {line}")
+
+
+def _outcome(timeline: Timeline, outcome: ConsumerOutcome) -> str:
+    attempts = (attempt for attempt in timeline.attempts if attempt.consumer == outcome.consumer)
+    details = [outcome.detail, *(attempt.progress for attempt in attempts)]
+    return ": ".join(filter(None, (outcome.text, *details)))
 
 
 def _row(step: TimelineStep) -> tuple[str, str, str]:

@@ -9,7 +9,13 @@ from rich.text import Text
 from postroom.checks.finding import Program
 from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table
-from postroom.cli.views.status import broker_line, problem_lines, status_document, tables
+from postroom.cli.views.status import (
+    attempt_lines,
+    broker_line,
+    problem_lines,
+    status_document,
+    tables,
+)
 from postroom.operations import Status
 from postroom.operations.notices import with_outbox_option
 from postroom.operations.status.model import Overview
@@ -48,6 +54,12 @@ def overview_screen(overview: Overview, program: Program) -> RenderableType:
         Text(),
         build_table(_COLUMNS, rows) if rows else Text("there is no outbox"),
         Text(),
+        *(
+            line
+            for name, status in overview.outboxes.items()
+            if isinstance(status, Status)
+            for line in attempt_lines(status, name)
+        ),
         *tables(overview.shared),
         *problem_lines(overview.shared, problems),
     )

@@ -12,7 +12,8 @@ from postroom.checks.finding import Program
 from postroom.cli.output import age, build_table, format_time, printable, reworded
 from postroom.lane import LANES
 from postroom.message import State
-from postroom.operations import BrokerStatus, Status
+from postroom.operations import BrokerStatus, RunningMessage, Status
+from postroom.operations.running import running_for
 from postroom.route import DEFAULT_BROKER
 from postroom.store import Pause
 
@@ -58,6 +59,7 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
                 "pause_reason": consumer.pause_reason,
                 "operator_pause": pause_document(consumer.operator_pause),
                 "handled_ids": consumer.handled_ids,
+                "attempts": [attempt_document(attempt, status.at) for attempt in consumer.attempts],
             }
             for consumer in status.consumers
         },
@@ -86,6 +88,26 @@ def pause_document(pause: Pause | None) -> dict[str, Any] | None:
     return {"since": pause.since, "actor": pause.actor, "reason": pause.reason} if pause else None
 
 
+def attempt_document(attempt: RunningMessage, now: datetime) -> dict[str, Any]:
+    """Return a running attempt as a JSON document."""
+    return asdict(attempt) | {"seconds": _seconds(attempt.started_at, now)}
+
+
+def attempt_lines(status: Status, outbox: str | None = None) -> list[Text]:
+    """Render the running attempts; a table would wrap their ids, which must be easy to copy."""
+    lines = []
+    for attempt in status.attempts:
+        place = f"consumer {attempt.consumer}" + (f" of outbox {outbox}" if outbox else "")
+        facts = [place, f"attempt {attempt.attempt}", running_for(attempt, status.at)]
+        if attempt.cancelled_by is not None:
+            facts.append(f"cancelled by {attempt.cancelled_by}")
+        texts = [f"running {attempt.message_id}  {attempt.handler}", f"  {', '.join(facts)}"]
+        if attempt.progress:
+            texts.append(f"  progress: {attempt.progress}")
+        lines += [Text(printable(text, kept="")) for text in texts]
+    return [*lines, Text()] if lines else []
+
+
 def status_screen(status: Status, outbox: str | None, program: Program) -> RenderableType:
     """Render the status for the terminal; suggested commands name `outbox`."""
     return Group(
@@ -101,12 +123,12 @@ def status_screen(status: Status, outbox: str | None, program: Program) -> Rende
 
 
 def tables(status: Status) -> list[RenderableType]:
-    """Render the relays, consumers, periodic tasks and queues, if there are any."""
+    """Render the relays, consumers, running attempts, periodic tasks and queues that exist."""
     parts: list[RenderableType] = []
     if status.relays:
         parts += [_relay_table(status), Text()]
     if status.consumers:
-        parts += [_consumer_table(status), Text()]
+        parts += [_consumer_table(status), Text(), *attempt_lines(status)]
     if status.schedules:
         parts += [_schedule_table(status), Text()]
     if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:

@@ -27,6 +27,7 @@ from postroom.operations.changes.execute import announce, audit_broker_change
 from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.endpoint_keys import note_numbered_keys
 from postroom.operations.notices import Notice, broker_title, counted
+from postroom.operations.running import read_workers
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database, Sources
 from postroom.store import Query, Store, driver_of
@@ -140,14 +141,16 @@ class Erasure(Pipeline["_Run", EraseResult]):
         if self._archive is not None:
             await asyncio.to_thread(self._search_archive, run, self._archive)
         await run.read_messages()
+        await run.read_running()
         await run.each(run.read_ids)
         await note_numbered_keys(sources, self._subject.key)
         if self._unsent == "discard":
-            run.discardable = (previewed or run).subject.ids
+            run.discardable = (previewed or run).subject.ids - run.running
         return run
 
     async def _guard(self, run: "_Run") -> None:
         if not run.dry_run:  # a preview shows the unsent messages, so that the caller can choose
+            refuse_running(run.sources.notices, self._unsent)
             require_choice(run.unsent, self._unsent)
 
     async def _execute(self, run: "_Run", _actor: str, *, dry_run: bool) -> EraseResult:
@@ -156,12 +159,13 @@ class Erasure(Pipeline["_Run", EraseResult]):
             await run.erase_messages()
             await run.erase_records()
             kept = 0 if self._unsent == "discard" else unsent + run.queued
-            return run.result(unsent, remaining=kept)
+            return run.result(unsent, remaining=max(kept, len(run.running)))
         try:
             await run.each(partial(run.erase_traces, only_by_id=True))
             await run.erase_messages()
             await run.read_messages()
             left = run.message_ids
+            left += run.running.difference(left)  # a broker's delivery has no row
             # `reconcile` still needs the audit records of the messages that are left.
             run.subject = replace(run.subject, ids=run.subject.ids.difference(left))
             await run.erase_records()
@@ -196,6 +200,13 @@ def require_choice(count: int, unsent: Unsent | None) -> None:
         )
 
 
+def refuse_running(warnings: Sequence[Notice], unsent: Unsent | None) -> None:
+    """Refuse to erase a key while its handler runs, unless unsent messages are kept."""
+    for warning in warnings:
+        if warning.code == "running" and unsent != "keep":
+            raise InvalidOperation(f"nothing was erased: {warning.message}")
+
+
 class _Run:
     """The steps and counts of one preview or erasure."""
 
@@ -212,6 +223,8 @@ class _Run:
         self.rows: dict[Database, Sequence[KeyRow]] = {}
         self.discardable = frozenset[str]()
         """The ids of the messages to delete even if they are unsent."""
+        self.running = set[str]()
+        """The ids of the messages that a worker was running at the start."""
         self.archived: Mapping[Path, Sequence[str]] | None = None
         """The ids of the key's messages by file; None if no archive was given."""
         self.is_archive_incomplete = False
@@ -244,6 +257,27 @@ class _Run:
     async def read_messages(self) -> None:
         await self.each(self.read_rows)
         await self._each_broker(self._read_copies)
+
+    async def read_running(self) -> None:
+        for _, worker in await read_workers(self.sources):
+            ids = {
+                attempt.message_id for attempt in worker.running if attempt.key == self.subject.key
+            }
+            if worker.is_alive:
+                self.running |= ids
+            elif ids:
+                text = (
+                    f"the last heartbeat of the lost worker {worker.name} has the key; a running "
+                    f"worker of {worker.consumer} deletes it within 20 minutes"
+                )
+                self.sources.warn("in_heartbeat", text)
+        if self.running:
+            # Without the ids, which may contain the key.
+            text = (
+                f"the key has {counted(len(self.running), 'running message')}; wait for the end, "
+                "or find the id with `postroom status` and use `postroom cancel`"
+            )
+            self.sources.warn("running", text)
 
     async def erase_messages(self) -> None:
         await self.each(self.erase_rows)

@@ -5,9 +5,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol, runtime_checkable
 
+from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import nearest_moment
 from postroom._internal.observers import Observers
+from postroom._internal.running_rows import are_running, running_rows
 from postroom.desk import Desk
 from postroom.errors import InvalidOperation, StoreError
 from postroom.events import DeskActed
@@ -18,6 +20,12 @@ from postroom.operations.changes.refs import MessageRef, by_source, make_ref
 from postroom.operations.dead.sources import BrokerSource, StoreSource
 from postroom.operations.notices import Notice, counted
 from postroom.operations.sources import Database, Sources
+from postroom.store import Query, consumer_of, inbox_route
+
+_JUST_STARTED = (
+    "the consumer is running: an attempt that began in the last few seconds is not listed yet, and "
+    "continues; `postroom status` shows it, and `postroom cancel` stops it"
+)
 
 
 @runtime_checkable
@@ -31,6 +39,13 @@ def checked_actor(actor: str) -> str:
     if not actor.strip():
         raise InvalidOperation("actor is empty", fix='name who makes the change, as in "web:alice"')
     return actor
+
+
+def one_line(name: str, text: str) -> str:
+    """Return the text without line breaks; raises InvalidOperation for a control character."""
+    if not (line := " ".join(text.split())).isprintable():
+        raise InvalidOperation(f"the {name} has a character that cannot be printed: {line!r:.80}")
+    return line
 
 
 def announce(sources: Sources, action: str, count: int) -> None:
@@ -87,6 +102,8 @@ class Executor:
         return count
 
     async def _change_rows(self, source: StoreSource, refs: Sequence[MessageRef]) -> int:
+        if not (refs := await self._without_running(source.database, refs)):
+            return 0
         action, query = self.action, replace(source.query, route=refs[0].route)
         before = nearest_moment(max(ref.time or 0 for ref in refs) + 1)
         timed = all(ref.time is not None for ref in refs)
@@ -105,6 +122,26 @@ class Executor:
         methods = {"replay": desk.replay, "retry": desk.replay, "release": desk.release}
         query = replace(query, ids=[ref.id for ref in refs])
         return await methods.get(action, desk.discard)(query, limit=len(refs))
+
+    async def _without_running(
+        self, database: Database, refs: Sequence[MessageRef]
+    ) -> Sequence[MessageRef]:
+        """Leave out the messages that have started since they were selected."""
+        route = refs[0].route
+        if refs[0].state is State.DEAD or consumer_of(route) is None:
+            return refs
+        query = Query(
+            states=(State.READY, State.WAITING), route=route, ids={ref.id for ref in refs}
+        )
+        running = {row.message.id for row in await running_rows(database.store, query)}
+        if running:
+            self.sources.warn("running_skipped", f"left out: {are_running(running)}")
+        refs = [ref for ref in refs if ref.id not in running]
+        if any(ref.state is State.READY for ref in refs):
+            workers = await optional.workers(database.store)
+            if any(worker.is_alive and inbox_route(worker.consumer) == route for worker in workers):
+                self.sources.warn("in_flight", _JUST_STARTED)
+        return refs
 
     async def _change_letters(self, source: BrokerSource, refs: Sequence[MessageRef]) -> int:
         broker, sources, replay = source.broker, self.sources, self.action == "replay"

@@ -8,7 +8,7 @@ from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
-from postroom.operations.changes.execute import announce, checked_actor
+from postroom.operations.changes.execute import announce, checked_actor, one_line
 from postroom.operations.notices import Notice, pause_ignored
 from postroom.operations.selection import ignoring_pauses, live_relays
 from postroom.operations.sources import Database, Sources
@@ -44,7 +44,7 @@ async def change_pause(
     check_arguments(change_pause, InvalidOperation, consumer=consumer, route=route, reason=reason)
     if (consumer is None) == (route is None):
         raise InvalidOperation(f"{action} needs either a consumer or a route")
-    actor, reason = _one_line("actor", checked_actor(actor)), redacted(_one_line("reason", reason))
+    actor, reason = one_line("actor", checked_actor(actor)), redacted(one_line("reason", reason))
     if len(reason.encode()) > MAX_PAUSE_REASON:
         raise InvalidOperation(f"the reason is too long: at most {MAX_PAUSE_REASON} bytes")
     route = inbox_route(consumer or "") if route is None else route
@@ -61,12 +61,6 @@ async def change_pause(
         announce(sources, action, 1)
     pause = (await optional.pauses(store)).get(route)
     return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
-
-
-def _one_line(name: str, text: str) -> str:
-    if not (line := " ".join(text.split())).isprintable():
-        raise InvalidOperation(f"the {name} has a character that cannot be printed: {line!r:.80}")
-    return line
 
 
 def _unsupported(route: str) -> InvalidOperation:

@@ -6,7 +6,6 @@ from dataclasses import replace
 from typing import Literal
 
 from postroom.broker import QueueStatus
-from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.message import Entry, State
 from postroom.operations.changes.model import Action, Outcome
 from postroom.operations.changes.refs import Pin, make_ref
@@ -14,6 +13,7 @@ from postroom.operations.changes.select import pinned_source
 from postroom.operations.changes.token import Token
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.passive import broker_not_read, can_browse
+from postroom.operations.running import waits_without_failure
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import InboxLookup, Query, Store, consumer_of, inbox_route
@@ -69,7 +69,7 @@ def row_outcome(row: Entry | None) -> Literal["dead", "waiting", "pending", "fin
         return "finished"
     if row.state is State.DEAD:
         return "dead"
-    return "pending" if row.state is State.READY or row.error == STILL_RUNNING.error else "waiting"
+    return "pending" if row.state is State.READY or waits_without_failure(row) else "waiting"
 
 
 async def _letters(

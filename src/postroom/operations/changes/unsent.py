@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from itertools import takewhile
 
+from postroom._internal.running_rows import is_handed_over
 from postroom.message import Message, State
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.forecast import Replayed
@@ -54,7 +55,8 @@ async def plan_unsent(
 async def _why_not_parked(sources: Sources, selection: Selection) -> Notice:
     query = query_of(selection, State.WAITING)
     waiting = await sources.each(lambda home: home.store.find(query, limit=_SAMPLED_HEADS))
-    if any(row.blocks and row.message.key for rows in waiting.values() for row in rows):
+    heads = (row for rows in waiting.values() for row in rows if row.blocks and row.message.key)
+    if not all(map(is_handed_over, heads)):
         return Notice(code="head_waiting", message="a head is waiting for a retry", level="note")
     return Notice(code="not_parked", message="no such key is parked", level="note")
 

@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from typing import Literal
 
 from postroom._internal import optional
-from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.changes.refs import MessageRef, make_ref
 from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
+from postroom.operations.running import waits_without_failure
 from postroom.operations.selection import ALL, live_relays, scan_rows
 from postroom.store import Query, Store, consumer_of, inbox_route
 
@@ -77,14 +77,14 @@ class RowWatcher:
         """Return whether the key's head is parked or has failed; a slow head does not count."""
         query = Query(states=(State.WAITING, State.DEAD), route=self.route, key=key)
         heads = await self.store.find(query, limit=ALL)
-        return any(one.blocks and one.error != STILL_RUNNING.error for one in heads)
+        return any(head.blocks and not waits_without_failure(head) for head in heads)
 
 
 def _outcome(row: Entry | None, *, blocked: bool) -> ReplayResult | None:
     if row is None:
         return _SUCCEEDED
     error = row.error or ""
-    if error == STILL_RUNNING.error:
+    if waits_without_failure(row):
         return None
     if row.state is not State.DEAD and waits_for_version(error):
         return ReplayResult("blocked", error)

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Self
 
 from postroom._internal.arguments import check_fields
+from postroom._internal.running_rows import are_running, is_handed_over, refusal, running_rows
 from postroom.broker import Keeper
 from postroom.errors import (
     AmbiguousPosition,
@@ -16,18 +17,26 @@ from postroom.errors import (
     MessageNotFound,
     StoreUnavailable,
 )
-from postroom.message import State
+from postroom.message import Entry, State
 from postroom.operations.dead.causes import ID_LENGTH, CauseCache
-from postroom.operations.dead.sources import BrokerSource, DeadMessage, MessageSource, StoreSource
+from postroom.operations.dead.sources import (
+    NEVER,
+    BrokerSource,
+    DeadMessage,
+    MessageSource,
+    StoreSource,
+)
 from postroom.operations.endpoint_keys import note_numbered_keys
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.passive import broker_not_read, can_browse
+from postroom.operations.running import read_running
 from postroom.operations.selection import (
     ALL,
     Selection,
     is_head,
     query_of,
     row_identity,
+    spellings,
     stored_ids,
     with_spellings,
 )
@@ -95,6 +104,9 @@ class MessageScan:
         # Each group has its own positions, so a position needs a selected consumer.
         self._by_position = scope.strict and scope.selection.consumer is not None
         self._causes = CauseCache()
+        self._running: set[tuple[str, str]] = set()
+        """The routes and ids of the matching rows that are left out, because they are running."""
+        self._now = NEVER
 
     async def open(self) -> Self:
         """Find where the messages can be, and how their ids are spelled."""
@@ -109,9 +121,36 @@ class MessageScan:
         elif scope.strict:
             await self.sources.require_consumer(scope.selection.consumer)
         await note_numbered_keys(self.sources, scope.selection.key)
+        if State.WAITING in scope.states:
+            await self._find_running()
         if self._ids is not None:
             await self._resolve_ids()
+        self._warn_of_running(message_id for _, message_id in self._running)
         return self
+
+    async def _find_running(self) -> None:
+        self._now = await self.sources.main.store.now()
+        for source in self.searched:
+            if isinstance(source, StoreSource) and not source.database.down:
+                with self.sources.tolerating(source.database):
+                    rows = await running_rows(source.database.store, source.query)
+                    self._running.update((row.route, row.message.id) for row in rows)
+
+    def _warn_of_running(self, ids: Iterable[str]) -> None:
+        if ids := list(ids):
+            self.sources.warn("running_skipped", f"left out: {are_running(ids)}")
+
+    def _is_running(self, row: Entry) -> bool:
+        identity = row.route, row.message.id
+        # For a role that cannot read heartbeats: a live worker keeps its row from falling due.
+        if (
+            identity not in self._running
+            and is_handed_over(row)
+            and (row.due_at or NEVER) > self._now
+        ):
+            self._running.add(identity)
+            self._warn_of_running([row.message.id])
+        return identity in self._running
 
     async def read(
         self, limit: int = ALL, *, only: MessageSource | None = None
@@ -132,7 +171,7 @@ class MessageScan:
                         taken += 1
                         yield source, message
                     if taken == limit and countable and isinstance(source, StoreSource):
-                        taken = max(taken, await source.count())
+                        taken = max(taken, await source.count() - len(self._running))
                         break
             self.total += taken
 
@@ -148,6 +187,8 @@ class MessageScan:
             raise self._explained(CauseNotFound(problem, ids=missing))
 
     def _matches(self, message: DeadMessage) -> bool:
+        if message.entry is not None and self._is_running(message.entry):
+            return False
         if self.scope.parked and not (message.entry and is_head(message.entry)):
             return False
         return self._ids is None or not self._ids.isdisjoint(self._names(message))
@@ -252,12 +293,26 @@ class MessageScan:
         stored = {name async for _, message in self.read() for name in self._names(message)}
         self._ids, missing = stored_ids(scope.selection, stored)
         if missing and scope.strict:
+            await self._refuse_running(missing)
             problem = "the head of a parked key" if scope.parked else "among the waiting messages"
             if scope.is_dead:
                 problem = "among the dead messages" + (f" of {consumer}" if consumer else "")
             raise self._explained(
                 MessageNotFound(f"not {problem}: {', '.join(missing)}", ids=missing)
             )
+
+    async def _refuse_running(self, missing: Sequence[str]) -> None:
+        """Name `cancel` for an id that is running, even if its row is ready or it has none."""
+        if State.WAITING not in self.scope.states:
+            return
+        running = {message_id for _, message_id in self._running}
+        running.update(
+            attempt.message_id
+            for attempt in await read_running(self.sources)
+            if self._route in {None, inbox_route(attempt.consumer)}
+        )
+        if named := running.intersection(name for given in missing for name in spellings(given)):
+            raise refusal(named)
 
     def _explained(self, error: MessageNotFound) -> MessageNotFound:
         """Add the warnings to the error, because they say where it was not looked for."""

@@ -280,6 +280,8 @@ class Checker:
         yield await store_checks.unmigrated(name, store)
         yield await store_checks.alembic(name, store)
         now, inboxes = await store.now(), await store.inboxes(window=consumer_checks.SETTLED)
+        if consumers or inboxes:
+            yield await store_checks.worker_grants(name, store)
         introduce(postroom, (inbox.consumer for inbox in inboxes))
         named = [consumer.name for consumer in consumers if consumer.name in self._sources.homes]
         self._findings += consumer_checks.successors(inboxes, now)

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 
 from postroom._internal import optional
+from postroom._internal.running_rows import running_rows
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
@@ -146,6 +147,8 @@ async def _has_stored_work(consumer: Consumer) -> bool:
     if not isinstance(store, Store):
         return False
     route = inbox_route(consumer.name)
+    if await running_rows(store, Query(states=(State.WAITING,), route=route)):
+        return True
     soon = await store.now() + 2 * STILL_RUNNING.delay
     waiting = await store.find(
         Query(states=(State.WAITING,), route=route, due_before=soon), limit=100

@@ -25,6 +25,7 @@ from postroom.operations.members import AnyApp, outboxes_of
 from postroom.operations.notices import Notice, broker_title, counted, pause_ignored, paused_by
 from postroom.operations.passive import can_ping
 from postroom.operations.sources import Sources
+from postroom.operations.status.attempts import hung_attempts
 from postroom.operations.status.model import (
     PENDING,
     BrokerStatus,
@@ -231,10 +232,7 @@ def _consumer_problems(
     if inbox.paused:
         reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
         yield _because(ProblemCode.CONSUMER_PAUSED, about, "paused", reason)
-    if inbox.handling_since and (age := now - inbox.handling_since) > limits.max_queue_age:
-        problem = f"a handler has been running for {span(age)}"
-        fix = "set `timeout` on it if it can hang"
-        yield StatusFinding(code=ProblemCode.HANDLER_SLOW, about=about, problem=problem, fix=fix)
+    yield from hung_attempts(inbox, now, limits.max_queue_age, ("--from", inbox.name, *option))
 
 
 def _queue_problems(

@@ -2,14 +2,16 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Literal
 
 from postroom._internal.external import ReplicationStatus
 from postroom.abilities.tasks import ScheduleRecord
+from postroom.abilities.workers import Worker
 from postroom.broker import QueueStatus
 from postroom.message import State
 from postroom.operations.notices import Notice, with_outbox_option
+from postroom.operations.running import RunningMessage, running_messages
 from postroom.operations.status.problems import ProblemCode, StatusFinding
 from postroom.schedule import MISSED_AFTER
 from postroom.store import Pause, RelayStatus
@@ -17,6 +19,8 @@ from postroom.store import Pause, RelayStatus
 UNSENT = (State.READY, State.WAITING, State.HELD)
 PENDING = (*UNSENT, State.SCHEDULED)
 HealthStatus = Literal["healthy", "degraded", "unhealthy"]
+_SAME_START = timedelta(seconds=5)
+"""A stall report and a heartbeat that differ by less are about the same attempt."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +51,7 @@ class ConsumerStatus:
     counts: Mapping[State, int]
     """Stored messages by state; every state is present."""
     oldest_at: datetime | None
-    """When the oldest unhandled message was stored."""
+    """When the oldest unhandled message was stored, plus the time that its key has been running."""
     errors: Sequence[str]
     """A sample of the reasons why messages wait for a handler or have failed repeatedly."""
     running: int
@@ -69,11 +73,26 @@ class ConsumerStatus:
     """Set from `postroom pause` until `resume`."""
     pause_ignored_by: Sequence[str] = ()
     """The live processes that are too old to obey `operator_pause`."""
+    workers: Sequence[Worker] = ()
+    """Its processes, including those that have recently stopped or were lost."""
+
+    @property
+    def attempts(self) -> Sequence[RunningMessage]:
+        """What its live processes have been running for a few seconds or more, oldest first."""
+        return running_messages(self.workers)
+
+    @property
+    def unlisted_since(self) -> datetime | None:
+        """`handling_since`, unless that handler is among `attempts`."""
+        since = self.handling_since
+        if since and any(attempt.started_at < since + _SAME_START for attempt in self.attempts):
+            return None
+        return since
 
     @property
     def has_worker(self) -> bool:
         """Whether a process is alive; on SQLite, a slow handler blocks its heartbeat."""
-        return self.running > 0 or self.handling_since is not None
+        return self.running > 0 or self.handling_since is not None or bool(self.attempts)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -148,6 +167,11 @@ class Status:
         if any(one.error for one in self.brokers) or any(self.consumer_databases.values()):
             return "unhealthy"
         return "degraded" if self.problems else "healthy"
+
+    @property
+    def attempts(self) -> Sequence[RunningMessage]:
+        """The running attempts of all consumers, oldest first."""
+        return running_messages(worker for inbox in self.consumers for worker in inbox.workers)
 
     @property
     def unsent(self) -> int:

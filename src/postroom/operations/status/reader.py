@@ -13,6 +13,8 @@ from typing import Any
 from postroom._internal import optional
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
+from postroom._internal.running_rows import is_handed_over
+from postroom.abilities.workers import Worker
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus
 from postroom.checks.broker import implicit_broker, uses_default_broker
@@ -35,6 +37,7 @@ from postroom.operations.members import (
 )
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.passive import can_browse, ping
+from postroom.operations.running import running_messages, waits_without_failure
 from postroom.operations.selection import (
     ignoring_pauses,
     known_consumers,
@@ -42,6 +45,7 @@ from postroom.operations.selection import (
 )
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import health
+from postroom.operations.status.attempts import oldest_waiting
 from postroom.operations.status.failover import failover_notices
 from postroom.operations.status.model import (
     BrokerStatus,
@@ -57,7 +61,7 @@ from postroom.operations.status.schedules import read_schedules
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.settings import HealthOptions
-from postroom.store import Pause, Query, Stats, Store, consumer_of, inbox_route
+from postroom.store import Pause, Query, Stats, Store, consumer_of, driver_of, inbox_route
 
 _BROKER_TIMEOUT = 3.0
 """Seconds for a broker to answer a monitor."""
@@ -277,12 +281,17 @@ class StatusReader:
         stats = await (optional.quick_stats(store) if self.monitoring else store.stats())
         pauses = await optional.pauses(store)
         paused = filter(None, map(consumer_of, pauses))
-        stalls = await read_stalls(store, {*known_consumers(stats), *sources.homes, *paused})
+        workers = await optional.workers(store)
+        working = (worker.consumer for worker in workers if worker.is_alive)
+        known = {*known_consumers(stats), *sources.homes, *paused, *working}
+        stalls = await read_stalls(store, known)
         names = [name for name in sorted(stalls) if sources.homes.get(name, database) is database]
         introduce(postroom, names)
+        # On SQLite, a probe would wait for a running handler's write lock, and report an outage.
+        is_locked = driver_of(store) == "sqlite" and bool(running_messages(workers))
         probes = [
             await self._probe(postroom, consumer)
-            for consumer in (self._given(postroom) if self.probe else ())
+            for consumer in (self._given(postroom) if self.probe and not is_locked else ())
             if sources.inbox(consumer.name) is database
         ]
         unsafe = [
@@ -295,21 +304,27 @@ class StatusReader:
         failovers = await failover_notices(store, database.owner)
         local = [given for given in sources.consumers if sources.inbox(given.name) is database]
         schedules, unscheduled = await read_schedules(store, local)
+        inboxes = [
+            await _consumer_status(store, stats, pauses, name, stall=stalls[name], workers=workers)
+            for name in names
+        ]
+        running_keys = sum(
+            stats.blocked_by_route.get(inbox_route(inbox.name), 0) - inbox.blocked_keys
+            for inbox in inboxes
+        )
         return Status(
             at=await store.now(),
             store=redacted(postroom.settings.store) if is_main else database.url or "URL",
             schema_version=stats.schema_version,
             routes=tuple([await _route_status(store, stats, pauses, route) for route in routes]),
-            blocked_keys=stats.blocked_keys,
+            blocked_keys=stats.blocked_keys - running_keys,
             # Leave out the relays that only serve a consumer's inbox.
             relays=tuple(
                 relay
                 for relay in stats.relays
                 if not relay.routes or None in map(consumer_of, relay.routes)
             ),
-            consumers=tuple(
-                [await _consumer_status(store, stats, pauses, name, stalls[name]) for name in names]
-            ),
+            consumers=tuple(inboxes),
             brokers=(),
             warnings=(*health.replication_notices(postroom, connector), *failovers),
             replication=connector,
@@ -478,7 +493,13 @@ async def _route_status(
     counts = {state: stats.counts.get(route, {}).get(state, 0) for state in State}
     waiting = Query(states=(State.WAITING,), route=route)
     rows = await store.find(waiting, limit=_SAMPLED) if counts[State.WAITING] else ()
+    # A message that was handed over counts like any other running one.
+    handed_over = list(filter(is_handed_over, rows))[: counts[State.WAITING]]
+    counts[State.WAITING] -= len(handed_over)
+    counts[State.READY] += len(handed_over)
+    running_keys = {row.message.key for row in handed_over} - {None}
     if consumer_of(route) is not None:
+        rows = [row for row in rows if not waits_without_failure(row)]
         # Waiting for an earlier version blocks nothing and resolves itself, so it is not a problem
         # yet. Nor is a first failure, which is what retries are for.
         rows = [row for row in rows if row.blocks and row.attempts != 1]
@@ -488,7 +509,7 @@ async def _route_status(
         counts=counts,
         oldest_at=due_since.get(route),
         dead_since=stats.dead_since.get(route),
-        blocked_keys=stats.blocked_by_route.get(route, 0),
+        blocked_keys=max(stats.blocked_by_route.get(route, 0) - len(running_keys), 0),
         errors=tuple(sorted({first_line(row.error) for row in rows if row.error})[:_MAX_ERRORS]),
         operator_pause=pauses.get(route),
         pause_ignored_by=tuple(ignoring_pauses(stats.relays, route) if route in pauses else ()),
@@ -496,9 +517,19 @@ async def _route_status(
 
 
 async def _consumer_status(
-    store: Store, stats: Stats, pauses: Mapping[str, Pause], name: str, stall: Stall
+    store: Store,
+    stats: Stats,
+    pauses: Mapping[str, Pause],
+    name: str,
+    *,
+    stall: Stall,
+    workers: Sequence[Worker],
 ) -> ConsumerStatus:
     route = await _route_status(store, stats, pauses, inbox_route(name))
+    workers = tuple(worker for worker in workers if worker.consumer == name)
+    if route.oldest_at and (attempts := running_messages(workers)):
+        oldest_at = await oldest_waiting(store, route.name, attempts, await store.now())
+        route = replace(route, oldest_at=oldest_at)
     processes = live_relays(stats.relays, route.name)
     heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]
     reason, seconds = stall
@@ -510,4 +541,5 @@ async def _consumer_status(
         silent_since=None if processes else max(heartbeats, default=None),
         paused=bool(reason) or any(route.name in process.paused_routes for process in processes),
         handled_ids=stats.inbox.get(name, 0),
+        workers=workers,
     )

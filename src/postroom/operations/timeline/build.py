@@ -7,13 +7,14 @@ from postroom.chain import CORRELATION, header_of
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message
 from postroom.operations.notices import Notice, first_line
+from postroom.operations.running import RunningMessage
 from postroom.operations.search import trace_id_of
 from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Sources
 from postroom.operations.timeline.evidence import Evidence, collect
 from postroom.operations.timeline.outcomes import ConsumerOutcome, broker_waits, outcomes_of
 from postroom.operations.timeline.steps import TimelineStep, steps_of
-from postroom.operations.timeline.waits import Wait, row_waits
+from postroom.operations.timeline.waits import Wait, row_waits, running_waits
 from postroom.store import consumer_of
 
 
@@ -23,7 +24,7 @@ class Timeline:
 
     id: str
     message: Message | None
-    """None if only inboxes know its id."""
+    """None if only inboxes or workers know its id."""
     entries: Sequence[Entry]
     """Its rows: that of the outbox first, then those of the inboxes."""
     trace_id: str | None
@@ -36,6 +37,8 @@ class Timeline:
     waits: Sequence[Wait]
     """Why it has not arrived everywhere."""
     warnings: Sequence[Notice] = ()
+    attempts: Sequence[RunningMessage] = ()
+    """Those that are running, oldest first."""
 
 
 async def build_timeline(sources: Sources, message_id: str, *, quick: bool) -> Timeline:
@@ -58,12 +61,16 @@ async def build_timeline(sources: Sources, message_id: str, *, quick: bool) -> T
         consumers=tuple(outcomes),
         waits=(*waits, *broker_waits(evidence, outcomes)),
         warnings=sources.notices,
+        attempts=tuple(evidence.running),
     )
 
 
 async def _waits(evidence: Evidence) -> list[Wait]:
-    waits = []
+    waits = running_waits(evidence)
+    running = {wait.route for wait in waits}
     for database, row in evidence.rows:
+        if row.route in running:
+            continue
         if consumer_of(row.route) in evidence.handled:
             continue  # a duplicate took effect
         with evidence.sources.tolerating(database):

@@ -8,6 +8,8 @@ from functools import partial
 from postroom._internal import optional
 from postroom._internal.browsing import Participants, RangeSearchable
 from postroom._internal.reserved_rows import notes_id
+from postroom._internal.running_rows import is_handed_over
+from postroom.abilities.workers import FinishedAttempt, Worker, fingerprint
 from postroom.app import Postroom
 from postroom.broker import DeadLetter, DeadLetterLookup, Introduced, Keeper, QueueStatus
 from postroom.chain import CAUSATION, header_of
@@ -19,6 +21,7 @@ from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import by_consumer, consumer_of_group, published_topic
 from postroom.operations.history import PruneCutoff
 from postroom.operations.passive import broker_not_read, can_browse
+from postroom.operations.running import RunningMessage, read_workers, running_messages
 from postroom.operations.search_scan import CLOCK_SKEW, newest, newest_near
 from postroom.operations.selection import (
     ALL,
@@ -68,6 +71,7 @@ class Evidence:
     """The consumers whose dead letters a passive query left out, and may include the message."""
     failures: list[Failure] = field(default_factory=list)
     notes: list[Failure] = field(default_factory=list)
+    workers: list[Worker] = field(default_factory=list)
     pauses: list[tuple[Database, Pause]] = field(default_factory=list)
     audit: list[AuditRecord] = field(default_factory=list)
     """Oldest first; they may be about any message."""
@@ -80,8 +84,37 @@ class Evidence:
 
     @property
     def found(self) -> bool:
-        """Whether a row, an inbox or a broker still has the message."""
-        return bool(self.rows or self.handled or self.letters)
+        """Whether a row, an inbox, a broker or a worker still has the message."""
+        return bool(self.rows or self.handled or self.letters or self.running or self.succeeded)
+
+    @property
+    def running(self) -> list[RunningMessage]:
+        """Its running attempts, except those that have ended since their last heartbeat."""
+        return [
+            attempt
+            for attempt in running_messages(self.workers)
+            if attempt.message_id == self.id and not self._has_ended(attempt)
+        ]
+
+    def _has_ended(self, attempt: RunningMessage) -> bool:
+        if (row := self.stored(attempt.consumer)) is None:
+            return attempt.consumer in self.handled
+        return row.state is not State.READY and not is_handed_over(row)
+
+    @property
+    def succeeded(self) -> dict[str, FinishedAttempt]:
+        """By consumer, its successful attempt, if a worker still remembers that."""
+        wanted = fingerprint(self.id)
+        return {
+            worker.consumer: attempt
+            for worker in self.workers
+            for attempt in worker.finished
+            if attempt.fingerprint == wanted and attempt.outcome == "succeeded"
+        }
+
+    def workers_of(self, consumer: str | None) -> list[Worker]:
+        """Return the consumer's workers, including those that have ended."""
+        return [worker for worker in self.workers if worker.consumer == consumer]
 
     @property
     def message(self) -> Message | None:
@@ -131,6 +164,7 @@ async def collect(sources: Sources, message_id: str, *, quick: bool) -> Evidence
     named = {broker: by_consumer(postroom, listed) for broker, listed in queues.items()}
     now = await sources.main.store.now()
     evidence = Evidence(id=message_id, at=now, sources=sources, participants=users, queues=named)
+    evidence.workers = [worker for _, worker in await read_workers(sources)]
     ids = spellings(message_id)
     if passive:
         await _read_records(evidence, message_id)  # they may rule out a group's dead letters
@@ -139,9 +173,11 @@ async def collect(sources: Sources, message_id: str, *, quick: bool) -> Evidence
         evidence.letters = [one for one in letters if one[1].message.id == spelling]
         if not (passive and spelling == message_id):
             await _read_records(evidence, spelling)
+        evidence.id = spelling
         if evidence.found or evidence.failures:
-            evidence.id = spelling
             break
+    else:
+        evidence.id = message_id
     evidence.pauses = await sources.optional("the pauses", _pauses)
     audit = await sources.optional("the audit log", lambda one: one.audit(limit=_MAX_AUDITED))
     records = dict.fromkeys(one for _, one in reversed(audit))

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any
 
+from postroom._internal.running_rows import is_handed_over
 from postroom.message import State
 from postroom.operations.timeline.evidence import Evidence
 from postroom.store import AuditRecord, consumer_of, inbox_route
@@ -70,7 +71,7 @@ def _left_failure_by(evidence: Evidence, route: str) -> datetime | None:
     """Return a time by which the message was past its last failure; None if it still is not."""
     consumer = consumer_of(route)
     row = next((one for _, one in evidence.rows if one.route == route), None)
-    if row is not None and row.state in {State.DEAD, State.WAITING}:
+    if row is not None and row.state in {State.DEAD, State.WAITING} and not is_handed_over(row):
         return None
     if consumer is not None and consumer in evidence.handled:
         return evidence.handled[consumer] + _INBOX_PRECISION

@@ -1,8 +1,9 @@
 """Tell what became of one message at each consumer that it concerns."""
 
+import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
-from datetime import datetime
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
 
 from postroom import ids
 from postroom.broker import ALL_TOPICS, QueueStatus
@@ -18,11 +19,16 @@ from postroom.operations.timeline.interventions import discard_at_mark, interven
 from postroom.operations.timeline.waits import (
     Repair,
     Wait,
+    is_extended,
     not_running,
     operator_pause,
     paused_consumer,
 )
 from postroom.store import InboxLookup, consumer_of, inbox_route
+
+_SUCCESS_NOTE = re.compile(r"(?P<handler>.+) succeeded after (?P<seconds>\d+\.\d) s in .+")
+"""What a worker notes about a long attempt."""
+_INBOX_PRECISION = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,11 +37,17 @@ class ConsumerOutcome:
 
     consumer: str
     state: str
-    """`handled`, `discarded`, `waiting`, `dead`, `no_record`, or `unknown` if its inbox cannot
-    tell; later releases may add others."""
+    """`handled`, `discarded`, `running`, `waiting`, `dead`, `no_record`, or `unknown` if its inbox
+    cannot tell; later releases may add others."""
     text: str
     at: datetime | None = None
     """When it was handled, discarded or became dead."""
+    handler: str | None = None
+    """The task or function that has handled it, if that is still known."""
+    seconds: float | None = None
+    """How long that ran, if that is still known."""
+    detail: str = ""
+    """Those two as a sentence, or that they are not known."""
 
 
 async def outcomes_of(evidence: Evidence) -> list[ConsumerOutcome]:
@@ -43,6 +55,8 @@ async def outcomes_of(evidence: Evidence) -> list[ConsumerOutcome]:
     routes = [*(one.route for _, one in evidence.rows), *(one.route for one in evidence.failures)]
     names = {
         *evidence.handled,
+        *evidence.succeeded,
+        *(attempt.consumer for attempt in evidence.running),
         *filter(None, map(consumer_of, routes)),
         *(one.group for _, one in evidence.letters),
         *_subscribers(evidence),
@@ -92,7 +106,11 @@ def _subscribers(evidence: Evidence) -> set[str]:
 
 def _recorded(evidence: Evidence, name: str) -> ConsumerOutcome | None:
     row, letter = evidence.stored(name), evidence.letter(name)
-    if (at := evidence.handled.get(name)) is not None:
+    at = None
+    is_listed = any(attempt.consumer == name for attempt in evidence.running)
+    if is_listed or (row is not None and is_extended(evidence, row)):
+        state, text = "running", "running"
+    elif (at := evidence.handled.get(name)) is not None:
         discard = discard_at_mark(evidence, name)
         if discard is not None and discard.certain:
             state, text = "discarded", f"discarded by {discard.record.actor}"
@@ -106,9 +124,41 @@ def _recorded(evidence: Evidence, name: str) -> ConsumerOutcome | None:
         state, text = "waiting", f"stored in its inbox ({row.state})"
     elif letter is not None:
         state, text, at = "dead", "dead in the broker", letter.died_at
+    elif name in evidence.succeeded:
+        state, text, at = "handled", "handled", evidence.succeeded[name].finished_at
     else:
         return None
-    return ConsumerOutcome(consumer=name, state=state, text=text, at=at)
+    outcome = ConsumerOutcome(consumer=name, state=state, text=text, at=at)
+    return _with_attempt(evidence, outcome) if state == "handled" else outcome
+
+
+def _with_attempt(evidence: Evidence, outcome: ConsumerOutcome) -> ConsumerOutcome:
+    """Add which handler succeeded, and how long it ran."""
+    name = outcome.consumer
+    notes = (note.error for note in reversed(evidence.notes) if note.route == inbox_route(name))
+    if (attempt := evidence.succeeded.get(name)) is not None:
+        handler, seconds = attempt.handler, attempt.seconds
+    elif note := next(filter(None, map(_SUCCESS_NOTE.fullmatch, notes)), None):
+        handler, seconds = note["handler"], float(note["seconds"])
+    else:
+        return _without_duration(evidence, outcome)
+    duration = f"{seconds:.1f} s" if seconds >= 1 else f"{1000 * seconds:.1f} ms"
+    return replace(
+        outcome, handler=handler, seconds=seconds, detail=f"{handler} ran for {duration}"
+    )
+
+
+def _without_duration(evidence: Evidence, outcome: ConsumerOutcome) -> ConsumerOutcome:
+    workers, message = evidence.workers_of(outcome.consumer), evidence.message
+    if not workers:
+        return outcome
+    handlers = {stats.type: stats.handler for worker in workers for stats in worker.handlers}
+    handler = None if message is None else handlers.get(message.type)
+    handled_by = (outcome.at or evidence.at) + _INBOX_PRECISION
+    is_early = any(worker.is_alive and worker.seen_at < handled_by for worker in workers)
+    subject = f"how long {handler} ran" if handler else "what ran, and for how long,"
+    detail = f"{subject} is {'not reported yet' if is_early else 'no longer known'}"
+    return replace(outcome, handler=handler, detail=detail)
 
 
 def _unrecorded(evidence: Evidence, name: str) -> ConsumerOutcome:

@@ -10,6 +10,7 @@ from postroom.chain import CAUSATION, header_of
 from postroom.message import Entry, State
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, counted
+from postroom.operations.running import waits_without_failure
 from postroom.operations.search import trace_id_of
 from postroom.operations.timeline.evidence import Evidence
 from postroom.operations.timeline.interventions import Intervention, discard_at_mark, interventions
@@ -31,7 +32,8 @@ class TimelineStep:
 
     kind: str
     """`caused_by`, `put`, `scheduled`, `failed`, `dead`, `dropped`, `sent`, `stored`, `handled`,
-    `noted`, `replayed`, `retried`, `released`, `discarded` or `caused`; more may be added."""
+    `started`, `noted`, `replayed`, `retried`, `released`, `discarded` or `caused`; more may be
+    added."""
     at: datetime | None
     """None if the time was not recorded."""
     text: str
@@ -51,6 +53,7 @@ def steps_of(evidence: Evidence) -> list[TimelineStep]:
             TimelineStep(kind="noted", at=note.at, text=note.error, route=note.route)
             for note in evidence.notes
         ),
+        *_started_steps(evidence),
         *_letter_steps(evidence),
         *_inbox_steps(evidence, interventions(evidence)),
         *_caused_steps(evidence.caused),
@@ -98,12 +101,20 @@ def _row_steps(evidence: Evidence, row: Entry) -> Iterator[TimelineStep]:
             )
     elif row.attempts and not recorded:
         text = f"{counted(row.attempts, 'attempt')} failed"
-        yield TimelineStep(kind="failed", at=None, text=text, route=route, error=row.error)
+        error = None if waits_without_failure(row) else row.error
+        yield TimelineStep(kind="failed", at=None, text=text, route=route, error=error)
     if row.state is State.SENT and not stored:
         text = "left to Debezium" if is_external(row) else "confirmed by the broker"
         yield TimelineStep(kind="sent", at=row.settled_at, text=text, route=route)
     elif row.state is State.SENT and consumer_of(route) not in evidence.handled:
         yield TimelineStep(kind="handled", at=row.settled_at, text="handled", route=route)
+
+
+def _started_steps(evidence: Evidence) -> Iterator[TimelineStep]:
+    for attempt in evidence.running:
+        text = f"attempt {attempt.attempt} of {attempt.handler} started in {attempt.process}"
+        route = inbox_route(attempt.consumer)
+        yield TimelineStep(kind="started", at=attempt.started_at, text=text, route=route)
 
 
 def _letter_steps(evidence: Evidence) -> Iterator[TimelineStep]:

@@ -5,17 +5,22 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
+from postroom._internal.running_rows import is_handed_over
+from postroom.abilities.workers import Worker, running_in
 from postroom.app import Postroom
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.notices import first_line, paused_by
+from postroom.operations.running import running_for, running_messages, waits_without_failure
 from postroom.operations.search_scan import newest
 from postroom.operations.selection import ALL, live_relays
 from postroom.operations.sources import Database
 from postroom.operations.timeline.evidence import Evidence
-from postroom.store import Query, RelayStatus, consumer_of
+from postroom.store import Query, RelayStatus, consumer_of, inbox_route
 
-Action = Literal["replay_dead", "retry_waiting", "release", "run_relay", "run_consumer", "status"]
+Action = Literal[
+    "replay_dead", "retry_waiting", "release", "cancel", "run_relay", "run_consumer", "status"
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -42,8 +47,8 @@ class Wait:
     """One reason why a message has not arrived."""
 
     code: str
-    """`dead`, `retry`, `behind`, `version_gap`, `scheduled`, `queued`, `paused`, `no_relay`,
-    `not_running` or `operator_pause`; later releases may add others."""
+    """`dead`, `retry`, `behind`, `version_gap`, `scheduled`, `queued`, `running`, `paused`,
+    `no_relay`, `not_running` or `operator_pause`; later releases may add others."""
     route: str
     """The outbox route, or `inbox:NAME` for a consumer."""
     text: str
@@ -55,15 +60,46 @@ class Wait:
     """Alternatives, the safest first."""
 
 
+def running_waits(evidence: Evidence) -> list[Wait]:
+    """Return a wait for each running attempt."""
+    waits = []
+    for attempt in evidence.running:
+        text = f"it has been {running_for(attempt, evidence.at)}"
+        if attempt.cancelled_by is not None:
+            text += f", and is being cancelled by {attempt.cancelled_by}"
+        cancel = Repair(
+            action="cancel",
+            text="if it hangs, stop it",
+            message_id=evidence.id,
+            consumer=attempt.consumer,
+        )
+        home = evidence.home(attempt.consumer) or evidence.sources.main
+        route = inbox_route(attempt.consumer)
+        waits.append(Wait(code="running", route=route, text=text, repairs=(_in(home, cancel),)))
+    return waits
+
+
+def is_extended(evidence: Evidence, row: Entry) -> bool:
+    """Return whether the row was handed over, and its worker still keeps it from falling due."""
+    is_gone = any(
+        worker.name == running_in(row) and not worker.is_alive for worker in evidence.workers
+    )
+    is_due = row.due_at is None or row.due_at <= evidence.at
+    return is_handed_over(row) and not is_gone and not is_due
+
+
 async def row_waits(evidence: Evidence, database: Database, row: Entry) -> list[Wait]:
     """Return why this row waits; nothing if it is finished."""
     if row.state is State.SENT:
         return []
     head = await _head(database, row) if row.state in {State.READY, State.HELD} else None
-    own = _own_wait(row, head)
+    own = _wait_for_worker(evidence, row, head) or _own_wait(row, head)
     known = evidence.participants.get(database)
     postroom = evidence.sources.postroom
     stopped = [] if known is None else list(_process_waits(postroom, known.relays, row.route))
+    if own.code == "running" or running_messages(evidence.workers_of(consumer_of(row.route))):
+        # On SQLite, a handler's transaction keeps its process from renewing the lease.
+        stopped = [wait for wait in stopped if wait.code != "not_running"]
     stopped += operator_pause(evidence, database, row.route)
     waits = stopped if stopped and own.code == "queued" else [own, *stopped]
     return [
@@ -100,6 +136,53 @@ async def _head(database: Database, row: Entry) -> Entry | None:
     earlier = await newest(database.store, query, limit=ALL, before_seq=row.seq)
     blocking = (one for one in earlier if one.blocks)
     return min(blocking, key=lambda one: one.seq, default=None)
+
+
+def _wait_for_worker(evidence: Evidence, row: Entry, head: Entry | None) -> Wait | None:
+    """Return the wait of a row that no failure holds up, if the workers explain it."""
+    route = row.route
+    if is_extended(evidence, row):
+        return Wait(code="running", route=route, text=f"it is running in {running_in(row)}")
+    if row.state is State.WAITING and waits_without_failure(row):
+        return Wait(code="queued", route=route, text="its attempt has not ended; it will run again")
+    if row.state not in {State.READY, State.HELD} or (head and not waits_without_failure(head)):
+        return None
+    workers = evidence.workers_of(consumer_of(route))
+    for attempt in running_messages(workers):
+        if attempt.key is not None and attempt.key == row.message.key:
+            cancel = _change("cancel", "if that message hangs, stop it", row)
+            which = f"has been {running_for(attempt, evidence.at)}"
+            return Wait(
+                code="behind",
+                route=route,
+                text=f"it waits behind {attempt.message_id} of the same key, which {which}",
+                head_id=attempt.message_id,
+                repairs=(replace(cancel, message_id=attempt.message_id),),
+            )
+    if head is not None:
+        text = f"it waits behind {head.message.id} of the same key, whose attempt has not ended"
+        return Wait(code="behind", route=route, text=text, head_id=head.message.id)
+    return _queued(row, workers)
+
+
+def _queued(row: Entry, workers: Sequence[Worker]) -> Wait | None:
+    alive = [worker for worker in workers if worker.is_alive]
+    lost = [
+        worker
+        for worker in workers
+        for attempt in worker.running
+        if worker.state == "lost" and attempt.message_id == row.message.id
+    ]
+    if lost:
+        silence = f"which has sent no heartbeat since {_time(lost[0].seen_at)}"
+        text = f"it was running in {lost[0].name}, {silence}; it will run again"
+    elif alive and all(len(worker.running) >= worker.concurrency for worker in alive):
+        text = "it is queued, and long attempts occupy all workers"
+    elif alive:
+        text = "it is queued, or has started in the last few seconds"
+    else:
+        return None
+    return Wait(code="queued", route=row.route, text=text)
 
 
 def _own_wait(row: Entry, head: Entry | None) -> Wait:

@@ -622,6 +622,12 @@ coalesce(substring(error, 1, 4400), 0x);
 select top (:limit) entry.seq, entry.route, entry.created_at, entry.due_at
 from postroom_outbox as entry;
 
+-- name: types
+select top (:limit) entry.type from postroom_outbox as entry;
+
+-- name: unordered
+order by (select null);
+
 -- name: dead-places
 select top (:limit) entry.seq, entry.route, entry.created_at, 0 from postroom_outbox as entry;
 

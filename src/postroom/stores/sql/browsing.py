@@ -69,6 +69,13 @@ async def held_behind(tx: Transaction, seqs: Sequence[int]) -> dict[int, int]:
     return dict(await tx.rows("held-behind", seqs=list(seqs))) if seqs else {}
 
 
+async def types(tx: Transaction, query: Query, limit: int) -> list[str]:
+    """Return the type of each matching row."""
+    more = {"after_seq": None}
+    sql, values = filtered(tx.sql, "types", query, query.states, page="unordered", more=more)
+    return [text_of(kind) for (kind,) in await tx.fetch(sql, {**values, "limit": limit})]
+
+
 async def _places(
     tx: Transaction, query: Query, state: State, page: str, limit: int
 ) -> Sequence[Any]:

@@ -528,6 +528,12 @@ coalesce(substr(error, 1, 1100), '');
 -- name: due-places
 select entry.seq, entry.route, entry.created_at, entry.due_at from postroom_outbox as entry;
 
+-- name: types
+select entry.type from postroom_outbox as entry;
+
+-- name: unordered
+limit :limit;
+
 -- name: dead-places
 select entry.seq, entry.route, entry.created_at, 0 from postroom_outbox as entry;
 

@@ -665,6 +665,10 @@ class SqlStore(SqlWriter):
         """Return, for each of these rows, the number of held rows with its route and key."""
         return await self._dialect.read(partial(browsing.held_behind, seqs=seqs), admin=True)
 
+    async def types(self, query: Query, *, limit: int) -> Sequence[str]:
+        """Return the type of each matching row, in any order."""
+        return await self._dialect.read(lambda tx: browsing.types(tx, query, limit), admin=True)
+
     async def _apply_to(
         self, seqs: Sequence[int], action: Action, query: Query, *, actor: str, size: int
     ) -> int:

@@ -175,6 +175,9 @@ def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Re
     link, url = partial(context.url, route=finding.route, outbox=outbox or context.outbox), None
     if finding.route and finding.quoted:
         url = link("search", state="waiting")
+    elif finding.command[:1] == ("cancel",):
+        if outbox or context.outbox or context.targets.names is None:
+            url, finding = link("workers"), replace(finding, command=())
     elif finding.store is None and finding.command[:1] == ("resume",):
         if context.can_act and (outbox or context.outbox or context.targets.names is None):
             url, finding = link("resume"), replace(finding, command=())

@@ -11,7 +11,7 @@ from tempfile import TemporaryDirectory
 from unittest import skipUnless
 from unittest.mock import patch
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 from django.conf import settings
 from django.contrib.auth.models import Permission, User
 from django.core.management import call_command
@@ -19,11 +19,13 @@ from django.db import connection, connections, transaction
 from django.test import Client, TransactionTestCase, tag
 
 from postroom import Message, Postroom
-from postroom.integrations.django import put
+from postroom.abilities.workers import RunningAttempt, Worker
+from postroom.integrations.django import get_postroom, put
 from postroom.integrations.django.conf import settings_of
 from postroom.integrations.django.store_url import IN_MEMORY, store_url
 from postroom.integrations.django.tables import outbox_entries
 from postroom.message import SENSITIVE
+from postroom.operations import Operations
 from shop.failing import errors
 from shop.models import Invoice
 
@@ -75,6 +77,35 @@ def audit_log():
             return await postroom.store.audit(limit=10)
 
     return [(one.action, one.actor, one.count) for one in asyncio.run(read())]
+
+
+async def heartbeat():
+    """List a delivery with markup in each field; return who has cancelled it."""
+    async with Postroom(settings_of("default")) as postroom:
+        now = await postroom.store.now()
+        attempt = RunningAttempt(
+            message_id=MARKUP,
+            type=MARKUP,
+            handler=MARKUP,
+            key=MARKUP,
+            attempt=1,
+            started_at=now - timedelta(seconds=3),
+            progress=f"row {MARKUP}",
+        )
+        worker = Worker(
+            name="w",
+            consumer="billing",
+            host="web-1",
+            pid=412,
+            version="0.5.0",
+            concurrency=1,
+            state="running",
+            started_at=now,
+            seen_at=now,
+            valid_seconds=600,
+            running=[attempt],
+        )
+        return list((await postroom.store.record_worker(worker, forget=())).values())
 
 
 def text(response):
@@ -201,6 +232,44 @@ class MainTests(AdminCase):
         assert statuses(self.client) == [403] * 4
         assert "postroom" not in text(self.client.get("/admin/")).lower()
         assert [one.state for one in outbox_entries("default")] == ["sent", "dead"]
+
+    def test_a_running_attempt_is_listed_and_cancelled_after_a_confirmation(self):
+        asyncio.run(heartbeat())
+        page = self.client.get(link(self.client.get(LIST), "Running attempts"))
+        url = page.context["rows"][0]["cancel_url"]
+        confirmation = self.client.get(url)
+        strict = Client(enforce_csrf_checks=True)
+        strict.force_login(self.user)
+        operator = self.user
+        self.log_in("view")
+        refusals = [strict.post(url), self.client.get(url), self.client.post(url)]
+        read_only = self.client.get(LIST + "running/")
+        self.log_in()
+        refusals.append(self.client.get(LIST + "running/"))
+        assert asyncio.run(heartbeat()) == []
+        self.client.force_login(operator)
+        with patch.dict(Operations.cancel.__kwdefaults__, timeout=timedelta(0)):
+            result = self.client.post(url, follow=True)
+        gone = self.client.get(LIST + "cancel/", {"consumer": "billing", "id": "x"}, follow=True)
+
+        assert [refusal.status_code for refusal in refusals] == [403] * 4
+        assert f"row {MARKUP}" in text(page)
+        assert "pid 412 on web-1" in text(confirmation)
+        assert not any(b"<img src=x" in shown.content for shown in (page, confirmation, result))
+        assert "/cancel/" not in text(read_only)
+        assert "has not answered yet" in text(result)
+        assert "not running now" in text(gone)
+        assert asyncio.run(heartbeat()) == [f"django:{operator.username}"]
+        assert audit_log() == [("cancel", f"django:{operator.username}", 1)]
+
+    def test_a_view_cancels_as_the_reference_shows(self):
+        async def cancel(settings):
+            async with Postroom(settings) as app:
+                return await Operations(app).cancel(MARKUP, actor="ann", timeout=timedelta(0))
+
+        asyncio.run(heartbeat())
+
+        assert async_to_sync(cancel)(get_postroom().settings).outcome == "requested"
 
     def test_markup_in_any_field_stays_text(self):
         fields = {"id": MARKUP, "headers": {MARKUP: MARKUP}, "content_type": f"json{MARKUP}"}

@@ -1,7 +1,8 @@
-"""The admin's pages and permissions for dead letters."""
+"""The admin's pages and permissions for dead letters and running attempts."""
 
 from collections.abc import Callable
 from dataclasses import replace
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import django
@@ -14,8 +15,9 @@ from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect, QueryDict
 from django.template.response import TemplateResponse
 from django.urls import URLPattern, path, reverse, reverse_lazy
-from django.views.decorators.http import require_POST, require_safe
+from django.views.decorators.http import require_http_methods, require_POST, require_safe
 
+from postroom._internal.clock import span
 from postroom._internal.redact import error_outline, redacted
 from postroom.errors import (
     DuplicateRisk,
@@ -34,7 +36,7 @@ from postroom.integrations.django.admin.references import Reference, instance_of
 from postroom.integrations.django.admin.text import explanation, place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.message import SENSITIVE, Message, is_sensitive
-from postroom.operations import Operations
+from postroom.operations import Operations, RunningMessage
 from postroom.operations.changes.model import MAX_PREVIEWED, Applied, Preview
 from postroom.operations.notices import counted, has_outage
 
@@ -107,10 +109,12 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
     # Pages
 
     def get_urls(self) -> list[URLPattern]:
-        """Return the list, the view that applies a change, and the detail page."""
+        """Return the list, the detail page, the running attempts, and the views that change."""
         views: dict[str, tuple[str, Callable[..., HttpResponse]]] = {
             "changelist": ("", self.changelist_view),
             "apply": ("apply/", require_POST(self.apply_view)),
+            "running": ("running/", require_safe(self.running_view)),
+            "cancel": ("cancel/", require_http_methods(["GET", "POST"])(self.cancel_view)),
             "change": ("<str:object_id>/change/", require_safe(self.change_view)),
         }
         return [
@@ -257,6 +261,101 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
         level = messages.SUCCESS if applied.changed == applied.total else messages.WARNING
         return self._back(request, query, _result(change.action, applied), level)
 
+    # Running attempts
+
+    def running_view(self, request: HttpRequest) -> HttpResponse:
+        """List the attempts that the workers of one outbox are running."""
+        if not self.has_view_permission(request):
+            raise PermissionDenied
+        return self._attempts_page(request, chosen=None)
+
+    def cancel_view(self, request: HttpRequest) -> HttpResponse:
+        """Ask to confirm a cancellation, then make it; it needs the permission to discard."""
+        if not (self.has_view_permission(request) and self.has_discard_permission(request)):
+            raise PermissionDenied
+        consumer = encodable(request.GET.get("consumer", ""))
+        message_id = encodable(request.GET.get("id", ""))
+        if request.method != "POST":
+            return self._attempts_page(request, chosen=(consumer, message_id))
+        outbox = OutboxChoice(Filters.of(request).outbox)
+        actor = _actor(request)
+        try:
+            result = outbox.run(
+                lambda postroom: Operations(postroom).cancel(
+                    message_id, actor=actor, consumer=consumer
+                )
+            )
+        except PostroomError as error:
+            self.message_user(request, explanation(error), messages.ERROR)
+        else:
+            for warning in result.warnings:
+                self.message_user(request, explanation(warning.message), messages.WARNING)
+            level = messages.SUCCESS if result.outcome == "cancelled" else messages.WARNING
+            self.message_user(request, explanation(result.text), level)
+        return HttpResponseRedirect(self._url("running", _query(outbox=outbox.name)))
+
+    def _attempts_page(self, request: HttpRequest, chosen: tuple[str, str] | None) -> HttpResponse:
+        """Show all attempts or, for a confirmation, that of this consumer and id."""
+        outbox = OutboxChoice(Filters.of(request).outbox)
+        try:
+            running = outbox.run(queries.read_attempts)
+        except PostroomError as error:
+            rows, warnings, is_readable = [], [explanation(error)], False
+        else:
+            rows = [
+                self._attempt_row(request, outbox.name, attempt, running.at)
+                for attempt in running.attempts
+                if chosen in {None, (attempt.consumer, attempt.message_id)}
+            ]
+            warnings = [explanation(warning.message) for warning in running.warnings]
+            is_readable = True
+        running_url = self._url("running", _query(outbox=outbox.name))
+        if chosen and is_readable and not rows:
+            self.message_user(request, "That message is not running now.", messages.WARNING)
+            return HttpResponseRedirect(running_url)
+        request.current_app = self.admin_site.name
+        context = {
+            **self.admin_site.each_context(request),
+            "opts": self.opts,
+            "breadcrumb_list": django.VERSION >= (6, 1),
+            "title": "Cancel this attempt?" if chosen and rows else "Running attempts",
+            "subtitle": f"Outbox {outbox.name}" if len(outbox.names) > 1 else None,
+            "outboxes": [
+                (name, self._url("running", _query(outbox=name))) for name in outbox.names
+            ],
+            "rows": rows,
+            "warnings": warnings,
+            "is_readable": is_readable,
+            "confirming": bool(chosen and rows),
+            "may_cancel": self.has_discard_permission(request),
+            "running_url": running_url,
+            "list_url": self._url("changelist", _query(outbox=outbox.name)),
+        }
+        return TemplateResponse(request, "admin/postroom/deadletter/running.html", context)
+
+    def _attempt_row(
+        self, request: HttpRequest, outbox: str, attempt: RunningMessage, now: datetime
+    ) -> dict[str, object]:
+        # A progress text may quote the payload, as an error may.
+        progress = attempt.progress and self.redact_error(request, redacted(attempt.progress))
+        cells = (
+            attempt.message_id,
+            attempt.handler,
+            attempt.key or "-",
+            attempt.consumer,
+            attempt.process,
+            str(attempt.attempt),
+            progress or "-",
+        )
+        query = _query(outbox=outbox, consumer=attempt.consumer, id=encodable(attempt.message_id))
+        return {
+            "cells": list(map(encodable, cells)),
+            "started_at": attempt.started_at,
+            "duration": span(now - attempt.started_at),
+            "cancelled_by": attempt.cancelled_by,
+            "cancel_url": self._url("cancel", query),
+        }
+
     def _back(self, request: HttpRequest, query: QueryDict, text: str, level: int) -> HttpResponse:
         self.message_user(request, text, level)
         return HttpResponseRedirect(self._url("changelist", query))
@@ -264,6 +363,12 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
     def _url(self, name: str, query: QueryDict) -> str:
         view = f"admin:postroom_deadletter_{name}"
         return reverse(view, current_app=self.admin_site.name, query=query)
+
+
+def _query(**parameters: str) -> QueryDict:
+    query = QueryDict(mutable=True)
+    query.update(parameters)
+    return query
 
 
 def _may(request: Any, action: str) -> bool:

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Literal, Self
 
 from django.contrib.admin.views.main import SEARCH_VAR
@@ -10,12 +11,14 @@ from django.http import HttpRequest
 from postroom.app import Postroom
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound, encodable
 from postroom.integrations.django.admin.references import Reference
-from postroom.operations import Operations, Selection
+from postroom.operations import Notice, Operations, RunningMessage, Selection
 from postroom.operations.changes.model import Preview
 from postroom.operations.dead.groups import DeadGroup, DeadGroups
 from postroom.operations.dead.sources import DeadMessage
 from postroom.operations.lists import DeadListing, Lists
+from postroom.operations.running import read_running
 from postroom.operations.selection import in_route, spellings
+from postroom.operations.sources import Sources
 
 OUTBOX, ROUTE, CAUSE = "outbox", "route", "cause"
 """The query parameters of the filters."""
@@ -52,6 +55,23 @@ class Page:
     number: int
     groups: Sequence[DeadGroup]
     """The groups that match the search, in every route."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Running:
+    """The running attempts of one outbox."""
+
+    attempts: Sequence[RunningMessage]
+    at: datetime
+    warnings: Sequence[Notice]
+
+
+async def read_attempts(postroom: Postroom) -> Running:
+    """Return what the workers list."""
+    sources = Sources(postroom)
+    await sources.check_migrations()
+    attempts = await read_running(sources)
+    return Running(attempts=attempts, at=await postroom.store.now(), warnings=sources.notices)
 
 
 async def read_page(postroom: Postroom, filters: Filters, number: int, size: int) -> Page:
