@@ -57,7 +57,11 @@ BUGS = {
         seed=9,
     ),
     "batch-passes-a-stored-message": Bug(
-        "consumer/attempts/deduplication.py", "in_turn=is_head", "in_turn=True", "reordered", seed=9
+        "consumer/attempts/deduplication.py",
+        "in_turn=is_head",
+        "in_turn=True",
+        "reordered",
+        seed=66,
     ),
     "handler-without-inbox-passes-a-stored-message": Bug(
         "consumer/attempts/deduplication.py",
@@ -81,11 +85,7 @@ BUGS = {
         seed=25,
     ),
     "batch-retry-reuses-changed-events": Bug(
-        "consumer/attempts/batches.py",
-        "if batch.tries > 1:",
-        "if False:",
-        "lost",
-        seed=94,
+        "consumer/attempts/batches.py", "if batch.tries > 1:", "if False:", "lost", seed=112
     ),
     "stale-version-is-applied": Bug(
         "consumer/attempts/deduplication.py",
@@ -138,7 +138,7 @@ BUGS = {
         seed=33,
     ),
     "duplicate-is-called": Bug(
-        "consumer/attempts/calls.py", "return checked", "pass", "called after its commit", seed=24
+        "consumer/attempts/calls.py", "return checked", "pass", "called after its commit", seed=27
     ),
     "lookup-misses-a-duplicate": Bug(
         "consumer/attempts/calls.py",
@@ -165,8 +165,8 @@ BUGS = {
         "consumer/attempts/calls.py",
         "if leased else math.inf",
         "if False else math.inf",
-        "overlap",
-        seed=53,
+        "call outlasted its lease",
+        seed=6,
     ),
     "key-continues-beside-a-timed-out-call": Bug(
         "consumer/attempts/calls.py",
@@ -259,7 +259,7 @@ BUGS = {
         "database.pause.current is not None",
         "False",
         "started in a pause",
-        seed=39,
+        seed=58,
     ),
     "subscription-ignores-a-pause": Bug(
         "consumer/receiving/subscription.py",
@@ -343,7 +343,7 @@ BUGS = {
         "advance_schedule(changed, ticks, due.skipped)",
         "advance_schedule(changed, ticks, ())",
         "wrong ticks",
-        seed=36,
+        seed=44,
     ),
     # Failovers
     "memory-survives-a-failover": Bug(
@@ -361,7 +361,7 @@ BUGS = {
         "pause.actor == PAUSE_ACTOR",
         "False",
         "stored in a pause",
-        seed=38,
+        seed=75,
     ),
     "settle-trusts-a-lost-commit": Bug(
         "consumer/transactions/server_fence.py",
@@ -414,7 +414,7 @@ BUGS = {
         "if lane.number not in used}",
         "if True}",
         "called again",
-        seed=5,
+        seed=10,
     ),
     "blocked-rows-are-not-held": Bug(
         "consumer/stored/worker.py",
@@ -506,7 +506,7 @@ BUGS = {
         "for delivery in (*running, *waiting)]",
         "for delivery in waiting]",
         "reordered",
-        seed=25,
+        seed=112,
     ),
     # The relay
     "relay-deletes-before-publishing": Bug(
@@ -594,7 +594,7 @@ BUGS = {
         "relay/leases.py", "or self.is_paused(route):", "or False:", "published in a pause", seed=4
     ),
     "busy-lane-is-handed-over": Bug(
-        "relay/leases.py", "busy=busy,", "busy=(),", "called again", seed=5
+        "relay/leases.py", "busy=busy,", "busy=(),", "called again", seed=10
     ),
     "busy-lane-is-given-up-at-a-stop": Bug(
         "relay/leases.py",
@@ -662,7 +662,7 @@ BUGS = {
         "redeliver(consumer.name, messages,",
         "redeliver(consumer.name, messages[1:],",
         "lost",
-        seed=102,
+        seed=11,
     ),
     "repair-does-not-warn": Bug(
         "operations/reconcile/repair.py", '"out_of_order"', '"skipped"', "reordered", seed=11
