@@ -106,7 +106,7 @@ class Operator:
             for run in self._journal.runs
             if run.consumer == consumer and run.began < now - LISTED_AFTER and run.ended > now
         }
-        async with self._command():
+        async with self._command() as operations:
             for worker in await tenant.store.workers():
                 is_ours = worker.is_alive and worker.consumer == consumer
                 for attempt in worker.running if is_ours else ():
@@ -114,7 +114,9 @@ class Operator:
                     running -= pairs
                     self._journal.cancels |= dict.fromkeys(pairs, now)
                     self._journal.unordered |= pairs  # its dead letter parks no key
-                    await tenant.store.request_cancel(worker.name, attempt.message_id, actor=_ACTOR)
+                    await operations.cancel(
+                        attempt.message_id, consumer=consumer, actor=_ACTOR, timeout=timedelta(0)
+                    )
             if not (plan.takes_batches and plan.options["batch"] > 1):  # only its first is listed
                 self._journal.unlisted += [(pair, now) for pair in sorted(running)]
 
