@@ -14,7 +14,6 @@ from contextlib import closing
 import psycopg
 import pytest
 
-from postroom import Postroom
 from tests.support import postgresql
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
@@ -156,7 +155,7 @@ async def test_long_calls_delay_no_quick_one_through_deploys_kills_and_freezes(
         program = PROGRAM.format(url=engine_url(url))
         (tmp_path / "shop.py").write_text(program)
         exec(program, shop)  # noqa: S102
-        app: Postroom = shop["app"]
+        app = shop["app"]
         await asyncio.to_thread(subprocess.run, [*COMMAND, "init"], check=True)
 
         def states():
@@ -182,6 +181,8 @@ async def test_long_calls_delay_no_quick_one_through_deploys_kills_and_freezes(
         finally:
             for worker in fleet.all:
                 fleet.end(worker)
+            async with app:  # closes its engine
+                pass
 
     runs = read_runs(tmp_path / "ledger", fleet)
     waits = defaultdict(list)

@@ -1,0 +1,122 @@
+"""Calls that hang or block the event loop, in real workers."""
+
+import asyncio
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from postroom import Query, State
+from postroom.drivers import open_store
+from tests.support.waiting import until
+from tests.tasks.conftest import engine_url
+
+pytestmark = pytest.mark.soak
+
+PROGRAM = """
+import asyncio, os, sys, time
+from postroom import Postroom, RetryPolicy
+
+app = Postroom.from_url({url!r})
+app.consumer("tasks", broker=None, lease="3s", retry=RetryPolicy(max_attempts=2))
+
+def note(name):
+    with open(name, "a") as file:
+        print(os.getpid(), file=file)
+
+@app.task(transaction=False, time_limit="2s")
+def hang():
+    note("hang")
+    time.sleep(600)
+
+@hang.on_failure
+def hang_failed(error):
+    note("hook")
+
+@app.task(transaction=False)
+def neighbour():
+    note("neighbour")
+    time.sleep(8)
+    note("neighbour-done")
+
+@app.task(transaction=False, time_limit="2s")
+async def spin():
+    note("spin")
+    time.sleep(600)
+
+@app.task(transaction=False)
+async def mail():
+    note("mail")
+    time.sleep(9)
+    await asyncio.sleep(0.1)
+
+if __name__ == "__main__":
+    with app.begin() as session:
+        for name in sys.argv[1:]:
+            globals()[name].defer(session)
+"""
+COMMAND = [sys.executable, "-m", "postroom", "--app", "shop:app"]
+
+
+@contextmanager
+def workers(store_url, count, *tasks):
+    Path("shop.py").write_text(PROGRAM.format(url=engine_url(store_url)))
+    Path("postroom.toml").write_text('grace = "10s"\n')
+    subprocess.run([*COMMAND, "init"], check=True)
+    subprocess.run([sys.executable, "shop.py", *tasks], check=True)
+    with subprocess.Popen([*COMMAND, "run", "--workers", str(count)]) as supervisor:
+        try:
+            yield
+        finally:
+            supervisor.terminate()
+
+
+def pids(name):
+    return Path(name).read_text().split() if Path(name).exists() else []
+
+
+async def finished_rows(store_url):
+    """Wait until only dead letters are left, and return them."""
+    store = open_store(store_url)
+    await store.open()
+    try:
+        async with asyncio.timeout(240):
+            while True:
+                rows = await store.find(Query(), limit=10)
+                if all(row.state is State.DEAD for row in rows):
+                    return rows
+                await asyncio.sleep(0.2)
+    finally:
+        await store.close()
+
+
+async def test_a_time_limit_ends_a_thread_and_spares_its_neighbour(store_url):
+    with workers(store_url, 1, "hang", "neighbour"):
+        await until(lambda: pids("hook"), within=120)
+        (dead,) = await finished_rows(store_url)
+
+    assert (dead.attempts, len(set(pids("hang")))) == (2, 2)
+    assert "exceeded its time limit of 2 s" in dead.error
+    assert pids("neighbour") == pids("neighbour-done") == pids("hang")[:1]
+
+
+@pytest.mark.timeout(400)
+async def test_a_time_limit_ends_a_coroutine_that_blocks_the_loop(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    store_url = f"sqlite:///{tmp_path}/shop.db"
+    with workers(store_url, 1, "spin"):
+        (dead,) = await finished_rows(store_url)
+
+    assert len(set(pids("spin"))) == 3
+    assert "started 3 times" in dead.error
+
+
+@pytest.mark.timeout(400)
+async def test_a_call_that_blocks_each_worker_beyond_its_lease_is_not_repeated_for_ever(store_url):
+    with workers(store_url, 2, "mail"):
+        rows = await finished_rows(store_url)
+
+    assert len(pids("mail")) <= 3
+    assert all("blocked the event loop" in row.error for row in rows)
