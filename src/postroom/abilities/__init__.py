@@ -1,4 +1,4 @@
-"""What a store adds to its contract to support reconcile, erase, archives, failovers and tasks."""
+"""What a store adds to its contract for reconcile, erase, archives, failovers, tasks, workers."""
 
 from typing import TYPE_CHECKING
 
@@ -19,6 +19,14 @@ if TYPE_CHECKING:
     )
     from postroom.abilities.reconciling import Reconcilable, SentRow
     from postroom.abilities.tasks import DeadWithHook, RunsTasks, ScheduleRecord
+    from postroom.abilities.workers import (
+        FinishedAttempt,
+        HandlerStats,
+        HandOver,
+        RecordsWorkers,
+        RunningAttempt,
+        Worker,
+    )
 else:
     __getattr__, __dir__ = lazy_exports(
         __name__,
@@ -40,6 +48,12 @@ else:
             "ServerRecord": "failover",
             "Subject": "erasing",
             "Trace": "erasing",
+            "FinishedAttempt": "workers",
+            "HandlerStats": "workers",
+            "HandOver": "workers",
+            "RecordsWorkers": "workers",
+            "RunningAttempt": "workers",
+            "Worker": "workers",
         },
     )
 
@@ -50,16 +64,22 @@ __all__ = [
     "CommitsLostError",
     "DeadWithHook",
     "Erasable",
+    "FinishedAttempt",
     "FollowsFailovers",
+    "HandOver",
     "HandledOn",
+    "HandlerStats",
     "KeyRow",
     "OtherServerError",
     "PruneRecord",
     "Reconcilable",
+    "RecordsWorkers",
+    "RunningAttempt",
     "RunsTasks",
     "ScheduleRecord",
     "SentRow",
     "ServerRecord",
     "Subject",
     "Trace",
+    "Worker",
 ]

@@ -49,7 +49,6 @@ from postroom.stores.sql import (
     archiving,
     browsing,
     erasing,
-    handovers,
     history,
     leases,
     migrations,
@@ -580,13 +579,13 @@ class SqlStore(SqlWriter):
 
     async def hand_over(self, rows: Sequence[HandOver], *, lease: timedelta) -> frozenset[int]:
         """Make the rows wait for `lease` from now, blocking their keys; return their seqs."""
-        return await self._dialect.write(lambda tx: handovers.hand_over(tx, rows, lease))
+        return await self._dialect.write(lambda tx: workers.hand_over(tx, rows, lease))
 
     async def settle_handed_over(self, row: HandOver, settled: Settled, *, keep: bool) -> bool:
         """Record the outcome; return False if the row is no longer this worker's."""
 
         async def settle(tx: Transaction) -> bool:
-            if not await handovers.settle(tx, row, settled, keep=keep):
+            if not await workers.settle_handed_over(tx, row, settled, keep=keep):
                 return False
             await self._require_commits(tx, [settled])
             await self._keep_hooks(tx, [settled], [row.entry.seq])

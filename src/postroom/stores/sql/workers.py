@@ -1,13 +1,20 @@
-"""Read and write the heartbeats of workers, and the requests to cancel their attempts."""
+"""Keep the heartbeats of workers, the requests to cancel, and the rows that are handed over.
 
-from collections.abc import Collection
-from datetime import datetime
+Invariant: a worker changes a row that it has handed over only under its lane's lock, and only while
+the row waits with that worker's name. A sweep that makes the row ready thus fences the worker off.
+"""
 
-from postroom._internal.clock import nearest_moment
-from postroom.abilities.workers import Worker, fingerprint
+from collections.abc import Collection, Sequence
+from datetime import datetime, timedelta
+from typing import assert_never
+
+from postroom._internal.clock import nearest_moment, span_micros
+from postroom.abilities.workers import HandOver, Worker, fingerprint
 from postroom.errors import SchemaMismatch
+from postroom.message import State
+from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.stores import worker_records
-from postroom.stores.rows import storable
+from postroom.stores.rows import marked_error, micros, storable
 from postroom.stores.sql.dialect import Transaction
 
 
@@ -51,3 +58,69 @@ async def request_cancel(tx: Transaction, worker: str, message_id: str, actor: s
     attempt = fingerprint(message_id)
     if attempt not in requests:
         await tx.change("add-cancel", worker=worker, fingerprint=attempt, actor=storable(actor))
+
+
+async def hand_over(tx: Transaction, rows: Sequence[HandOver], lease: timedelta) -> frozenset[int]:
+    """Make the rows wait for `lease` from now; return the seqs of those that were changed."""
+    await _lock_lanes(tx, rows)
+    changed = set()
+    for row in rows:
+        now = await _now_if_ours(tx, row)
+        if now is not None:
+            due_at = now + span_micros(lease)
+            values = {"blocks": True, "attempts": 0, "error": marked_error(row.entry, row.error)}
+            await tx.change("set-waiting", seq=row.entry.seq, due_at=due_at, **values)
+            changed.add(row.entry.seq)
+    return frozenset(changed)
+
+
+async def settle_handed_over(
+    tx: Transaction, row: HandOver, settled: Settled, *, keep: bool
+) -> bool:
+    """Record the outcome; return False if the row is no longer this worker's."""
+    await _lock_lanes(tx, [row])
+    now = await _now_if_ours(tx, row)
+    if now is None:
+        return False
+    entry = row.entry
+    match outcome := settled.outcome:
+        case Sent():
+            await tx.change("set-sent" if keep else "delete-row", seq=entry.seq)
+        case Retry():
+            due_at = now + span_micros(outcome.delay)
+            # Never in the past, where a sweep on PostgreSQL would find it late.
+            due_at = max(min(due_at, micros(entry.message.expires_at) or due_at), now)
+            await tx.change("set-waiting", due_at=due_at, **_failure(row, outcome))
+        case Dead():
+            await tx.change("set-dead", **_failure(row, outcome))
+        case _:
+            assert_never(outcome)
+    if "note-orphaned" in tx.sql:
+        await tx.change_many("note-orphaned", [{"route": entry.route, "number": entry.lane}])
+    return True
+
+
+def _failure(row: HandOver, outcome: Retry | Dead) -> dict[str, object]:
+    return {
+        "seq": row.entry.seq,
+        "blocks": outcome.blocks,
+        "attempts": int(outcome.attempted),
+        "error": marked_error(row.entry, storable(outcome.error)),
+    }
+
+
+async def _lock_lanes(tx: Transaction, rows: Sequence[HandOver]) -> None:
+    if not tx.single_writer:
+        lanes = sorted({(row.entry.route, row.entry.lane) for row in rows})
+        await tx.change_many("lock-lanes", [{"route": route, "number": n} for route, n in lanes])
+
+
+async def _now_if_ours(tx: Transaction, row: HandOver) -> int | None:
+    """Return the store's time if the worker may change the row."""
+    entry = row.entry
+    for state, error, epoch, now in await tx.rows("row-owner", seq=entry.seq, id=entry.message.id):
+        if state == State.WAITING and error == marked_error(entry, row.error):
+            return int(now)
+        if state == State.READY and row.lane is not None and epoch == row.lane.epoch:
+            return int(now)
+    return None
