@@ -408,3 +408,19 @@ async def test_the_backlog_by_type_is_bounded(app, monkeypatch):
     (summary,) = await handlers.handler_summaries(sources, await read_workers(sources))
 
     assert (summary.backlog, summary.is_backlog_complete) == (2, False)
+
+
+async def test_the_backlog_by_type_counts_each_state(jobs):  # noqa: F811
+    async with jobs.app() as app:
+        await app.store.migrate()
+        for task in (app.long, app.long, app.long, app.quick):
+            defer(app, task, "name", key="k")
+        lanes = await app.store.lease("w", routes={ROUTE: True}, lease=MINUTE, renewal=MINUTE)
+        head, held, *_ = await rows(app)
+        lane = next(lane for lane in lanes if lane.number == head.lane)
+        await app.store.hand_over([HandOver(head, "w", lane)], lease=MINUTE)
+        assert await app.store.hold(lanes, [held]) == 1
+
+        summaries = await handlers.handler_summaries(Sources(app), [])
+
+    assert [summary.backlog for summary in summaries] == [3, 1]

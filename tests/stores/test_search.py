@@ -11,6 +11,8 @@ from postroom._internal.clock import from_micros
 from postroom.drivers import open_store
 from postroom.errors import SchemaMismatch
 from postroom.message import State
+from postroom.operations import RouteStatus
+from postroom.operations.status.attempts import oldest_waiting
 from postroom.store import Failure, Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.transaction import Transaction
@@ -69,6 +71,11 @@ async def search_in_every_way(store, clock):
     assert not await store.dead_checksums(times=True)
     assert not (await store.dead_rows(0, 2**40)).seqs
     assert await store.held_behind([7]) == {7: 0}
+    for state in (State.READY, State.WAITING, State.HELD):
+        assert not await store.types(Query(states=[state], route="inbox:c"), limit=5000)
+    counts = dict.fromkeys(State, 1)
+    route = RouteStatus(name="default", counts=counts, oldest_at=None, errors=())
+    assert await oldest_waiting(store, route, (), clock.now()) is None
     assert not (await store.quick_stats()).counts
     assert await recent_activity(store, clock) == [(0, 0, 0)]
 

@@ -276,7 +276,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("activity-sent", "activity-handled", "activity-failed", "divided-by", "start-of-error"),
         *("dead-time", "dead-seqs", "dead-times", "dead-in-range", "dead-rows", "dead-columns"),
         *("due-places", "dead-places", "first-waiting", "first-parked", "first-scheduled"),
-        *("types", "unordered"),
+        *("types", "held-types", "unordered"),
         *("held-behind", "blockers-of-entry", "blockers-of-route", "given-key", "chosen"),
     }
     fragments = {name for name in SQL if name.startswith(("where-", "index-", "catalog-"))}

@@ -5,9 +5,9 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span
-from postroom.message import Entry
+from postroom.message import Entry, State
 from postroom.operations.running import RunningMessage
-from postroom.operations.status.model import UNSENT, ConsumerStatus
+from postroom.operations.status.model import UNSENT, ConsumerStatus, RouteStatus
 from postroom.operations.status.problems import ProblemCode, StatusFinding
 from postroom.store import Query, Store
 
@@ -42,7 +42,7 @@ def hung_attempts(
 
 
 async def oldest_waiting(
-    store: Store, route: str, attempts: Sequence[RunningMessage], now: datetime
+    store: Store, route: RouteStatus, attempts: Sequence[RunningMessage], now: datetime
 ) -> datetime | None:
     """Return since when the oldest stored message has waited.
 
@@ -62,8 +62,12 @@ async def oldest_waiting(
         return min(due_at(row) + (now - attempt.started_at), now)
 
     limit = _SAMPLED + len(attempts)
-    rows = await store.find(Query(states=UNSENT, route=route), limit=limit)
-    times = [waiting_since(row) for row in rows]
-    if len(rows) == limit:
-        times.append(due_at(rows[-1]))  # an unread row can be this old
-    return min(times, default=None)
+    times = []
+    # One query for all states would read the sent rows too, and so may held rows of one route.
+    for state in UNSENT if route.counts[State.HELD] else (State.READY, State.WAITING):
+        query = Query(states=(state,), route=None if state is State.HELD else route.name)
+        rows = await store.find(query, limit=limit)
+        times += [waiting_since(row) for row in rows if row.route == route.name]
+        if len(rows) == limit:
+            times.append(due_at(rows[-1]))  # an unread row can be this old
+    return max(min(times), route.oldest_at) if times and route.oldest_at else route.oldest_at

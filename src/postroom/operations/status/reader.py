@@ -528,7 +528,7 @@ async def _consumer_status(
     route = await _route_status(store, stats, pauses, inbox_route(name))
     workers = tuple(worker for worker in workers if worker.consumer == name)
     if route.oldest_at and (attempts := running_messages(workers)):
-        oldest_at = await oldest_waiting(store, route.name, attempts, await store.now())
+        oldest_at = await oldest_waiting(store, route, attempts, await store.now())
         route = replace(route, oldest_at=oldest_at)
     processes = live_relays(stats.relays, route.name)
     heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]

@@ -971,6 +971,11 @@ where seq = any (cast(:seqs as bigint[])) and state || '' = 'dead';
 update postroom_lane set nudges = nudges + 1, mark = least(mark, cast(:seq as bigint) - 1)
 where route = :route and number = :number;
 
+-- name: held-types
+-- `|| ''` rules out the index of ids and routes, which has all sent rows.
+select entry.type
+from (select type, state, blocks, key, route || '' as route from postroom_outbox) as entry;
+
 -- name: where-states
 entry.state = any (cast(:states as text[]));
 

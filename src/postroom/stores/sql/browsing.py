@@ -72,7 +72,8 @@ async def held_behind(tx: Transaction, seqs: Sequence[int]) -> dict[int, int]:
 async def types(tx: Transaction, query: Query, limit: int) -> list[str]:
     """Return the type of each matching row."""
     more = {"after_seq": None}
-    sql, values = filtered(tx.sql, "types", query, query.states, page="unordered", more=more)
+    name = "held-types" if State.HELD in query.states else "types"
+    sql, values = filtered(tx.sql, name, query, query.states, page="unordered", more=more)
     return [text_of(kind) for (kind,) in await tx.fetch(sql, {**values, "limit": limit})]
 
 

@@ -531,6 +531,9 @@ select entry.seq, entry.route, entry.created_at, entry.due_at from postroom_outb
 -- name: types
 select entry.type from postroom_outbox as entry;
 
+-- name: held-types
+{types};
+
 -- name: unordered
 limit :limit;
 
