@@ -29,7 +29,7 @@ _NOT_FOUND = (
 @app.command(
     epilog=examples(
         "postroom cancel 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
-        "postroom cancel 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e --from billing --timeout 1m",
+        "postroom cancel 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e --timeout 1m",
     )
 )
 def cancel(
