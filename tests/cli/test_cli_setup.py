@@ -163,7 +163,7 @@ def test_the_help_lists_the_exit_codes(shop: Shop) -> None:
 
     assert [
         line.split()[0] for line in text.partition("Exit codes:")[2].splitlines() if line.split()
-    ] == [*("0", "1", "2", "3", "4", "5", "70")]
+    ] == [*("0", "1", "2", "3", "4", "5", "70", "75")]
 
 
 def test_init_says_what_was_done_before_the_broker_failed(empty_shop: Shop) -> None:

@@ -60,7 +60,8 @@ NOT_RUN = {
     "insert-row": "the same",
 }
 PARTS = {"find", "match", "due-places", "dead-places", "page", "ordered-rows", "ordered-page"} | {
-    *("newest", "newest-sorted", "newest-dead", "first-waiting", "first-parked", "first-scheduled")
+    *("newest", "newest-sorted", "newest-dead", "first-waiting", "first-parked", "first-scheduled"),
+    *("types", "held-types", "unordered"),
 }
 """The starts and ends of the queries that are assembled from a filter."""
 STATEMENTS = sorted(
