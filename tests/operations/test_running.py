@@ -269,7 +269,7 @@ async def test_a_handed_over_message_of_a_lost_worker_can_be_discarded(app, cloc
     result = await operations.discard_waiting(Selection(ids=["m0"])).apply(actor="ann")
 
     assert wait.text == "its attempt has not ended; it will run again"
-    assert "in_heartbeat" in [notice.code for notice in erasure.warnings]
+    assert "running" not in [notice.code for notice in erasure.warnings]
     assert result.count == 1
 
 

@@ -44,6 +44,10 @@ class Operator:
                 yield self._operations
             except (StoreError, BrokerError, DuplicateRisk, MessageNotFound) as error:
                 self._trace("REFUSED", repr(error))
+            except InvalidOperation as error:
+                if "running" not in str(error):
+                    raise
+                self._trace("REFUSED", repr(error))
             finally:
                 process.reset(token)
 

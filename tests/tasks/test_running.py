@@ -6,6 +6,7 @@ import sqlite3
 import threading
 import time
 from contextlib import asynccontextmanager, closing
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -17,6 +18,7 @@ from postroom.abilities.workers import fingerprint, running_in
 from postroom.consumer.attempts import running
 from postroom.lane import lane_of
 from postroom.stores.memory import MemoryStore
+from postroom.stores.sql.store import SqlStore
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
 
@@ -333,3 +335,14 @@ async def test_without_the_tables_a_long_call_keeps_its_lane(tmp_path):
 
         assert entry.state is State.READY
         assert entry.seq not in [row.seq for row in await rows(app)]
+
+
+async def test_a_heartbeat_that_waited_for_sqlites_lock_hides_no_running_attempt(tmp_path):
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    async with jobs.worker() as app:
+        defer(app, app.long, "long")
+        worker, attempt = await recorded(app)
+        await SqlStore.record_worker(app.store, replace(worker, running=()), forget=())
+        (worker,) = await app.store.workers()
+
+    assert [running.message_id for running in worker.running] == [attempt.message_id]

@@ -33,9 +33,9 @@ def encode(worker: Worker) -> str:
 
 
 def decode_all(records: Iterable[tuple[str, datetime]], now: datetime) -> list[Worker]:
-    """Return the workers of these texts and times; of two with one name, the later counts."""
+    """Return the workers of these texts and times; of two with one name, the second counts."""
     workers: dict[str, Worker] = {}
-    for text, seen_at in sorted(records, key=lambda record: record[1]):
+    for text, seen_at in records:
         try:
             worker = _build(Worker, json.loads(text), seen_at)
             is_overdue = abs((now - seen_at).total_seconds()) > worker.valid_seconds

@@ -265,12 +265,6 @@ class _Run:
             }
             if worker.is_alive:
                 self.running |= ids
-            elif ids:
-                text = (
-                    f"the last heartbeat of the lost worker {worker.name} has the key; a running "
-                    f"worker of {worker.consumer} deletes it within 20 minutes"
-                )
-                self.sources.warn("in_heartbeat", text)
         if self.running:
             # Without the ids, which may contain the key.
             text = (

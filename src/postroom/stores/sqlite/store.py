@@ -248,7 +248,7 @@ class SqliteStore(SqlStore):
         # Files first, because a worker deletes its file after it has written its row.
         in_files = await asyncio.to_thread(self._worker_files.read)
         in_table, now = await super()._worker_records()
-        return in_table + in_files, now
+        return in_table + in_files, now  # a row that waited for the lock is older than its time
 
     async def _delete_workers(self, names: Collection[str]) -> None:
         await asyncio.to_thread(self._worker_files.delete, names)
