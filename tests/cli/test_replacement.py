@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import os
 import re
 from datetime import timedelta
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -288,6 +290,20 @@ async def test_failed_attempts_and_batches_count_towards_the_limit_on_messages()
     observers.emit(committed())
 
     assert (before, replacement.replacement_reason()) == (None, "it has reached --max-messages 5")
+
+
+async def test_the_last_process_of_a_worker_keeps_working_until_a_predecessor_has_exited():
+    predecessor = await asyncio.create_subprocess_exec("sleep", "60")
+    parent = SimpleNamespace(options={"waits_for": [os.getpid(), predecessor.pid]})
+    observers = Observers(WorkerLimits(messages=1).observers(parent))
+
+    observers.emit(committed())
+    before = replacement.replacement_reason()
+    predecessor.kill()
+    await predecessor.wait()
+    observers.emit(committed())
+
+    assert (before, replacement.replacement_reason()) == (None, "it has reached --max-messages 1")
 
 
 async def test_memory_is_measured_only_after_an_attempt(monkeypatch, caplog):

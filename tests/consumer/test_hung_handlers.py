@@ -118,6 +118,50 @@ def test_other_keys_pass_a_full_prefetch_window(
         asyncio.run(main(where))
 
 
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("mode", "fails"), [("direct", False), ("direct", True), ("broker", False), ("broker", True)]
+)
+@pytest.mark.parametrize(("kind", "broker_server"), BROKERS)
+@pytest.mark.parametrize("server", SERVERS[:1])
+def test_other_keys_go_to_the_new_worker_while_the_old_one_finishes_a_delivery(
+    *, server, kind, broker_server, mode, fails, tmp_path
+):
+    async def deploy(billing, consumer, brokers, topic):
+        billing.invoke = hang = Hang(ValueError() if fails else None)
+        orders = [OrderPlaced("ann", 0), OrderPlaced("ann", 1), OrderPlaced(beside_ann(), 1)]
+        messages = [replace(_message(order), topic=topic) for order in orders]
+        stop = asyncio.Event()
+        old = asyncio.create_task(consumer.run(brokers[0], stop))
+        await until(lambda: billing.count(events.Subscribed))
+        assert not any(await brokers[0].publish(messages[:1], timeout=timedelta(seconds=60)))
+        await until(hang.began.is_set)
+        stop.set()
+        async with running(consumer, brokers[1]):
+            assert not any(await brokers[1].publish(messages[1:], timeout=timedelta(seconds=60)))
+            assert await until(billing.effects) == [(beside_ann(), 1)]
+            hang.release.set()
+            await old
+            await until(lambda: len(billing.effects()) >= len(orders))
+        assert numbers(billing.effects(), "ann") == [0, 1]
+
+    async def main(where):
+        brokers = [open_broker(where.url) for _ in range(2)]
+        try:
+            for broker in brokers:
+                await broker.open()
+            async with postgresql_billing("async asyncpg", server) as billing:
+                routes = Routes([Route(topic=where.topic)])
+                consumer = billing.consumer(mode=mode, routes=routes, **FAST)
+                await deploy(billing, consumer, brokers, where.topic)
+        finally:
+            for broker in brokers:
+                await broker.close()
+
+    with place(kind, broker_server, tmp_path) as where:
+        asyncio.run(main(where))
+
+
 @pytest.mark.parametrize("server", SERVERS)
 async def test_stored_messages_of_the_same_lane_pass(server):
     async with postgresql_billing("async asyncpg", server) as billing:

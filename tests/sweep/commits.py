@@ -15,6 +15,7 @@ class CommitRecorder:
         self._lanes = lanes
         self._uncommitted = defaultdict(dict)
         """By process, consumer and message id: the last successful run, its lane and its row."""
+        self._marked = defaultdict(dict)
         self._owned = set()
         """The lanes and rows that the open transaction's process had at any of its statements."""
         database.on_statement = self._note_statement
@@ -25,6 +26,12 @@ class CommitRecorder:
         route = inbox_route(run.consumer)
         rights = {lane_for(route, message), (route, message.id)}
         self._uncommitted[run.process][run.consumer, message.id] = run, rights
+
+    def expect_again(self):
+        """After a failover, a process may record a call again without repeating it."""
+        for name, runs in self._marked.items():
+            self._uncommitted[name] = runs | self._uncommitted[name]
+        self._marked.clear()
 
     def _note_statement(self, is_first):
         if is_first:
@@ -43,4 +50,5 @@ class CommitRecorder:
     async def _take_marked(self):
         runs = self._uncommitted.get(process.get(), {})
         marked = [key for key in list(runs) if await self._database.has_inbox_row(*key)]
+        self._marked[process.get()] |= {key: runs[key] for key in marked}
         return [runs.pop(key) for key in marked]

@@ -250,6 +250,7 @@ class Tenant:
 
         def restore():
             restore_tables()
+            self.commits.expect_again()
             journal.unique_puts, journal.stored_ticks, journal.commits = lists
             self.lanes.owners, self.inbox_pruned_before = owners, pruned_before
 

@@ -6,6 +6,7 @@ import sys
 from contextlib import contextmanager
 from pathlib import Path
 
+import psutil
 import pytest
 
 from postroom import Query, State
@@ -16,7 +17,7 @@ from tests.tasks.conftest import engine_url
 pytestmark = pytest.mark.soak
 
 PROGRAM = """
-import asyncio, os, sys, time
+import asyncio, os, re, subprocess, sys, time
 from postroom import Postroom, RetryPolicy
 
 app = Postroom.from_url({url!r})
@@ -45,6 +46,20 @@ def neighbour():
 async def spin():
     note("spin")
     time.sleep(600)
+
+@app.task(transaction=False, time_limit="2s")
+def match():
+    note("match")
+    re.match("(a+)+$", "a" * 99 + "b")
+
+def convert():
+    note("convert")
+    subprocess.run(["sh", "-c", "echo $$ >> child; exec sleep 600"])
+    note("converted")
+
+@app.task(transaction=False, time_limit="2s")
+async def offload():
+    await asyncio.to_thread(convert)
 
 @app.task(transaction=False)
 async def mail():
@@ -102,14 +117,35 @@ async def test_a_time_limit_ends_a_thread_and_spares_its_neighbour(store_url):
     assert pids("neighbour") == pids("neighbour-done") == pids("hang")[:1]
 
 
-@pytest.mark.timeout(400)
-async def test_a_time_limit_ends_a_coroutine_that_blocks_the_loop(tmp_path, monkeypatch):
+async def test_a_time_limit_ends_a_coroutines_thread_and_its_child(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     store_url = f"sqlite:///{tmp_path}/shop.db"
-    with workers(store_url, 1, "spin"):
+    with workers(store_url, 1, "offload"):
+        (dead,) = await finished_rows(store_url)
+        children = [int(pid) for pid in pids("child")]
+        await until(lambda: not any(map(is_running, children)), within=10)
+
+    assert (dead.attempts, len(set(pids("convert"))), len(children)) == (2, 2, 2)
+    assert pids("converted") == []
+
+
+def is_running(pid):
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
+
+
+@pytest.mark.timeout(400)
+@pytest.mark.parametrize("task", ["spin", "match"])
+async def test_a_time_limit_ends_a_process_that_stands_still(tmp_path, monkeypatch, capfd, task):
+    monkeypatch.chdir(tmp_path)
+    store_url = f"sqlite:///{tmp_path}/shop.db"
+    with workers(store_url, 1, task):
         (dead,) = await finished_rows(store_url)
 
-    assert len(set(pids("spin"))) == 3
+    assert f"in {task}" in "".join(capfd.readouterr())
+    assert len(set(pids(task))) == 3
     assert "started 3 times" in dead.error
 
 

@@ -17,6 +17,7 @@ from postroom._internal import replacement
 from postroom.abilities.workers import fingerprint, running_in
 from postroom.consumer.attempts import running
 from postroom.lane import lane_of
+from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sql.store import SqlStore
 from tests.support.waiting import until
@@ -49,6 +50,8 @@ class Jobs:
             while not self._step(context):
                 if obeys:
                     context.raise_if_cancelled()
+                else:
+                    self.release.wait()  # in C, where no exception reaches it
                 time.sleep(0.01)
             if not transaction:
                 app.quick.defer(context, "follow-up")
@@ -190,6 +193,7 @@ async def test_a_long_call_holds_only_its_key_during_a_deploy(jobs, transaction,
             await until(lambda: len(jobs.log) == 4)
             (waiting,) = await rows(new, State.WAITING)
             assert running_in(waiting)
+            assert (await Operations(new).status()).problems == ()
             assert sorted(jobs.log) == sorted([("long", 0), *((key, 1) for key in SAME_LANE)])
             jobs.error = KeyError() if fails else None
             jobs.release.set()

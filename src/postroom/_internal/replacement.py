@@ -11,6 +11,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from postroom._internal.watchdog import watching_loop
+
 EXIT_CODE = 75
 """`EX_TEMPFAIL` of sysexits.h."""
 SHUTDOWN = 20.0
@@ -124,7 +126,8 @@ def replaceable(
             _begin_exit(owner, urgent=state.is_urgent)
             owner.stop()
     try:
-        yield
+        with watching_loop(request_replacement):
+            yield
     finally:
         with state.lock:
             state.owner = None

@@ -99,11 +99,14 @@ class Supervisor:
     ) -> None:
         crashes = 0
         runs: set[asyncio.Task[None]] = set()
+        processes: list[asyncio.subprocess.Process] = []
         while not self._stop.is_set():
             started_at = time.monotonic()
             started = asyncio.Future[Worker]()
-            run = group.create_task(self._run_once(number, started))
+            predecessors = [old.pid for old in processes if old.returncode is None]
+            run = group.create_task(self._run_once(number, started, predecessors))
             worker = await started
+            processes = [old for old in (*processes, worker.process) if old.returncode is None]
             replaced = group.create_task(worker.is_replaced.wait())
             await asyncio.wait((run, replaced), return_when=asyncio.FIRST_COMPLETED)
             replaced.cancel()
@@ -139,8 +142,12 @@ class Supervisor:
         await unless_stopped(asyncio.sleep(seconds), self._stop)
         self.counts[counter] += not self._stop.is_set()
 
-    async def _run_once(self, number: int, started: asyncio.Future[Worker]) -> None:
-        async with self._launcher.started() as worker:
+    async def _run_once(
+        self, number: int, started: asyncio.Future[Worker], predecessors: list[int]
+    ) -> None:
+        # With no room for a replacement, the last process must keep working beyond its limits.
+        waits_for = predecessors if len(predecessors) + 1 >= _MAX_OVERLAP else []
+        async with self._launcher.started(waits_for=waits_for) as worker:
             self._workers[number] = worker
             started.set_result(worker)
             _LOG.info("%s started", _name(number, worker))

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import os
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,7 +14,7 @@ from postroom import events
 from postroom._internal.replacement import request_replacement
 from postroom._internal.settings_reader import size
 from postroom.cli.exit_codes import InvalidUsage
-from postroom.cli.worker_process import Launcher
+from postroom.cli.worker_process import Launcher, Parent
 
 _LOG = logging.getLogger("postroom")
 _ATTEMPT_ENDS = (events.Committed, events.HandlerFailed, events.DeadLettered)
@@ -58,16 +59,19 @@ class WorkerLimits:
                 return Launcher(self.option)
         return None
 
-    def observers(self) -> list[events.Observer]:
+    def observers(self, parent: Parent | None = None) -> list[events.Observer]:
         """Return the observer that enforces the limits, if any; call it on the event loop."""
-        return [] if self.option is None else [_LimitWatch(self)]
+        predecessors = parent.options.get("waits_for", []) if parent else []
+        return [] if self.option is None else [_LimitWatch(self, predecessors)]
 
 
 class _LimitWatch:
     """Checks only after attempts, so that each process makes progress whatever its limits."""
 
-    def __init__(self, limits: WorkerLimits) -> None:
+    def __init__(self, limits: WorkerLimits, predecessors: Sequence[int]) -> None:
+        """The limits apply once one of the `predecessors` has exited, if there are any."""
         self._limits = limits
+        self._predecessors = predecessors
         self._loop = asyncio.get_running_loop()
         self._attempts = 0
         self._will_measure = False
@@ -90,7 +94,7 @@ class _LimitWatch:
         self._attempts += count
         limit = self._limits.messages
         if limit is not None and self._attempts >= limit:
-            request_replacement(f"it has reached --max-messages {limit}", urgent=False)
+            self._replace(f"it has reached --max-messages {limit}")
         elif self._limits.memory is not None and not self._will_measure:
             self._will_measure = True
             loop = self._loop
@@ -104,7 +108,15 @@ class _LimitWatch:
         used = resident_bytes()
         if used > limit:
             reason = f"it uses {used // _MIB} MiB, and --max-memory is {limit // _MIB} MiB"
-            request_replacement(reason, urgent=False)
+            self._replace(reason)
+
+    def _replace(self, reason: str) -> None:
+        with suppress(OSError):  # one has exited
+            for pid in self._predecessors:
+                os.kill(pid, 0)
+            if self._predecessors:
+                return
+        request_replacement(reason, urgent=False)
 
 
 def resident_bytes() -> int:

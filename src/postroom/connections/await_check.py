@@ -190,6 +190,11 @@ class HookAwaitCheck(AwaitCheck):
             raise TypeError(_NOT_AWAITED_BEFORE_COMMIT % self._sites[lost[0]])
 
 
+def current_check() -> AwaitCheck | None:
+    """Return the check of the handler in whose context the caller runs."""
+    return _current.get()
+
+
 def _in_greenlet() -> bool:
     greenlet = sys.modules.get("greenlet")
     return greenlet is not None and greenlet.getcurrent().parent is not None

@@ -53,6 +53,7 @@ from postroom.cli.supervisor import Supervisor, require_shareable, sharing_metri
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.consumer import Consumer
+from postroom.consumer.attempts.handler_threads import TrackingExecutor
 from postroom.consumer.lifespans import within_lifespans
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
@@ -253,7 +254,7 @@ def consume(
         return
 
     async def work() -> tuple[Summary, Results[Summary]]:
-        observers = [counter, *(worker_metrics() if parent else ()), *limits.observers()]
+        observers = [counter, *(worker_metrics() if parent else ()), *limits.observers(parent)]
         address = None if parent else health
         async with (
             _hosting(context, consumers, observers, address, patient=not until_empty) as (
@@ -302,7 +303,7 @@ def serve(
     counts, factory = partial(run_counts, counter), loop_factory(loop)
 
     async def work() -> None:
-        observers = [counter, *(worker_metrics() if parent else ()), *limits.observers()]
+        observers = [counter, *(worker_metrics() if parent else ()), *limits.observers(parent)]
         async with (
             _hosting(context, consumers, observers, health) as (host, _),
             parent.reporting(host.health, counts) if parent else nullcontext(),
@@ -326,6 +327,7 @@ async def _working(
 ) -> AsyncIterator[None]:
     """Run the worker lifespans, and set `stop` on a signal or if this process must be replaced."""
     announce = parent.announce_replacement if parent else None
+    asyncio.get_running_loop().set_default_executor(TrackingExecutor(thread_name_prefix="asyncio"))
     with (
         stopped_by_signals(stop, host),
         replaceable(stop, host.stopping, host.settings.grace, announce),

@@ -84,6 +84,8 @@ class Attempts:
         """Apply the message unless it has already taken effect, and return the outcome."""
         message = attempt.message
         self.running.attempts[attempt] = None
+        if self.running.limits:
+            self.running.guard(attempt)
         try:
             # 1. Admit.
             refusal = await self._admit(attempt)

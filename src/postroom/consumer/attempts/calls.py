@@ -7,6 +7,7 @@ commit keeps a process that was frozen from committing puts after its successor 
 
 import asyncio
 import math
+import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -23,6 +24,7 @@ from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import CallScope, call_sessions_of
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
+from postroom.consumer.attempts.handler_threads import threads_of, working_for
 from postroom.consumer.attempts.request import Attempt, StoredRow
 from postroom.consumer.attempts.running import others_are_running
 from postroom.consumer.failures import LeaseLostError, warning
@@ -252,8 +254,8 @@ class Calls:
         options = self._options
         awaited = registration.is_async
         note = partial(self._note, asyncio.get_running_loop(), message)
-        state = CallState(self._outbox, note, self._in_thread)
         scope = ContextScope(options.follow_up_ids if options.derive_ids else None)
+        state = CallState(self._outbox, note, partial(self._in_thread, scope))
         scope.block = state
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
@@ -281,7 +283,7 @@ class Calls:
                             require_run(await handler(event, context))
                             await scope.await_check.finish(context)
                     else:
-                        await self._in_thread(blocking, state.thread_scope)
+                        await self._in_thread(scope, blocking, state.thread_scope)
             except BaseException as error:  # a task that raises SystemExit would stop the loop
                 return error
             return None
@@ -296,13 +298,17 @@ class Calls:
         self._emit(events.Handled(consumer=options.name, message=message))
         return state.puts
 
-    def _in_thread(self, function: Callable[[], object], sessions: CallScope) -> Awaitable[object]:
+    def _in_thread(
+        self, scope: ContextScope, function: Callable[[], object], sessions: CallScope
+    ) -> Awaitable[object]:
         def in_scope() -> object:
             self.running.add(function)
+            working_for[threading.get_ident()] = scope.await_check
             try:
                 with sessions():
                     return function()
             finally:
+                working_for.pop(threading.get_ident(), None)
                 self.running.discard(function)
 
         async def work(_job: ThreadJob) -> object:
@@ -324,7 +330,7 @@ class Calls:
             elif state.error is not None and attempt.forced is None:
                 problem = f"{state.error}, but its thread cannot be stopped"
                 self._emit(warning(self._options.name, problem, _THREAD_FIX))
-            if state.threads or not task.done():
+            if state.error or state.threads:
                 await _wait_unless_abandoned(task, state, attempt)
         except asyncio.CancelledError:
             if not attempt.is_abandoned:
@@ -401,4 +407,9 @@ async def _wait_unless_abandoned(task: CallTask, state: CallState, attempt: Atte
         if attempt.is_abandoned and not others_are_running():
             return
         await asyncio.wait(running, timeout=_POLL if attempt.forced else _LEASE_CHECK)
+    # A cancelled coroutine leaves its `asyncio.to_thread` running.
+    while attempt.forced and attempt.scope and threads_of(attempt.scope):
+        if attempt.is_abandoned and not others_are_running():
+            return
+        await asyncio.sleep(_POLL)
     await asyncio.gather(*state.threads, return_exceptions=True)

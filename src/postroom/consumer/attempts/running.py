@@ -6,28 +6,26 @@ the process is replaced.
 
 import asyncio
 import math
-import threading
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
-from time import perf_counter
+from collections.abc import Mapping
 from weakref import WeakSet
 
+from postroom._internal import watchdog
 from postroom._internal.replacement import request_replacement
 from postroom.abilities.workers import fingerprint
+from postroom.consumer.attempts.handler_threads import stop_threads, threads_of
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats
 from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.failures import CancelledByRequest, TimeLimitError
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import Result
 from postroom.errors import printable
 
 _LONG = 3.0
 """The most seconds after which an attempt is recorded."""
 _RETURN_WITHIN = 3.0
 """Seconds that an interrupted handler has to end before its process is replaced."""
-_BLOCKED_LOOP = 10.0
-"""Seconds without a turn of the event loop after which a time limit is enforced from a thread."""
 _in_process: "WeakSet[RunningAttempts]" = WeakSet()
 
 
@@ -47,10 +45,16 @@ class RunningAttempts:
         self._forced: dict[Attempt, float] = {}
         """When each was first interrupted or passes its limit; its thread may outlast it."""
         self._has_forced = asyncio.Event()
-        self._checked_at = perf_counter()
+        self.limits = options.handlers.time_limits(options.time_limit)
+        """The time limits of all its handlers."""
         self.turns = process_turns()
         """Shared by the consumers of one process."""
         _in_process.add(self)
+        watchdog.watched.add(self)
+
+    def guard(self, attempt: Attempt) -> None:
+        """Enforce the attempt's time limit even if its handler never releases the GIL."""
+        watchdog.deadline.lower(self.time_limit(attempt))
 
     def end(self, attempt: Attempt) -> None:
         """Remove and count the attempt; a thread that a `timeout` has left keeps its time limit."""
@@ -59,8 +63,8 @@ class RunningAttempts:
             return
         if not attempt.is_batch:
             self.stats.add_attempt(attempt)
-        if not attempt.scope.ended and math.isfinite(limit := self.time_limit(attempt)):
-            self._forced.setdefault(attempt, attempt.started + limit)
+        if self.limits and not isinstance(attempt.outcome, Result) and _is_in_handler(attempt):
+            self._forced.setdefault(attempt, attempt.started + self.time_limit(attempt))
 
     def long(self) -> list[Attempt]:
         """Return the attempts to record and to hand over; during a stop, all but the quick ones."""
@@ -84,26 +88,29 @@ class RunningAttempts:
 
     async def enforce_limits(self) -> None:
         """End the handlers that must end, until cancelled."""
-        limits = self._options.handlers.time_limits(self._options.time_limit)
-        interval = min([self.tick, *(max(limit / 4, 0.01) for limit in limits)])
-        with self._watching_loop(is_needed=bool(limits)):
-            while True:
-                if not (limits or self._forced):
-                    self._has_forced.clear()
-                    await self._has_forced.wait()
-                await asyncio.sleep(interval)
-                self._checked_at = perf_counter()
-                for attempt in self._overdue() if limits else ():
-                    if attempt.forced is None:
-                        attempt.forced = self._limit_error(attempt)
-                        self._interrupt(attempt)
-                for attempt in tuple(self._forced):
-                    self._follow_up(attempt)
+        interval = min([self.tick, *(max(limit / 4, 0.01) for limit in self.limits)])
+        while True:
+            if not (self.limits or self._forced):
+                self._has_forced.clear()
+                await self._has_forced.wait()
+            await asyncio.sleep(interval)
+            for attempt in self.attempts if self.limits else ():
+                if attempt.forced is None and self._seconds_left(attempt) < 0:
+                    attempt.forced = self._limit_error(attempt)
+                    self._interrupt(attempt)
+            for attempt in tuple(self._forced):
+                self._follow_up(attempt)
 
-    def _overdue(self) -> list[Attempt]:
-        now = time.monotonic()
-        attempts = self.attempts.copy()  # the watchdog's thread calls this too
-        return [attempt for attempt in attempts if now - attempt.started > self.time_limit(attempt)]
+    def handlers(self) -> list[watchdog.Running]:
+        """Return the running handlers; the watchdog's thread calls it."""
+        return [
+            watchdog.Running(self._describe(attempt), self._seconds_left(attempt))
+            for attempt in self.attempts.copy()
+        ]
+
+    def _seconds_left(self, attempt: Attempt) -> float:
+        """Return the time until its limit; all of it, if its handler has not been called yet."""
+        return self.time_limit(attempt) - max(time.monotonic() - attempt.started, 0)
 
     def _limit_error(self, attempt: Attempt) -> TimeLimitError:
         name = self._options.handlers.name_of(attempt.message)
@@ -117,39 +124,29 @@ class RunningAttempts:
             attempt.scope.block.interrupt(attempt.forced)
 
     def _follow_up(self, attempt: Attempt) -> None:
-        is_in_handler = attempt.scope is not None and not attempt.scope.ended
-        if attempt not in self.attempts and not is_in_handler:
+        if attempt not in self.attempts and not _is_in_handler(attempt):
             del self._forced[attempt]
         elif time.monotonic() - self._forced[attempt] < _RETURN_WITHIN:
             self._interrupt(attempt)  # after a deadlock, it may have begun again
-        elif not attempt.is_abandoned:
-            del self._forced[attempt]
-            problem = attempt.forced or self._limit_error(attempt)
-            attempt.is_abandoned = self._replace_process(attempt, str(problem))
+        else:
+            if not attempt.is_abandoned:
+                problem = attempt.forced or self._limit_error(attempt)
+                reason = f"{self._describe(attempt)} does not end ({problem})"
+                attempt.is_abandoned = request_replacement(reason)
+            if attempt.is_abandoned and attempt.scope is not None:
+                # At each check, because a handler may catch the exception.
+                stop_threads(attempt.scope, time.monotonic() - attempt.started)
+            else:
+                del self._forced[attempt]
 
-    def _replace_process(self, attempt: Attempt, problem: str) -> bool:
-        where = f"message {printable(attempt.message.id)} of consumer {self._options.name}"
-        return request_replacement(f"the handler of {where} does not end ({problem})")
+    def _describe(self, attempt: Attempt) -> str:
+        name = self._options.handlers.name_of(attempt.message)
+        return f"{name} ({printable(attempt.message.id)}) of consumer {self._options.name}"
 
-    @contextmanager
-    def _watching_loop(self, *, is_needed: bool) -> Iterator[None]:
-        """Enforce time limits from a thread, for a coroutine that blocks the event loop."""
-        done = threading.Event()
 
-        def watch() -> None:
-            while not done.wait(1):
-                if perf_counter() - self._checked_at > _BLOCKED_LOOP:
-                    for attempt in self._overdue()[:1]:
-                        problem = f"{self._limit_error(attempt)}, and the event loop is blocked"
-                        self._replace_process(attempt, problem)
-                        return
-
-        if is_needed:
-            threading.Thread(target=watch, name="postroom-time-limit", daemon=True).start()
-        try:
-            yield
-        finally:
-            done.set()
+def _is_in_handler(attempt: Attempt) -> bool:
+    scope = attempt.scope
+    return scope is not None and (not scope.ended or bool(threads_of(scope)))
 
 
 def others_are_running() -> bool:

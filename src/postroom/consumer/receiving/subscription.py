@@ -45,6 +45,7 @@ class Subscription:
         self._acks = acks
         self._capacity = parts.slots
         self._active = parts.active
+        self._running = parts.attempts.running
         self._state = acks.subscription
         self._observers = acks.observers
         self._stalls = StallMonitor(parts, acks)
@@ -169,7 +170,16 @@ class Subscription:
                     await unless_stopped(worker.end(), self._operator_pause.resumed)
                 # Within the subscription, so that running handlers can acknowledge. A hung one
                 # must not hold up the next subscription.
-                await worker.end(within=None if stop.is_set() else self._options.stalled_after)
+                await worker.end(within=self._options.stalled_after)
+                if stop.is_set() and not self._may_redeliver_running():
+                    await worker.end()
+
+    def _may_redeliver_running(self) -> bool:
+        """Return whether a peer could take the other keys: it waits for the running inbox rows."""
+        if not (self._running.are_recorded and self._database.locks.has_row_locks):
+            return False
+        deliveries = (delivery for job in self._active.jobs for delivery in job.deliveries)
+        return all(self._options.handlers.uses_inbox(delivery.message) for delivery in deliveries)
 
     async def _end_at_pause(self) -> None:
         """Unsubscribe, because a broker's locks and timeouts would expire on held messages."""

@@ -79,7 +79,10 @@ class StoredMessages(LaneOwner):
     def _reachable(self) -> Mapping[str, bool]:
         """Also report the load, so that waiting lanes move to a process with a free slot."""
         worker = self._worker
-        if worker.reachable and driver_of(self._store) in LOAD_AWARE_DRIVERS:
+        is_load_aware = driver_of(self._store) in LOAD_AWARE_DRIVERS
+        if worker.is_finishing and is_load_aware:
+            return {}  # gives up each idle lane, and does not look like an outage
+        if worker.reachable and is_load_aware:
             return {worker.route.name: cast("bool", worker.load)}
         return super()._reachable()
 

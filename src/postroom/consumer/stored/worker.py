@@ -100,7 +100,7 @@ class InboxWorker(RouteWorker):
         self.handovers = Handovers(parts, leases, self._ahead)
 
         self._store_lock = asyncio.Lock()
-        self._is_finishing = False
+        self.is_finishing = False
         self._is_read_outdated = False
         self._tasks: set[asyncio.Task[None]] = set()
         # The slots are first come, first served, and many deliveries may be waiting for them.
@@ -135,7 +135,7 @@ class InboxWorker(RouteWorker):
     @property
     def reachable(self) -> bool:
         """False also while it stops, so that its idle lanes move while its last calls run."""
-        return super().reachable and not self._is_finishing
+        return super().reachable and not self.is_finishing
 
     @property
     def load(self) -> Load:
@@ -162,7 +162,7 @@ class InboxWorker(RouteWorker):
             lanes = self._keep_lanes()
             if self.outage.active and await self._probe():
                 lanes = self._keep_lanes()
-            if self._is_finishing or self.leases.surplus or self.handovers.rows:
+            if self.is_finishing or self.leases.surplus or self.handovers.rows:
                 lanes = await self._hand_over(lanes)
             await self._report_load()
             if not lanes:
@@ -179,7 +179,7 @@ class InboxWorker(RouteWorker):
         has_calls = self._consumer.handlers.has_calls
         if not (has_calls or self.handovers.covers_transactions) or not self._tasks:
             return
-        self._is_finishing = True
+        self.is_finishing = True
         self.wakeup.set()
         tick = self._attempts.running.tick
         # The inbox row of any other transaction keeps the next owner from repeating it.
@@ -188,7 +188,7 @@ class InboxWorker(RouteWorker):
             await asyncio.wait(self._tasks, timeout=tick)
             if self._tasks:
                 self.wakeup.set()
-                self.leases.hurry()  # a new worker may have started
+                self.leases.hurry()  # gives up the lanes that have become idle
 
     async def prepare_stop(self) -> None:
         """Drop the queued rows, and sweep to resolve dead rows that were handled just now."""
@@ -202,7 +202,7 @@ class InboxWorker(RouteWorker):
 
     async def flush(self) -> None:
         """Wait briefly for the running handlers, and settle; the next owner finds the rest."""
-        if self._ahead.running and self._tasks and not self._is_finishing:
+        if self._ahead.running and self._tasks and not self.is_finishing:
             await asyncio.wait(self._tasks, timeout=self._consumer.stalled_after)
         async with self._store_lock:
             await self._settle_finished()

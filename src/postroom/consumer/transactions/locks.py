@@ -25,7 +25,7 @@ _LOCK_TIMEOUT = 2.0
 _MIN_DELAY, _MAX_DELAY = 1.0, 10.0
 _STALLED = 5.0
 """Seconds after which a running statement makes the process not ready."""
-_FIX = "look for a frozen process or a transaction that stays open"
+_FIX = "look for a slow handler, a frozen process or a transaction that stays open"
 LOCKED = f"another transaction has locked its inbox row: {_FIX}"
 
 

@@ -46,7 +46,8 @@ _LISTED_WITHIN = 5.0
 """Seconds from the start of an attempt to the heartbeat that lists it."""
 _POLL = 0.25
 _TEXTS = {
-    "cancelled": "{name} was cancelled; it is a dead letter now, which can be replayed",
+    "cancelled": "{name} was cancelled; it is a dead letter now, which can be replayed. If a "
+    "thread of it keeps running, its worker exits to be replaced",
     "stopping": "{name} has not stopped yet; it is being ended with its process ({process}), and "
     "becomes a dead letter unless it finishes first. A worker inside a web server cannot end its "
     "process: restart that",

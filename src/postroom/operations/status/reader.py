@@ -323,6 +323,7 @@ class StatusReader:
                 relay
                 for relay in stats.relays
                 if not relay.routes or None in map(consumer_of, relay.routes)
+                if all(relay.name != worker.name for worker in workers)  # one that stops has none
             ),
             consumers=tuple(inboxes),
             brokers=(),
