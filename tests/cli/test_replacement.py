@@ -5,7 +5,6 @@ import json
 import os
 import re
 from datetime import timedelta
-from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -16,6 +15,7 @@ from postroom._internal.observers import Observers
 from postroom._internal.replacement import effective_grace, replaceable, request_replacement
 from postroom.cli import worker_limits
 from postroom.cli.worker_limits import WorkerLimits
+from postroom.cli.worker_process import Parent
 from postroom.outboxes import Outboxes
 from tests.cli.service import service
 
@@ -294,7 +294,8 @@ async def test_failed_attempts_and_batches_count_towards_the_limit_on_messages()
 
 async def test_the_last_process_of_a_worker_keeps_working_until_a_predecessor_has_exited():
     predecessor = await asyncio.create_subprocess_exec("sleep", "60")
-    parent = SimpleNamespace(options={"waits_for": [os.getpid(), predecessor.pid]})
+    parent = Parent.__new__(Parent)  # its constructor would tie this process to a parent
+    parent.options = {"waits_for": [os.getpid(), predecessor.pid]}
     observers = Observers(WorkerLimits(messages=1).observers(parent))
 
     observers.emit(committed())

@@ -162,6 +162,26 @@ def test_other_keys_go_to_the_new_worker_while_the_old_one_finishes_a_delivery(
         asyncio.run(main(where))
 
 
+@pytest.mark.soak
+@pytest.mark.parametrize("server", SERVERS[:1])
+async def test_a_cancelled_delivery_does_not_run_in_the_peer_that_waits_for_its_row(server):
+    async with postgresql_billing("async asyncpg", server) as billing:
+        billing.invoke = hang = Hang()
+        consumer, store = billing.consumer(**FAST), billing.store
+        stop = asyncio.Event()
+        old = asyncio.create_task(consumer.run(billing.broker, stop))
+        await until(lambda: billing.count(events.Subscribed))
+        await billing.publish(OrderPlaced("ann", 0), OrderPlaced("ann", 1))
+        await until(hang.began.is_set)
+        stop.set()
+        async with running(consumer, billing.broker):
+            await until(lambda: billing.count(events.LockWait))
+            (worker,) = (worker for worker in await store.workers() if worker.running)
+            await store.request_cancel(worker.name, worker.running[0].message_id, actor="ann")
+            await old
+            assert await until(billing.effects) == [("ann", 1)]
+
+
 @pytest.mark.parametrize("server", SERVERS)
 async def test_stored_messages_of_the_same_lane_pass(server):
     async with postgresql_billing("async asyncpg", server) as billing:

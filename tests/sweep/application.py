@@ -249,6 +249,7 @@ class _Handler:
             run.continues_batch = tenant.last_handled_in == tenant.database.transactions
             tenant.last_handled_in = tenant.database.transactions
         tenant.journal.runs.append(run)
+        world.processes.threads[context._scope] = asyncio.current_task()
         try:
             self._commit_if_planned(tenant, run, context)
             if self._plan.puts:
@@ -259,6 +260,7 @@ class _Handler:
             run.outcome = "cancelled"
             raise
         finally:
+            world.processes.threads.pop(context._scope, None)
             run.ended = min(run.ended, world.clock.elapsed())
             route = inbox_route(run.consumer)
             rights = lane_for(route, context.message), (route, context.message.id)

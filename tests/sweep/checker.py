@@ -10,8 +10,8 @@ PATIENCE = 10
 TIME_LIMIT = 7.5
 LISTED_AFTER = 2
 _CANCELLED_WITHIN = 2.5
-_REPLACED_WITHIN = 4
-"""Seconds after which a handler that ignores an interruption has its process replaced."""
+_STOPPED_WITHIN = 4
+"""Seconds after which a handler that ignores an interruption has its thread stopped."""
 _HANDED_OVER_WITHIN = 5
 _RECOVERY = 3 * LEASE
 """Seconds after a fault in which work may still be slow."""
@@ -265,16 +265,14 @@ class _ConsumerRules:
         for (name, label), at in journal.unlisted:
             if name == self._name and not _is_disturbed(journal, at - LEASE, at, _HEARTBEAT_LOSSES):
                 yield f"not listed: {label} in {name} at {at:.1f} s"
-        has_limit = self._options.get("time_limit") and self._plan.is_async
+        has_limit = self._options.get("time_limit") and not self._consumer.is_mixed
         for run in self._runs:
             due = run.began + TIME_LIMIT + _LEASE_CHECK if has_limit and run.is_call else run.ended
             asked = journal.cancels.get((self._name, run.label), -1)
             if run.began < asked:
                 due = min(due, asked + _CANCELLED_WITHIN)
             if not self._plan.is_async:
-                replaced = (at for name, at in journal.replacements if name == run.process)
-                due = run.ended if any(at < due + _REPLACED_WITHIN for at in replaced) else due
-                due += _REPLACED_WITHIN
+                due += _STOPPED_WITHIN
             if run.ended > due and not _is_disturbed(journal, run.began, due, _HEARTBEAT_LOSSES):
                 yield f"not ended: {run.label} in {self._name}"
 
@@ -326,6 +324,8 @@ class _ConsumerRules:
             if run.attempt > 1 + failures[run.label] and (put := self._puts.get(run.label)):
                 is_lasting = _is_disturbed(journal, put.at, run.began - _UNCOUNTED)
                 kinds = {"delay", "freeze", "claim refused"}
+                # The broker counts the retry of a message that it has refused to dead-letter.
+                is_lasting |= self._options["mode"] == "broker" and self._behaviour(put) == "kills"
                 if not (is_lasting or _is_disturbed(journal, put.at, run.began, kinds)):
                     yield f"attempt without a failure: {run.label} in {self._name}"
             failures[run.label] += run.outcome not in {"returned", None}
@@ -440,9 +440,6 @@ class _ConsumerRules:
 
     def _may_overlap(self, earlier, later):
         """Nothing stops a frozen process, and only an awaited call is stopped with its lease."""
-        is_replaced = any(name == earlier.process for name, _ in self._journal.replacements)
-        if is_replaced and earlier.ended < later.began + _LEASE_CHECK:
-            return True  # its outcome is recorded just before its process exits
         if earlier.process == later.process:
             kinds = {"kill"}  # of one tenant, within the process
         elif earlier.is_call and self._plan.is_async:

@@ -135,8 +135,6 @@ class Journal:
     """By pair: when an operator asked to cancel its running attempt."""
     unlisted: list = field(default_factory=list)
     """The pair and the time of each long attempt that no worker listed."""
-    replacements: list = field(default_factory=list)
-    """The process and the time of each request to replace it."""
     dead_in_outbox: set = field(default_factory=set)
     """The labels that a relay has given up."""
     resent: set = field(default_factory=set)

@@ -211,17 +211,17 @@ BUGS = {
         "not ended",
         seed=156,
     ),
-    "hung-thread-keeps-its-process": Bug(
+    "hung-thread-keeps-running": Bug(
         "consumer/attempts/running.py",
-        "if not attempt.is_abandoned:",
-        "if False:",
+        "elif attempt.scope is not None:",
+        "elif False:",
         "not ended",
         seed=4,
     ),
     "abandoned-call-frees-its-key-early": Bug(
         "consumer/attempts/calls.py",
-        "done()]:\n        if attempt.is_abandoned and not others_are_running():",
-        "done()]:\n        if attempt.forced:",
+        "while not attempt.is_abandoned:",
+        "while not attempt.forced:",
         "overlap",
         seed=4,
     ),

@@ -38,6 +38,8 @@ class _Process:
 class Processes:
     def __init__(self, world):
         self._world = world
+        self.threads = {}
+        """By the scope of a running handler: the task that stands for its thread."""
         self._current = {}
         """By number; each restart gets a new name."""
 
@@ -100,17 +102,22 @@ class Processes:
     def replaceable(self):
         """Return a block in which a request for a replacement stops the calling process."""
 
-        def request_replacement(_reason):
-            now = self._world.clock.elapsed()
-            for tenant in self._world.tenants.values():
-                tenant.journal.replacements.append((process.get(), now))
+        def request_replacement(_reason, **_options):
             for number, current in self._current.items():
-                if current.name == process.get():
+                if current.name == process.get() and not current.stop.is_set():
                     self._world.start(self.restart(number, 1.1))
             return True
 
+        def stop_threads(scope, _seconds):
+            if scope in self.threads:
+                self.threads.pop(scope).cancel()
+
         module = sys.modules.get("postroom.consumer.attempts.running")  # 0.4.0 has none
-        replacing = {"request_replacement": request_replacement, "_in_process": WeakSet()}
+        replacing = {
+            "request_replacement": request_replacement,
+            "stop_threads": stop_threads,
+            "_in_process": WeakSet(),
+        }
         return patch.multiple(module, **replacing) if module else nullcontext()
 
     async def _serve(self, started):

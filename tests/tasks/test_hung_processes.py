@@ -39,7 +39,7 @@ def hang_failed(error):
 @app.task(transaction=False)
 def neighbour():
     note("neighbour")
-    time.sleep(8)
+    time.sleep(25)  # longer than `grace`
     note("neighbour-done")
 
 @app.task(transaction=False, time_limit="2s")
@@ -62,6 +62,13 @@ async def offload():
     await asyncio.to_thread(convert)
 
 @app.task(transaction=False)
+def chain(context, left: int = 30):
+    note("chain")
+    time.sleep(0.3)
+    if left > 1:
+        chain.defer(context, left - 1)
+
+@app.task(transaction=False)
 async def mail():
     note("mail")
     time.sleep(9)
@@ -75,12 +82,16 @@ if __name__ == "__main__":
 COMMAND = [sys.executable, "-m", "postroom", "--app", "shop:app"]
 
 
-@contextmanager
-def workers(store_url, count, *tasks):
+def prepare(store_url, *tasks):
     Path("shop.py").write_text(PROGRAM.format(url=engine_url(store_url)))
     Path("postroom.toml").write_text('grace = "10s"\n')
     subprocess.run([*COMMAND, "init"], check=True)
     subprocess.run([sys.executable, "shop.py", *tasks], check=True)
+
+
+@contextmanager
+def workers(store_url, count, *tasks):
+    prepare(store_url, *tasks)
     with subprocess.Popen([*COMMAND, "run", "--workers", str(count)]) as supervisor:
         try:
             yield
@@ -127,6 +138,15 @@ async def test_a_time_limit_ends_a_coroutines_thread_and_its_child(tmp_path, mon
 
     assert (dead.attempts, len(set(pids("convert"))), len(children)) == (2, 2, 2)
     assert pids("converted") == []
+
+
+def test_a_hung_call_does_not_end_a_run_until_empty_early(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    prepare(f"sqlite:///{tmp_path}/shop.db", "hang", "chain")
+
+    result = subprocess.run([*COMMAND, "run", "--until-empty"], check=False, timeout=120)
+
+    assert (result.returncode, len(pids("chain"))) == (75, 30)
 
 
 def is_running(pid):

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import re
 import sqlite3
 import threading
 import time
@@ -12,8 +13,9 @@ from datetime import timedelta
 import pytest
 from sqlalchemy import text
 
-from postroom import Postroom, Query, RetryPolicy, Settings, State
+from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
 from postroom._internal import replacement
+from postroom._internal.reserved_rows import notes_id
 from postroom.abilities.workers import fingerprint, running_in
 from postroom.consumer.attempts import running
 from postroom.lane import lane_of
@@ -149,9 +151,11 @@ async def test_a_long_call_is_seen_and_cancelled_and_its_key_continues(jobs, kin
         await until(lambda: jobs.names() == ["long", "next"])
         (dead,) = await rows(app, State.DEAD)
         assert effects(app) == 0
+        notes = await until(lambda: app.store.failures(notes_id(message.id)))
 
     assert (attempt.message_id, attempt.handler, attempt.key) == (message.id, "long", "k")
     assert (attempt.attempt, attempt.progress) == (1, "<b>row 7</b>")
+    assert re.match(r"cancelled by ann, while at .*test_running.py:\d+ \(long", notes[0].error)
     assert (dead.error, dead.blocks) == ("cancelled by ann", False)
     assert replacement.replacement_reason() is None
 
@@ -276,7 +280,7 @@ async def test_a_thread_that_ignores_its_time_limit_has_its_process_replaced(
     jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
     task = {"timeout": timeout, "time_limit": 0.2, "retry": RetryPolicy(max_attempts=1)}
     async with jobs.worker(transaction=transaction, task=task) as app:
-        monkeypatch.setattr(running, "request_replacement", lambda _: app.stop.set() or True)
+        monkeypatch.setattr(running, "request_replacement", lambda *_, **__: app.stop.set())
         defer(app, app.long, "long", obeys=False)
         await asyncio.wait_for(app.running, 30)
         (dead,) = await rows(app, State.DEAD)
@@ -350,3 +354,87 @@ async def test_a_heartbeat_that_waited_for_sqlites_lock_hides_no_running_attempt
         (worker,) = await app.store.workers()
 
     assert [running.message_id for running in worker.running] == [attempt.message_id]
+
+
+async def test_a_replacement_waits_for_a_long_neighbour_while_the_hung_key_continues(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    async with jobs.worker() as app:
+        defer(app, app.long, "neighbour")
+        await recorded(app)
+        hung = defer(app, app.long, "hung", key="k", obeys=False)
+        defer(app, app.quick, "next", key="k")
+        await until(lambda: "hung" in jobs.names())
+        result = await Operations(app).cancel(hung, actor="ann")
+        await until(lambda: "next" in jobs.names())
+        before = replacement.replacement_reason()
+        jobs.release.set()
+        await until(replacement.replacement_reason)
+        await drained(app)
+
+    assert (result.outcome, before) == ("cancelled", None)
+    assert jobs.names() == ["neighbour", "hung", "next", "follow-up"]
+
+
+@pytest.mark.soak
+async def test_threads_that_hang_after_their_timeout_leave_the_pool(jobs):
+    options = {"transaction": True, "timeout": 0.1, "retry": RetryPolicy(max_attempts=1)}
+    async with jobs.worker(lease=60, **options) as app:
+        for number in range(18):
+            defer(app, app.long, f"hung-{number}", obeys=False)
+        await drained(app)
+        defer(app, app.quick, "quick")
+        await until(lambda: "quick" in jobs.names())
+
+
+@pytest.mark.soak
+async def test_a_row_that_commits_late_waits_for_the_call_that_was_handed_over(jobs):
+    if jobs.store_url.startswith("sqlite"):
+        pytest.skip("its transactions commit in order")
+    async with jobs.worker() as old:
+        with old.begin() as late:
+            old.quick.using(key="k").defer(late.connection(), "late")
+            await asyncio.to_thread(defer, old, old.long, "long", key="k")
+            await recorded(old)
+            old.stop.set()
+            await until(lambda: rows(old, State.WAITING))
+        async with jobs.worker() as new:
+            await until(lambda: has_waiting(new, 2))
+            assert jobs.names() == ["long"]
+            jobs.release.set()
+            await drained(new)
+
+    assert sorted(jobs.names()) == ["follow-up", "late", "long"]
+
+
+async def has_waiting(app, count):
+    return len(await rows(app, State.WAITING)) == count
+
+
+async def test_the_hung_message_of_a_batch_is_found_and_charged(tmp_path):
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker="memory:")
+    retry = RetryPolicy(max_attempts=1)
+    consumer = app.consumer("index", broker=None, batch=8, retry=retry, time_limit=0.2, poll=0.05)
+    sizes = []
+
+    @consumer.on_batch("page")
+    def index(pages, batch):
+        sizes.append(len(pages))
+        while any(page.id == "1" for page in pages):
+            batch.each[0].raise_if_cancelled()
+            time.sleep(0.01)
+
+    stop = asyncio.Event()
+    async with app:
+        await app.store.migrate()
+        pages = [Message(id=str(number), type="page", payload=b"") for number in range(3)]
+        await app.store.redeliver("index", pages, actor="ann")
+        working = asyncio.create_task(app.run_consumer(consumer, stop))
+        await drained(app)
+        stop.set()
+        await working
+        (dead,) = await rows(app, State.DEAD)
+
+    assert (dead.message.id, dead.attempts, sizes) == ("1", 1, [3, 1, 1, 1])

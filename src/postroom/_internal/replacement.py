@@ -11,8 +11,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from postroom._internal.watchdog import watching_loop
-
 EXIT_CODE = 75
 """`EX_TEMPFAIL` of sysexits.h."""
 SHUTDOWN = 20.0
@@ -35,6 +33,8 @@ class _Owner:
     stop: Callable[[], None]
     grace: timedelta | None
     announce: Announce | None
+    has_standby: Callable[[], bool]
+    ends_by_itself: bool
 
 
 @dataclass(slots=True)
@@ -75,6 +75,17 @@ def request_replacement(reason: str, *, urgent: bool = True) -> bool:
     return owner is not None
 
 
+def has_standby() -> bool:
+    """Return whether a new process would start at once, so that this one can take its time."""
+    owner = _state.owner
+    return owner is not None and owner.has_standby()
+
+
+def ends_by_itself() -> bool:
+    """Return whether the process exits when its work is done, and none takes its place."""
+    return _state.owner is not None and _state.owner.ends_by_itself
+
+
 def replacement_reason() -> str | None:
     """Return why this process must be replaced; None if that was not requested."""
     return _state.reason
@@ -101,6 +112,9 @@ def replaceable(
     notify: Callable[[], object],
     grace: timedelta | None,
     announce: Announce | None = None,
+    *,
+    has_standby: Callable[[], bool] = bool,
+    ends_by_itself: bool = False,
 ) -> Iterator[None]:
     """Call `notify` and set `stop` on a request; the block then ends with SystemExit.
 
@@ -119,15 +133,20 @@ def replaceable(
         loop.call_soon_threadsafe(stop_on_loop)
 
     state = _state
-    owner = _Owner(stop=stop_from_any_thread, grace=grace, announce=announce)
+    owner = _Owner(
+        stop=stop_from_any_thread,
+        grace=grace,
+        announce=announce,
+        has_standby=has_standby,
+        ends_by_itself=ends_by_itself,
+    )
     with state.lock:
         state.owner = owner
         if state.reason is not None:
             _begin_exit(owner, urgent=state.is_urgent)
             owner.stop()
     try:
-        with watching_loop(request_replacement):
-            yield
+        yield
     finally:
         with state.lock:
             state.owner = None

@@ -8,13 +8,17 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
+from postroom._internal.replacement import request_replacement
+
 _BLOCKED = 10
 """Seconds for which the loop or the interpreter must stand still."""
+_HUNG = 600
+"""Seconds after which a blocked loop ends its process, even without a time limit."""
 _FRAMES = 5
 _LOG = logging.getLogger("postroom")
 
@@ -66,7 +70,7 @@ deadline = _Deadline()
 
 
 @contextmanager
-def watching_loop(replace_process: Callable[[str], object]) -> Iterator[None]:
+def watching_loop() -> Iterator[None]:
     """Watch the running event loop from a thread, in a process that may be ended."""
     loop = asyncio.get_running_loop()
     loop_thread = threading.get_ident()
@@ -87,7 +91,9 @@ def watching_loop(replace_process: Callable[[str], object]) -> Iterator[None]:
                     _report(running, loop_thread)
                 if silent >= _BLOCKED and first is not None and first.seconds_left < 0:
                     problem = "has passed its time limit, and the event loop is blocked"
-                    replace_process(f"{first.description} {problem}")
+                    request_replacement(f"{first.description} {problem}")
+                elif silent >= _HUNG and running:
+                    request_replacement(f"a handler has blocked the event loop for {_HUNG} s")
 
     answered.set()
     deadline.is_enabled = True

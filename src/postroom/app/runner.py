@@ -12,6 +12,7 @@ from postroom._internal.observers import Observers
 from postroom._internal.replacement import effective_grace, replaceable
 from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import cancel_until_done, task_group
+from postroom._internal.watchdog import watching_loop
 from postroom.app.resources import Resources
 from postroom.broker import Broker
 from postroom.checks.broker import uses_default_broker
@@ -216,7 +217,11 @@ async def run_until_signal(
     Raises SystemExit if the process must be replaced.
     """
     stop = asyncio.Event()
-    with stopped_by_signals(stop, lambda _kind: on_stop()), replaceable(stop, on_stop, grace):
+    with (
+        stopped_by_signals(stop, lambda _kind: on_stop()),
+        replaceable(stop, on_stop, grace),
+        watching_loop(),
+    ):
         async with task_group() as group:
             for run in runs:
                 group.create_task(run(stop))

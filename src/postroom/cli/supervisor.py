@@ -147,7 +147,9 @@ class Supervisor:
     ) -> None:
         # With no room for a replacement, the last process must keep working beyond its limits.
         waits_for = predecessors if len(predecessors) + 1 >= _MAX_OVERLAP else []
-        async with self._launcher.started(waits_for=waits_for) as worker:
+        async with self._launcher.started(
+            waits_for=waits_for, overlap=self._max_processes > 1
+        ) as worker:
             self._workers[number] = worker
             started.set_result(worker)
             _LOG.info("%s started", _name(number, worker))

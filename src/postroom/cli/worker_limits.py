@@ -4,7 +4,6 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -61,17 +60,15 @@ class WorkerLimits:
 
     def observers(self, parent: Parent | None = None) -> list[events.Observer]:
         """Return the observer that enforces the limits, if any; call it on the event loop."""
-        predecessors = parent.options.get("waits_for", []) if parent else []
-        return [] if self.option is None else [_LimitWatch(self, predecessors)]
+        return [] if self.option is None else [_LimitWatch(self, parent)]
 
 
 class _LimitWatch:
     """Checks only after attempts, so that each process makes progress whatever its limits."""
 
-    def __init__(self, limits: WorkerLimits, predecessors: Sequence[int]) -> None:
-        """The limits apply once one of the `predecessors` has exited, if there are any."""
+    def __init__(self, limits: WorkerLimits, parent: Parent | None) -> None:
         self._limits = limits
-        self._predecessors = predecessors
+        self._parent = parent
         self._loop = asyncio.get_running_loop()
         self._attempts = 0
         self._will_measure = False
@@ -111,12 +108,8 @@ class _LimitWatch:
             self._replace(reason)
 
     def _replace(self, reason: str) -> None:
-        with suppress(OSError):  # one has exited
-            for pid in self._predecessors:
-                os.kill(pid, 0)
-            if self._predecessors:
-                return
-        request_replacement(reason, urgent=False)
+        if self._parent is None or not self._parent.is_full:  # or nobody would take work
+            request_replacement(reason, urgent=False)
 
 
 def resident_bytes() -> int:

@@ -173,6 +173,20 @@ class Parent:
         arguments = os.environ.pop(_VARIABLE, None)
         return None if arguments is None else cls(*json.loads(arguments))
 
+    @property
+    def is_full(self) -> bool:
+        """Whether a replacement would have to wait, because all predecessors are still running."""
+        predecessors = self.options.get("waits_for", [])
+        with suppress(OSError):  # one has exited
+            for pid in predecessors:
+                os.kill(pid, 0)
+            return bool(predecessors)
+        return False
+
+    def has_standby(self) -> bool:
+        """Return whether the supervisor would start a replacement at once."""
+        return bool(self.options.get("overlap")) and not self.is_full
+
     def announce_replacement(self, timeout: float | None) -> None:
         """Ask for a new worker, and to be killed after `timeout` seconds; call it in any thread."""
         if self._requests is not None:

@@ -97,6 +97,14 @@ class Interruption:
                     with socket.socket(fileno=socket.dup(driver.fileno())) as duplicate:
                         duplicate.shutdown(socket.SHUT_RDWR)
 
+    def leave_pool(self) -> None:
+        """Free a SQLAlchemy pool's slot after `roll_back`: the other thread may never return it."""
+        if _client_of(self._connection).startswith("sqlalchemy"):
+            from postroom.connections.sqlalchemy import detach
+
+            with suppress(Exception):
+                detach(self._connection)
+
     def restore(self) -> None:
         """Make the connection reusable; call it after the handler has returned."""
         for driver in self._write_protected:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Engine, QueuePool, event
 from sqlalchemy.exc import DBAPIError, InvalidRequestError, MissingGreenlet, UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
@@ -203,6 +203,13 @@ def driver_connections(caller: Caller) -> list[Any]:
     return [
         one.connection.driver_connection for one in opened if not (one.closed or one.invalidated)
     ]
+
+
+def detach(caller: Caller) -> None:
+    """Let the pool replace the caller's connections, which close when the caller is done."""
+    for connection in _opened(caller):
+        if isinstance(connection.engine.pool, QueuePool):
+            connection.detach()
 
 
 def driver_connections_async(caller: AsyncCaller) -> list[Any]:

@@ -10,6 +10,7 @@ import typer
 
 from postroom import events
 from postroom._internal.replacement import replaceable
+from postroom._internal.watchdog import watching_loop
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
@@ -266,7 +267,7 @@ def consume(
             else nullcontext(),
         ):
             warn_of_new_broker(host, _subscribed_brokers(host, consumers))
-            async with _working(host, consumers, until.stop, parent):
+            async with _working(host, consumers, until.stop, parent, until_empty=until_empty):
                 if isinstance(host, Postroom):
                     done = await consume_outbox(host, consumers, until, until_empty=until_empty)
                     return done, Results()
@@ -324,13 +325,24 @@ async def _working(
     consumers: Sequence[AnyConsumer],
     stop: asyncio.Event,
     parent: Parent | None = None,
+    *,
+    until_empty: bool = False,
 ) -> AsyncIterator[None]:
     """Run the worker lifespans, and set `stop` on a signal or if this process must be replaced."""
     announce = parent.announce_replacement if parent else None
+    has_standby = parent.has_standby if parent else bool
     asyncio.get_running_loop().set_default_executor(TrackingExecutor(thread_name_prefix="asyncio"))
     with (
         stopped_by_signals(stop, host),
-        replaceable(stop, host.stopping, host.settings.grace, announce),
+        replaceable(
+            stop,
+            host.stopping,
+            host.settings.grace,
+            announce,
+            has_standby=has_standby,
+            ends_by_itself=until_empty,
+        ),
+        watching_loop(),
     ):
         async with (
             within_lifespans(stop) if consumers else nullcontext(enter_result=True) as has_started
@@ -391,7 +403,7 @@ async def _run_until_empty(
     counter = EventCounter()
     async with _hosting(context, consumers, [counter], health, patient=False) as (host, logs):
         _check_run(host, consumers)
-        async with _working(host, consumers, until.stop):
+        async with _working(host, consumers, until.stop, until_empty=True):
             if isinstance(host, Postroom):
                 left = await empty_outbox(host, consumers, until, counter)
                 results = Results[Summary]()

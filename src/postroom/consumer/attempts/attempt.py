@@ -146,7 +146,7 @@ class Attempts:
             if attempt.span is not NO_SPAN:
                 _end_span(attempt.span, attempt.outcome)
 
-    async def _admit(self, attempt: Attempt) -> Failed | Unavailable | None:
+    async def _admit(self, attempt: Attempt) -> Failed | Locked | Unavailable | None:
         """Wait for the attempt's turn; return its outcome if the handler must not be tried."""
         message = attempt.message
         if not self._database.is_begin_verified:
@@ -157,6 +157,10 @@ class Attempts:
         if tracing.enabled:
             consumer = self._options.name
             attempt.span = tracing.process(message, attempt.number, consumer, self._driver)
+        if message.id in self._database.locks.since and self.running.are_recorded:
+            outcome = await self.failures.ask_peers(message)
+            if outcome is not None:
+                return outcome
         try:
             refusal = await self.crash_loops.take_turn(attempt)
         except NotAdmittedError:

@@ -25,6 +25,7 @@ from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.failures import (
     CancelledByRequest,
+    TimeLimitError,
     hide_if_sensitive,
     reason_of,
     requested_retry,
@@ -39,6 +40,7 @@ from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionTracker
 from postroom.inbox import SeenBefore
 from postroom.message import Message
+from postroom.retry import RetryAfter
 from postroom.tracing import NO_SPAN, ProcessSpan, tracer
 
 _NOT_ALL_NEW = "one message is a duplicate, or must wait for a stored message of its key"
@@ -199,8 +201,8 @@ class Batches:
             at_fault = batch.at_fault
             self._note_delay(batch.progress, error)
             clear_locals(failure)
-            if isinstance(error, CancelledByRequest):
-                self._failures.delayed[error.message_id] = error
+            if isinstance(error, CancelledByRequest | TimeLimitError):
+                self._note_forced_end(batch.progress, error)
         finally:
             self._running.end(batch.attempt)
             batch.span.end(ended)
@@ -215,6 +217,19 @@ class Batches:
             _, messages = progress.started[-1]
             heads = {(message.key or message.id): message for message in messages[::-1]}
             self._failures.delayed.update((head.id, request) for head in heads.values())
+
+    def _note_forced_end(
+        self, progress: Progress, error: CancelledByRequest | TimeLimitError
+    ) -> None:
+        """Record it at once, or the next process would form the same batch."""
+        _, messages = progress.started[-1]
+        if len(messages) == 1:
+            self._failures.delayed[messages[0].id] = error
+        elif self._options.mode != "broker":  # a stored message with an error joins no batch
+            reason = f"its batch was ended ({error})"
+            self._note_delay(progress, RetryAfter(0.01, reason, count_attempt=False))
+        if isinstance(error, CancelledByRequest):
+            self._failures.delayed[error.message_id] = error
 
     async def _commit(self, batch: _Batch) -> None:
         """Raises SeenBefore if a handler must be skipped, and otherwise _BatchFailedError."""
@@ -285,6 +300,8 @@ class Batches:
         attempt = batch.attempt
         attempt.message = messages[0]
         attempt.registration = registration
+        if not is_single:
+            transaction.scope.progress = f"the first of {len(messages)} messages in one call"
         attempt.scope = transaction.scope
         attempt.started = time.monotonic()
         if self._running.limits:

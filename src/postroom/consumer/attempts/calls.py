@@ -26,7 +26,6 @@ from postroom.connections.call_scope import CallScope, call_sessions_of
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
 from postroom.consumer.attempts.handler_threads import threads_of, working_for
 from postroom.consumer.attempts.request import Attempt, StoredRow
-from postroom.consumer.attempts.running import others_are_running
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
     AsyncCallContext,
@@ -292,7 +291,11 @@ class Calls:
         self._emit(events.Handling(consumer=options.name, message=message, handler=name))
         attempt.scope = scope
         attempt.started = time.monotonic()
-        await self._supervise(asyncio.create_task(run()), state, registration, attempt)
+        scope.runner = task = asyncio.create_task(run())
+        try:
+            await self._supervise(task, state, registration, attempt)
+        finally:
+            scope.runner = None
         while scope.puts:  # noqa: ASYNC110 - rare: another thread began one in time
             await asyncio.sleep(0.001)
         self._emit(events.Handled(consumer=options.name, message=message))
@@ -333,14 +336,11 @@ class Calls:
             if state.error or state.threads:
                 await _wait_unless_abandoned(task, state, attempt)
         except asyncio.CancelledError:
-            if not attempt.is_abandoned:
-                state.error = LeaseLostError()
-                for work in (task, *state.threads):
-                    work.cancel()
-                await asyncio.wait((task,))
-                raise
-            # The grace period is over; there is just enough time to record the failure.
-            cast("asyncio.Task[object]", asyncio.current_task()).uncancel()
+            state.error = LeaseLostError()
+            for work in (task, *state.threads):
+                work.cancel()
+            await asyncio.wait((task,))
+            raise
         # A coroutine may have swallowed its cancellation, whereas a thread has done all its work.
         error = state.error if registration.is_async or not task.done() else None
         error = error or task.result()
@@ -399,17 +399,12 @@ class Calls:
 
 
 async def _wait_unless_abandoned(task: CallTask, state: CallState, attempt: Attempt) -> None:
-    """Wait for the handler and its threads, or until its process is about to exit.
-
-    The outcome of an abandoned call is recorded last, because its key then continues.
-    """
-    while running := [work for work in (task, *state.threads) if not work.done()]:
-        if attempt.is_abandoned and not others_are_running():
+    """Wait for the handler and its threads, unless those can take no further step in Python."""
+    while not attempt.is_abandoned:
+        if running := [work for work in (task, *state.threads) if not work.done()]:
+            await asyncio.wait(running, timeout=_POLL if attempt.forced else _LEASE_CHECK)
+        elif attempt.forced and attempt.scope and threads_of(attempt.scope):
+            await asyncio.sleep(_POLL)  # a cancelled coroutine leaves its `to_thread` running
+        else:
+            await asyncio.gather(*state.threads, return_exceptions=True)
             return
-        await asyncio.wait(running, timeout=_POLL if attempt.forced else _LEASE_CHECK)
-    # A cancelled coroutine leaves its `asyncio.to_thread` running.
-    while attempt.forced and attempt.scope and threads_of(attempt.scope):
-        if attempt.is_abandoned and not others_are_running():
-            return
-        await asyncio.sleep(_POLL)
-    await asyncio.gather(*state.threads, return_exceptions=True)

@@ -5,9 +5,11 @@ the policy `ignore` would drop their effects.
 """
 
 from collections.abc import Awaitable
+from datetime import timedelta
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
+from postroom.abilities.workers import RecordsWorkers, fingerprint
 from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import caused_by_data, caused_by_server, conflict
@@ -29,12 +31,15 @@ from postroom.consumer.result import AttemptOutcome, Failed, Locked, Unavailable
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
-from postroom.errors import SettingsError, printable
+from postroom.errors import HandlerTimeout, SettingsError, StoreError, printable
 from postroom.message import Message
 from postroom.retry import RetryAfter
+from postroom.store import Store
 
 _MAX_UNCOUNTED = 5
 _MIN_SECONDS = 10.0
+_CANCELLATION_SHARED = timedelta(seconds=30)
+"""Longer than the delay of a locked message, and shorter than most replays take."""
 
 
 class OutageClassifier:
@@ -87,11 +92,13 @@ class FailureClassifier:
     def __init__(
         self, options: ConsumerOptions, database: ConsumerDatabase, deduplicator: Deduplicator
     ) -> None:
+        self._consumer = options.name
+        self._store = options.store
         self._policy = options.failures
         self._database = database
         self._deduplicator = deduplicator
         self._outages = OutageClassifier(options.clock)
-        self.delayed = BoundedCache[str, RetryAfter | CancelledByRequest]()
+        self.delayed = BoundedCache[str, RetryAfter | HandlerTimeout]()
         """By message id: a request that the next attempt must apply, without another call."""
 
     async def classify(self, attempt: Attempt, error: BaseException) -> AttemptOutcome:
@@ -119,12 +126,38 @@ class FailureClassifier:
         return self._refused_retry(message, error) or await self._attribute(message, error)
 
     async def take_delay(self, message: Message) -> Failed | Unavailable | None:
-        """Return the outcome that the message's handler or an operator has already asked for."""
+        """Return the outcome of the message's last run, which could not be recorded then."""
         request = self.delayed.pop(message.id)
         reason = await self._check(self._deduplicator.unmark(message))
         if reason is not None:
             return Unavailable(reason)
         return None if message.id in self._deduplicator.stopped else Failed(request)
+
+    async def ask_peers(self, message: Message) -> Failed | Locked | None:
+        """For a message whose inbox row was locked: wait for its worker, or share its cancellation.
+
+        The rollback of a cancelled attempt frees the row, and this copy would run in its place.
+        """
+        store = self._store
+        if not (isinstance(store, RecordsWorkers) and isinstance(store, Store)):
+            return None
+        try:
+            workers = [peer for peer in await store.workers() if peer.consumer == self._consumer]
+            recent = await store.now() - _CANCELLATION_SHARED
+        except StoreError:  # the table is optional, and the attempt reports an outage
+            return None
+        for worker in workers:
+            if worker.is_alive and any(run.message_id == message.id for run in worker.running):
+                return Locked(self._database.locks.postpone(message))
+        name = fingerprint(message.id)
+        for ended in (ended for worker in workers for ended in worker.finished):
+            if (ended.fingerprint, ended.outcome) == (
+                name,
+                "cancelled",
+            ) and ended.finished_at > recent:
+                self._database.locks.since.pop(message.id, None)
+                return Failed(CancelledByRequest(message.id, "an operator"))
+        return None
 
     def is_ignored(self, error: BaseException) -> bool:
         """Return whether the message counts as handled despite this error."""

@@ -1,12 +1,17 @@
-"""Find the threads that work for a handler, and stop them in a process that is being replaced."""
+"""Find the threads that work for a handler, see where they are, and stop them."""
 
+import asyncio
 import os
+import re
 import signal
+import sys
 import threading
+import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from types import FrameType
 from typing import ParamSpec, TypeVar
 
 from postroom.connections.await_check import AwaitCheck, current_check
@@ -15,6 +20,8 @@ from postroom.consumer.scope import ContextScope
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_FRAMES = 3
+_PLUMBING = re.compile(r"(postroom|asyncio|concurrent|contextlib|threading)\b")
 _START_TIME = 19
 """Its index among the fields of /proc/PID/stat that follow the command."""
 working_for: dict[int, AwaitCheck] = {}
@@ -53,11 +60,30 @@ def threads_of(scope: ContextScope) -> set[int]:
     return threads
 
 
+def location(scope: ContextScope) -> str:
+    """Return the innermost lines at which the handler stands, without source code or values."""
+    frames: list[FrameType] = []
+    awaited = scope.runner.get_coro() if isinstance(scope.runner, asyncio.Task) else None
+    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        frames.insert(0, frame)
+        awaited = getattr(awaited, "cr_await", None)
+    by_thread = sys._current_frames()  # noqa: SLF001 - documented
+    for thread in sorted(threads_of(scope) & by_thread.keys())[:1]:
+        frames[:0] = (frame for frame, _ in traceback.walk_stack(by_thread[thread]))
+    frames = [frame for frame in frames if not _PLUMBING.match(frame.f_globals.get("__name__", ""))]
+    # A library's frames can be many, so the outermost ones, which are the handler's, are kept too.
+    shown = frames if len(frames) <= 2 * _FRAMES else frames[:_FRAMES] + frames[-_FRAMES:]
+    return ", called from ".join(
+        f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} ({frame.f_code.co_name})"
+        for frame in shown
+    )
+
+
 def stop_threads(scope: ContextScope, seconds: float) -> None:
     """Make the handler's threads raise at their next step in Python, and kill their children.
 
     The handler has run for `seconds`; an older child belongs to another call.
-    That can leave any library in a broken state, so the process must take no new work.
+    That can leave any library in a broken state, so the process must be replaced.
     """
     stopping = threads_of(scope) - {threading.get_ident()}
     for thread in threading.enumerate():

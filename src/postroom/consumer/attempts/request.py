@@ -73,7 +73,7 @@ class Attempt:
     forced: HandlerTimeout | None = None
     """Set when it is cancelled or passes its time limit."""
     is_abandoned: bool = False
-    """Whether the process is being replaced, because the handler has ignored that."""
+    """Whether its threads have been stopped, because the handler has ignored that."""
     has_stalled: bool = False
     """Whether the event loop stood still during its call, until the lease had expired."""
     may_have_committed: bool = False

@@ -1,7 +1,7 @@
 """Track the attempts that are running, and end one that is cancelled or passes its time limit.
 
-Invariant: such a handler ends. It is interrupted first. If it continues anyway, as a thread can,
-the process is replaced.
+Invariant: such a handler ends, and its neighbours do not. It is interrupted first. If it continues
+anyway, its threads are stopped, and the process is replaced once that cuts no long attempt short.
 """
 
 import asyncio
@@ -11,21 +11,23 @@ from collections.abc import Mapping
 from weakref import WeakSet
 
 from postroom._internal import watchdog
-from postroom._internal.replacement import request_replacement
+from postroom._internal.replacement import ends_by_itself, has_standby, request_replacement
 from postroom.abilities.workers import fingerprint
-from postroom.consumer.attempts.handler_threads import stop_threads, threads_of
+from postroom.consumer.attempts.handler_threads import location, stop_threads, threads_of
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats
 from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.failures import CancelledByRequest, TimeLimitError
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
-from postroom.errors import printable
+from postroom.errors import HandlerTimeout, printable
 
 _LONG = 3.0
 """The most seconds after which an attempt is recorded."""
 _RETURN_WITHIN = 3.0
-"""Seconds that an interrupted handler has to end before its process is replaced."""
+"""Seconds that an interrupted handler has to end before its threads are stopped."""
+_PATIENCE = 900.0
+"""Seconds for which a replacement that would interrupt long attempts is put off."""
 _in_process: "WeakSet[RunningAttempts]" = WeakSet()
 
 
@@ -45,6 +47,8 @@ class RunningAttempts:
         self._forced: dict[Attempt, float] = {}
         """When each was first interrupted or passes its limit; its thread may outlast it."""
         self._has_forced = asyncio.Event()
+        self._replacement: tuple[str, float] | None = None
+        """Why the process must be replaced, and since when."""
         self.limits = options.handlers.time_limits(options.time_limit)
         """The time limits of all its handlers."""
         self.turns = process_turns()
@@ -83,23 +87,38 @@ class RunningAttempts:
         for attempt in self.long() if requests else ():
             actor = requests.get(fingerprint(attempt.message.id))
             if actor is not None and not isinstance(attempt.forced, CancelledByRequest):
-                attempt.forced = CancelledByRequest(attempt.message.id, actor)
-                self._interrupt(attempt)
+                self._force(attempt, CancelledByRequest(attempt.message.id, actor))
 
     async def enforce_limits(self) -> None:
         """End the handlers that must end, until cancelled."""
         interval = min([self.tick, *(max(limit / 4, 0.01) for limit in self.limits)])
-        while True:
-            if not (self.limits or self._forced):
-                self._has_forced.clear()
-                await self._has_forced.wait()
-            await asyncio.sleep(interval)
-            for attempt in self.attempts if self.limits else ():
-                if attempt.forced is None and self._seconds_left(attempt) < 0:
-                    attempt.forced = self._limit_error(attempt)
-                    self._interrupt(attempt)
-            for attempt in tuple(self._forced):
-                self._follow_up(attempt)
+        try:
+            while True:
+                if not (self.limits or self._forced or self._replacement):
+                    self._has_forced.clear()
+                    await self._has_forced.wait()
+                await asyncio.sleep(interval)
+                self._check()
+        finally:
+            if self._replacement is not None:  # a hung thread could keep the process from exiting
+                request_replacement(self._replacement[0])
+
+    def _check(self) -> None:
+        for attempt in self.attempts if self.limits else ():
+            if attempt.forced is None and self._seconds_left(attempt) < 0:
+                self._force(attempt, self._limit_error(attempt))
+        for attempt in tuple(self._forced):
+            self._follow_up(attempt)
+        if self._replacement is not None:
+            reason, since = self._replacement
+            may_drain = has_standby()
+            should_wait = ends_by_itself() or self._process_has_long_attempts()
+            if may_drain or not should_wait or time.monotonic() - since > _PATIENCE:
+                self._replacement = None
+                request_replacement(reason, urgent=not may_drain)
+
+    def _process_has_long_attempts(self) -> bool:
+        return any(running.long() for running in _in_process if running.turns is self.turns)
 
     def handlers(self) -> list[watchdog.Running]:
         """Return the running handlers; the watchdog's thread calls it."""
@@ -117,6 +136,13 @@ class RunningAttempts:
         seconds = self.time_limit(attempt)
         return TimeLimitError(f"handler {name} exceeded its time limit of {seconds:g} s")
 
+    def _force(self, attempt: Attempt, error: HandlerTimeout) -> None:
+        attempt.forced = error
+        place = "" if attempt.scope is None else location(attempt.scope)
+        if place:  # the interruption destroys the evidence
+            self.stats.note(attempt.message, f"{error}, while at {place}")
+        self._interrupt(attempt)
+
     def _interrupt(self, attempt: Attempt) -> None:
         self._forced.setdefault(attempt, time.monotonic())
         self._has_forced.set()
@@ -128,16 +154,14 @@ class RunningAttempts:
             del self._forced[attempt]
         elif time.monotonic() - self._forced[attempt] < _RETURN_WITHIN:
             self._interrupt(attempt)  # after a deadlock, it may have begun again
-        else:
+        elif attempt.scope is not None:
+            # At each check, because a handler may catch the exception.
+            stop_threads(attempt.scope, time.monotonic() - attempt.started)
             if not attempt.is_abandoned:
+                attempt.is_abandoned = True
                 problem = attempt.forced or self._limit_error(attempt)
                 reason = f"{self._describe(attempt)} does not end ({problem})"
-                attempt.is_abandoned = request_replacement(reason)
-            if attempt.is_abandoned and attempt.scope is not None:
-                # At each check, because a handler may catch the exception.
-                stop_threads(attempt.scope, time.monotonic() - attempt.started)
-            else:
-                del self._forced[attempt]
+                self._replacement = self._replacement or (reason, time.monotonic())
 
     def _describe(self, attempt: Attempt) -> str:
         name = self._options.handlers.name_of(attempt.message)
@@ -147,10 +171,3 @@ class RunningAttempts:
 def _is_in_handler(attempt: Attempt) -> bool:
     scope = attempt.scope
     return scope is not None and (not scope.ended or bool(threads_of(scope)))
-
-
-def others_are_running() -> bool:
-    """Return whether this process runs a handler that has not been abandoned."""
-    consumers = (running for running in _in_process if running.turns is process_turns())
-    attempts = (attempt for running in consumers for attempt in running.attempts)
-    return any(attempt.started < math.inf and not attempt.is_abandoned for attempt in attempts)

@@ -15,6 +15,7 @@ from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Failed, Result
+from postroom.errors import printable
 from postroom.events import Noted
 from postroom.message import Message
 from postroom.retry import RetryAfter
@@ -85,8 +86,11 @@ class AttemptStats:
         self.add(attempt.message, ending, seconds, error, is_long=attempt.is_recorded)
         if seconds >= _NOTED:
             name = self._handlers.name_of(attempt.message)
-            text = f"{name} {ending} after {seconds:.1f} s in {self._worker}"
-            self._emit(Noted(consumer=self._consumer, message=attempt.message, text=text))
+            self.note(attempt.message, f"{name} {ending} after {seconds:.1f} s in {self._worker}")
+
+    def note(self, message: Message, text: str) -> None:
+        """Add a line to the message's timeline."""
+        self._emit(Noted(consumer=self._consumer, message=message, text=printable(text)))
 
     def add(
         self,

@@ -18,12 +18,16 @@ from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.stored.outcomes import HANDLED
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.errors import StoreError
-from postroom.message import is_sensitive
+from postroom.lane import Lane
+from postroom.message import Entry, State, is_sensitive
 from postroom.outcome import Outcome, Retry, Settled
 from postroom.relay.leases import LaneLeases
+from postroom.store import Query, Store, inbox_route
 
 INTERRUPTED = Retry(delay=timedelta(0), error="its handler was interrupted", attempted=False)
+_KEY_IS_RUNNING = "it waits for a running message of its key"
 _RELEASE_TIMEOUT = 1.0
+_MAX_WAITING = 1000
 
 
 class Handovers:
@@ -43,6 +47,9 @@ class Handovers:
         self.starts: dict[Row, float] = {}
         """When each of them was taken."""
         self._valid_until: dict[Row, float] = {}
+        self.keys: set[str] = set()
+        """The keys of the rows that any worker had handed over at the last look."""
+        self._seen_lanes: set[Lane] = set()
         self._added = asyncio.Event()
         self._overdue = BoundedCache[tuple[int, str], None]()
         """The rows of other workers that have been given more time."""
@@ -75,6 +82,7 @@ class Handovers:
             # From now on its outcome needs `settle`, even if this write's reply is lost.
             row.handover = HandOver(row.entry, self._name, row.lane)
             self.rows[row.entry.message.id] = row
+            self.keys.update(filter(None, [row.entry.message.key]))
             self.starts[row], _ = self._ahead.running[row.key]
             self._valid_until[row] = clock.elapsed() + self._leases.granted_for(row.lane)
         self._added.set()
@@ -117,6 +125,21 @@ class Handovers:
             return in_lane
         return max(self._valid_until[row] - self._options.clock.elapsed(), in_lane)
 
+    async def find_keys(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
+        """Update `keys` for a read: a row that committed late is not behind the one that waits."""
+        keys = {entry.message.key for entry in entries if not entry.behind} - {None}
+        if not (keys and self._running.are_recorded):
+            return
+        if self._seen_lanes.issuperset(lanes) and self.keys.isdisjoint(keys):
+            return
+        store = cast("Store", self._store)
+        due_before = await store.now() + 2 * self._options.lease
+        route = inbox_route(self._options.name)
+        query = Query(route=route, states=[State.WAITING], due_before=due_before)
+        waiting = await store.find(query, limit=_MAX_WAITING)
+        self.keys = {row.message.key for row in waiting if row.message.key and running_in(row)}
+        self._seen_lanes = set(self._leases.lanes(route))
+
     def postponement(self, row: Row) -> Retry | None:
         """Return the outcome of a row that was read, if its handler may still be running."""
         entry = row.entry
@@ -125,6 +148,8 @@ class Handovers:
             error = HandOver(entry, self._name).error
             return Retry(delay=renewal, error=error, attempted=False)
         worker = running_in(entry)
+        if worker is None and entry.message.key in self.keys:
+            return Retry(delay=renewal, error=_KEY_IS_RUNNING, attempted=False)
         if worker is None or (entry.seq, worker) in self._overdue:
             return None
         # As for a lease: after a stall of the database, a live worker needs time to renew.

@@ -37,6 +37,7 @@ from postroom.consumer.stored.peers import Peers
 from postroom.consumer.stored.read_ahead import ReadAhead, Row, rows_of
 from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
 from postroom.consumer.transactions.commit_check import Backlog
+from postroom.consumer.transactions.locks import LOCKED
 from postroom.errors import StoreError
 from postroom.lane import Lane
 from postroom.message import Entry
@@ -265,6 +266,7 @@ class InboxWorker(RouteWorker):
                 max_bytes=read.max_bytes,
                 skip=skip,
             )
+            await self.handovers.find_keys(read.lanes, entries)
             # A lane may have moved to a peer during the read.
             occupied = await self._lanes.occupy(self._reads.note_result(read, entries))
             entries = [entry for entry in entries if entry.lane in occupied]
@@ -386,7 +388,7 @@ class InboxWorker(RouteWorker):
                 self._abort(row)
             elif expiry and expiry <= self.sweeper.now():
                 self._finish([row], EXPIRED)
-            elif row.is_running and (row.entry.error or self.handovers.rows):
+            elif row.is_running and (row.entry.error or self.handovers.rows or self.handovers.keys):
                 postponed = self.handovers.postponement(row)
                 if postponed is not None:
                     self._finish([row], postponed)
@@ -426,6 +428,8 @@ class InboxWorker(RouteWorker):
         is_recovered = row.is_recovered and self._takeovers.may_have_started(row)
         if row.entry.error and running_in(row.entry):
             is_recovered = True  # its worker has stopped extending it
+        elif row.entry.error == LOCKED:  # perhaps under the lane's previous owner
+            self._database.locks.since.setdefault(message.id, time.monotonic())
         leased = LeasedRow(row, partial(self.handovers.seconds_left, row)) if is_call else None
         return Attempt(
             message,

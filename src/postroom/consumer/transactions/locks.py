@@ -61,7 +61,7 @@ class LockWaits:
         self._observers = observers
         # With a single write lock, a wait for a slow handler is normal, and no key can go on.
         self.has_row_locks = driver_of(options.store) not in ("sqlite", "memory")
-        self._since = BoundedCache[str, float]()
+        self.since = BoundedCache[str, float]()
         """By message id: when its row was first found locked."""
         self.contested = BoundedCache[str, None]()
         """The ids of stored messages that another process may still handle."""
@@ -100,12 +100,12 @@ class LockWaits:
 
     def _is_likely_locked(self, write: _LimitedWrite) -> bool:
         message_id = write.message_id
-        return write.may_be_locked or message_id in self._since or message_id in self.contested
+        return write.may_be_locked or message_id in self.since or message_id in self.contested
 
     def postpone(self, message: Message) -> timedelta:
         """Report that the message's row is locked; return the delay before its next try."""
         now = time.monotonic()
-        since = self._since[message.id] = self._since.get(message.id, now)
+        since = self.since[message.id] = self.since.get(message.id, now)
         delay = min(max(now - since, _MIN_DELAY), _MAX_DELAY)
         self._report(
             f"message {message.id} waits, because {LOCKED}", delay + _MAX_DELAY, stalled=False

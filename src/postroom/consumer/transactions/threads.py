@@ -94,6 +94,9 @@ class ThreadJob:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RETURN_WITHIN):
                     await self.woken
+        if not self.done:
+            arguments = (Interruption.leave_pool,)
+            threading.Thread(target=self._interrupt, args=arguments, daemon=True).start()
 
     def _interrupt(self, step: Callable[[Interruption], None]) -> None:
         with self.interrupting:
