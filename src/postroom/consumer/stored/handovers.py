@@ -133,12 +133,13 @@ class Handovers:
         if self._seen_lanes.issuperset(lanes) and self.keys.isdisjoint(keys):
             return
         store = cast("Store", self._store)
-        due_before = await store.now() + 2 * self._options.lease
         route = inbox_route(self._options.name)
+        owned = set(self._leases.lanes(route))  # before the query, which a later lane could miss
+        due_before = await store.now() + 2 * self._options.lease
         query = Query(route=route, states=[State.WAITING], due_before=due_before)
         waiting = await store.find(query, limit=_MAX_WAITING)
         self.keys = {row.message.key for row in waiting if row.message.key and running_in(row)}
-        self._seen_lanes = set(self._leases.lanes(route))
+        self._seen_lanes = owned
 
     def postponement(self, row: Row) -> Retry | None:
         """Return the outcome of a row that was read, if its handler may still be running."""

@@ -57,7 +57,7 @@ class RowOutcomes:
         outcome = await self._of(row, attempt, result)
         if isinstance(outcome, Dead):
             row.final_attempt = attempt
-        else:
+        elif attempt.error is not None:
             attempt.free_error()
         return outcome
 
