@@ -179,6 +179,7 @@ class Scheduler:
         fix = "it keeps trying"
         if not isinstance(error, SchemaMismatch):
             fix += "; its role needs select, insert and update on postroom_schedule"
+            fix += ", and insert on postroom_outbox"
         self._observers.emit(warning(self._options.name, problem, fix))
 
 

@@ -3,7 +3,7 @@
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -14,6 +14,7 @@ import pytest
 
 from postroom.abilities.erasing import Subject
 from postroom.abilities.tasks import ScheduleRecord
+from postroom.abilities.workers import Worker
 from postroom.desk import Desk
 from postroom.errors import StoreError
 from postroom.lane import Lane
@@ -218,9 +219,32 @@ async def relay(staff: RestrictedRole) -> None:
     )
     assert await store.advance_schedule(schedule, [], [])
     assert await store.advance_schedule(replace(schedule, revision=2), [], [])
+    await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
+    tick = Kept("tasks", message(uuid4().hex))
+    assert await store.advance_schedule(replace(schedule, revision=3), [tick], [])
+    await woken(staff)
+    await beat(store, name, now)
     await store.give(lanes[:1])
     await store.leave(name)
     await prune_automatically(sandbox, store)
+
+
+async def beat(store: PostgresqlStore, name: str, now: datetime) -> None:
+    """Send the heartbeats of a consumer."""
+    worker = Worker(
+        name=name,
+        consumer="tasks",
+        host="web-1",
+        pid=1,
+        version="0.5.0",
+        concurrency=1,
+        state="running",
+        started_at=now,
+        seen_at=now,
+        valid_seconds=9,
+    )
+    assert await store.may_record_workers()
+    await store.record_worker(worker, forget=["another"])
 
 
 async def prune_automatically(sandbox: StoreFixture, store: PostgresqlStore) -> None:
@@ -257,6 +281,10 @@ async def attend(staff: RestrictedRole) -> None:
     await owner.record_server("shipping", await owner.server(max_age=0), previous=None, pause=False)
     assert await desk.server_records()
     await desk.schedules()
+    await beat(owner, "shipping", sandbox.clock.now())
+    assert await desk.workers()
+    await desk.request_cancel("shipping", "m", actor="ada")
+    await desk._delete_workers(["shipping"])  # as `erase` does for a lost worker with the key
     await sandbox.sql(EXPIRED_CLAIM)
     assert await desk.replay(Query(ids=[entries[0].message.id]), limit=1, **ADA) == 1
     assert await desk.release(Query(ids=[entries[1].message.id]), limit=1, **ADA) == 1
