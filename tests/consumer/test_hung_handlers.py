@@ -182,6 +182,32 @@ async def test_a_cancelled_delivery_does_not_run_in_the_peer_that_waits_for_its_
             assert await until(billing.effects) == [("ann", 1)]
 
 
+@pytest.mark.soak
+@pytest.mark.parametrize("mode", ["direct", "broker"])
+@pytest.mark.parametrize("server", SERVERS[:1])
+async def test_a_delivery_that_was_cancelled_during_a_stop_does_not_run_in_the_next_worker(
+    server, mode
+):
+    async with postgresql_billing("async asyncpg", server) as billing:
+        billing.invoke = hang = Hang()
+        consumer, store = billing.consumer(mode=mode, **FAST), billing.store
+        stop = asyncio.Event()
+        old = asyncio.create_task(consumer.run(billing.broker, stop))
+        await until(lambda: billing.count(events.Subscribed))
+        await billing.publish(OrderPlaced("ann", 0), OrderPlaced("ann", 1))
+        await until(hang.began.is_set)
+        stop.set()
+        await asyncio.sleep(4)  # its subscription ends after three seconds
+        (worker,) = (worker for worker in await store.workers() if worker.running)
+        await store.request_cancel(worker.name, worker.running[0].message_id, actor="ann")
+        await old
+        hang.release.set()
+        async with running(consumer, billing.broker):
+            await until(lambda: ("ann", 1) in billing.effects())
+
+        assert billing.effects() == [("ann", 1)]
+
+
 @pytest.mark.parametrize("server", SERVERS)
 async def test_stored_messages_of_the_same_lane_pass(server):
     async with postgresql_billing("async asyncpg", server) as billing:

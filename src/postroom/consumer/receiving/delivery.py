@@ -27,6 +27,7 @@ from postroom.consumer.failures import (
 )
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
+from postroom.consumer.receiving.cancellations import InheritedCancellations
 from postroom.consumer.receiving.former_ids import former_id_of, known_by_former_id
 from postroom.consumer.receiving.identity import id_error, stable_name, with_position
 from postroom.consumer.result import (
@@ -69,6 +70,7 @@ class DeliveryProcessor:
         self._admission = admission
         self._is_stepping = parts.is_stepping
         self._emit = acks.observers.emit
+        self._cancellations = InheritedCancellations(parts.options)
         self._failed_attempts = BoundedCache[str, int]()
         """By message id, for brokers that do not count attempts."""
 
@@ -133,6 +135,10 @@ class DeliveryProcessor:
         if self._is_copy(message):
             # Handling it now would bypass its row's backoff, or revive it out of order if dead.
             return await self._leave_to_inbox(delivery, attempt)
+        if delivery.redelivered and not self._is_stepping:
+            cancellation = await self._cancellations.take(message)
+            if cancellation is not None:
+                return await self._failed(delivery, cancellation, attempt)
         return await self._attempt(delivery, attempt, backlog, may_wait=may_wait)
 
     async def _attempt(

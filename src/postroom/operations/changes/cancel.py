@@ -212,8 +212,10 @@ async def _wait(sources: Sources, request: _Request, deadline: float) -> CancelO
         except StoreUnavailable as error:
             sources.warn("not_readable", f"the result could not be read: {error.reason}")
             return outcome
-        if not is_pending or time.monotonic() >= deadline:
+        if not is_pending:
             return outcome
+        if time.monotonic() >= deadline:
+            return "stopping" if outcome == "cancelled" else outcome  # it is no dead letter yet
         await asyncio.sleep(_POLL)
 
 
