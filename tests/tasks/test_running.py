@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import re
+import signal
 import sqlite3
 import threading
 import time
@@ -11,13 +12,15 @@ from dataclasses import replace
 from datetime import timedelta
 
 import pytest
-from sqlalchemy import text
+from fastapi.concurrency import run_in_threadpool
+from sqlalchemy import event, text
 
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
 from postroom._internal import replacement
 from postroom._internal.reserved_rows import notes_id
 from postroom.abilities.workers import fingerprint, running_in
 from postroom.consumer.attempts import running
+from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.lane import lane_of
 from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
@@ -288,6 +291,75 @@ async def test_a_thread_that_ignores_its_time_limit_has_its_process_replaced(
     limit = "timeout of 0.1 s" if timeout and transaction else "time limit of 0.2 s"
     assert dead.error.startswith(f"handler long exceeded its {limit}")
     assert dead.attempts == 1
+
+
+async def test_a_commit_hook_that_hangs_is_ended_and_its_call_is_not_repeated(jobs, monkeypatch):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    reasons = []
+    monkeypatch.setattr(running, "request_replacement", lambda why, **_: reasons.append(why))
+
+    def hang_after_commit(context):
+        event.listen(context.connection, "after_commit", lambda _: jobs.release.wait())
+        return True
+
+    monkeypatch.setattr(jobs, "_step", hang_after_commit)
+    task = {"time_limit": 0.5, "retry": RetryPolicy(max_attempts=1)}
+    async with jobs.worker(transaction=True, task=task) as app:
+        defer(app, app.long, "long", key="a")
+        defer(app, app.quick, "next", key="a")
+        await until(lambda: reasons and "next" in jobs.names())
+        await drained(app)
+
+        assert (effects(app), await rows(app, State.DEAD)) == (1, [])
+    assert jobs.names() == ["long", "next"]
+
+
+@pytest.mark.parametrize("offload", [asyncio.to_thread, run_in_threadpool])
+async def test_a_time_limit_ends_a_thread_of_a_web_servers_pool(tmp_path, monkeypatch, offload):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(running, "request_replacement", lambda *_, **__: stop.set())
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
+    stop, has_ended = asyncio.Event(), threading.Event()
+
+    def poll(seconds):
+        try:
+            for _ in range(3000):
+                time.sleep(seconds)
+        except HandlerEnded:
+            has_ended.set()
+
+    @app.task(transaction=False, time_limit=0.2, retry=RetryPolicy(max_attempts=1))
+    async def sync(seconds: float):
+        await offload(poll, seconds)
+
+    async with app:
+        await app.store.migrate()
+        defer(app, sync, 0.01)
+        await asyncio.wait_for(app.run_consumer(app.consumers[0], stop), 20)
+
+    await until(has_ended.is_set)
+
+
+async def test_a_time_limit_kills_the_subprocess_of_a_coroutine(tmp_path, monkeypatch):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
+    children = []
+
+    @app.task(transaction=False, time_limit=0.5, retry=RetryPolicy(max_attempts=1))
+    async def convert(seconds: str):
+        children.append(await asyncio.create_subprocess_exec("sleep", seconds))
+        await children[0].wait()
+
+    async with app:
+        await app.store.migrate()
+        defer(app, convert, "60")
+        stop = asyncio.Event()
+        worker = asyncio.create_task(app.run_consumer(app.consumers[0], stop))
+        await until(lambda: children and children[0].returncode is not None)
+        stop.set()
+        await worker
+
+    assert children[0].returncode == -signal.SIGKILL
 
 
 async def test_a_handler_that_obeys_its_time_limit_keeps_its_process(tmp_path):

@@ -10,7 +10,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from contextvars import ContextVar, Token
+from contextvars import Context, ContextVar, Token
 from functools import update_wrapper
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, Self, TypeVar, cast
@@ -193,6 +193,11 @@ class HookAwaitCheck(AwaitCheck):
 def current_check() -> AwaitCheck | None:
     """Return the check of the handler in whose context the caller runs."""
     return _current.get()
+
+
+def check_in(context: Context) -> AwaitCheck | None:
+    """Return `current_check` for a thread that runs in this context."""
+    return context.get(_current)
 
 
 def _in_greenlet() -> bool:

@@ -66,14 +66,17 @@ async def _async_call() -> AsyncIterator[CallScope]:
     """Give the async ORM a thread, and so connections, for this call, as Django does under ASGI."""
     from asgiref.sync import SyncToAsync, ThreadSensitiveContext
 
+    from postroom.connections.tracked_threads import TrackingExecutor
+
     has_returned, ended = False, None
     async with ThreadSensitiveContext() as context:
+        executor = SyncToAsync.context_to_thread_executor[context] = TrackingExecutor(max_workers=1)
         try:
             yield _sync_call
             has_returned = True
         finally:
-            # The thread exists only if the handler has used it.
-            if executor := SyncToAsync.context_to_thread_executor.pop(context, None):
+            SyncToAsync.context_to_thread_executor.pop(context, None)
+            if executor.is_used:  # otherwise it has no thread
                 ended = executor.submit(_end_thread, has_returned=has_returned)
                 executor.shutdown(wait=False)
     if ended is not None:

@@ -23,7 +23,7 @@ from postroom.connections.await_check import AwaitCheck, must_await
 from postroom.connections.call_scope import CallScope, OpenCall, no_call_sessions
 from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.consumer.task_rules import TaskRules
-from postroom.errors import SettingsError, UnknownType
+from postroom.errors import SettingsError, UnknownType, printable
 from postroom.message import Message, message_type
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox, prepare_put
 from postroom.retry import RetryAfter
@@ -133,8 +133,10 @@ class CallState:
     """The calls of `run_sync`, which outlast a cancelled handler."""
 
     def interrupt(self, error: BaseException) -> None:
-        """Tell the handler to stop."""
-        self.error = self.error or error
+        """Tell the handler to stop; this error takes the place of a timeout."""
+        self.error = error
+
+    abandon_commit = interrupt
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -260,6 +262,8 @@ class Handlers:
         """Whether a consumer has started; it reads topics and handler kinds only once."""
         self.tasks: dict[str, TaskRules] = {}
         """By message type, for the handlers that are tasks."""
+        self.name_headers: dict[str, str] = {}
+        """By message type: the header that names the task, where one handler runs them all."""
         self.puts_ticks = True
         """Whether the running consumer puts the ticks of its periodic tasks."""
         self.middleware: list[Middleware] = []
@@ -435,6 +439,9 @@ class Handlers:
 
     def name_of(self, message: Message) -> str:
         """Return the name of the message's task or function."""
+        header = self.name_headers.get(message.type)
+        if header is not None and message.headers.get(header):
+            return printable(message.headers[header])
         task = self.tasks.get(message.type)
         return task.name if task is not None else self.name_and_timeout(message)[0]
 

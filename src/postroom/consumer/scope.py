@@ -34,6 +34,10 @@ class HandlerBlock(Protocol):
         """Make it fail with the error, unless it has ended; call it on the event loop."""
         ...
 
+    def abandon_commit(self, error: BaseException) -> None:
+        """Stop waiting for the commit that follows the block, and for its hooks."""
+        ...
+
 
 class ContextScope:
     """Ends the contexts of a transaction, before a pool lends its connection to another one."""

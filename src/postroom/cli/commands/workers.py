@@ -53,8 +53,8 @@ from postroom.cli.serving import run_consumers, run_together
 from postroom.cli.supervisor import Supervisor, require_shareable, sharing_metrics, worker_metrics
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Launcher, Parent
+from postroom.connections.tracked_threads import TrackingExecutor
 from postroom.consumer import Consumer
-from postroom.consumer.attempts.handler_threads import TrackingExecutor
 from postroom.consumer.lifespans import within_lifespans
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes

@@ -23,8 +23,9 @@ from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import CallScope, call_sessions_of
+from postroom.connections.tracked_threads import working_for
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
-from postroom.consumer.attempts.handler_threads import threads_of, working_for
+from postroom.consumer.attempts.handler_threads import threads_of
 from postroom.consumer.attempts.request import Attempt, StoredRow
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (

@@ -1,72 +1,53 @@
 """Find the threads that work for a handler, see where they are, and stop them."""
 
 import asyncio
+import math
 import os
 import re
 import signal
 import sys
 import threading
 import traceback
-from collections.abc import Callable
-from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
-from typing import ParamSpec, TypeVar
 
-from postroom.connections.await_check import AwaitCheck, current_check
+from postroom.connections.interrupts import Interruption
+from postroom.connections.tracked_threads import threads_working_for
 from postroom.consumer.scope import ContextScope
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _FRAMES = 3
 _PLUMBING = re.compile(r"(postroom|asyncio|concurrent|contextlib|threading)\b")
 _START_TIME = 19
 """Its index among the fields of /proc/PID/stat that follow the command."""
-working_for: dict[int, AwaitCheck] = {}
-"""By thread id: the check of a handler's scope, which identifies the handler in its context."""
 
 
 class HandlerEnded(BaseException):
     """Raised in the thread of a handler that has ignored a cancellation or its time limit."""
 
 
-class TrackingExecutor(ThreadPoolExecutor):
-    """A loop's default executor that knows which handler has called `asyncio.to_thread`."""
-
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
-        """Run the function in a thread."""
-        check = current_check()
-        if check is None:
-            return super().submit(fn, *args, **kwargs)
-
-        def tracked() -> T:
-            working_for[threading.get_ident()] = check
-            try:
-                return fn(*args, **kwargs)
-            finally:
-                working_for.pop(threading.get_ident(), None)
-
-        return super().submit(tracked)
-
-
 def threads_of(scope: ContextScope) -> set[int]:
-    """Return the ids of the threads that are running the handler, or a function for it."""
-    threads = {thread for thread, check in working_for.copy().items() if check is scope.await_check}
+    """Return the ids of the threads that are running the handler, its commit or a function."""
+    threads = threads_working_for(scope.await_check)
     runner = scope.runner
-    if isinstance(runner, int) and not scope.ended:
+    if isinstance(runner, int) and (not scope.ended or scope.is_committing):
         threads.add(runner)
     return threads
 
 
-def location(scope: ContextScope) -> str:
-    """Return the innermost lines at which the handler stands, without source code or values."""
+def _coroutine_frames(scope: ContextScope) -> list[FrameType]:
+    """Return the frames of an async handler, the innermost first."""
     frames: list[FrameType] = []
     awaited = scope.runner.get_coro() if isinstance(scope.runner, asyncio.Task) else None
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
         frames.insert(0, frame)
         awaited = getattr(awaited, "cr_await", None)
+    return frames
+
+
+def location(scope: ContextScope) -> str:
+    """Return the innermost lines at which the handler stands, without source code or values."""
+    frames = _coroutine_frames(scope)
     by_thread = sys._current_frames()  # noqa: SLF001 - documented
     for thread in sorted(threads_of(scope) & by_thread.keys())[:1]:
         frames[:0] = (frame for frame, _ in traceback.walk_stack(by_thread[thread]))
@@ -79,6 +60,21 @@ def location(scope: ContextScope) -> str:
     )
 
 
+def kill_subprocesses_later(scope: ContextScope, delay: float) -> None:
+    """Kill the asyncio subprocesses that an async handler holds; a cancellation leaves them."""
+    for frame in _coroutine_frames(scope):
+        for value in frame.f_locals.values():
+            if type(value) is asyncio.subprocess.Process:
+                asyncio.get_running_loop().call_later(delay, _kill_subprocess, value)
+
+
+def _kill_subprocess(process: asyncio.subprocess.Process) -> None:
+    if process.returncode is None:
+        with suppress(OSError):  # it has ended
+            _kill_children(Path(f"/proc/{process.pid}/task/{process.pid}"), math.inf)
+            process.kill()
+
+
 def stop_threads(scope: ContextScope, seconds: float) -> None:
     """Make the handler's threads raise at their next step in Python, and kill their children.
 
@@ -88,12 +84,25 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
     stopping = threads_of(scope) - {threading.get_ident()}
     for thread in threading.enumerate():
         if thread.ident in stopping:
+            _cancel_django_statement(thread.ident)
             with suppress(ImportError, AttributeError):  # only CPython has it
                 import ctypes  # noqa: PLC0415 - rarely needed
 
                 error = ctypes.py_object(HandlerEnded)
                 ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident), error)
             _kill_children(Path(f"/proc/self/task/{thread.native_id}"), seconds)
+
+
+def _cancel_django_statement(thread: int) -> None:
+    """The thread waits for it in C code, and outside an atomic block it would still commit."""
+    innermost = sys._current_frames().get(thread)  # noqa: SLF001 - documented
+    for frame, _ in traceback.walk_stack(innermost) if innermost else ():
+        if frame.f_globals.get("__name__") == "django.db.backends.utils":
+            database = getattr(frame.f_locals.get("self"), "db", None)
+            if database is not None and database.vendor == "postgresql":
+                cancel = Interruption(database).cancel_statement  # it may block on the network
+                threading.Thread(target=cancel, daemon=True).start()
+                return
 
 
 def _kill_children(thread: Path, max_age: float) -> None:

@@ -13,7 +13,12 @@ from weakref import WeakSet
 from postroom._internal import watchdog
 from postroom._internal.replacement import ends_by_itself, has_standby, request_replacement
 from postroom.abilities.workers import fingerprint
-from postroom.consumer.attempts.handler_threads import location, stop_threads, threads_of
+from postroom.consumer.attempts.handler_threads import (
+    kill_subprocesses_later,
+    location,
+    stop_threads,
+    threads_of,
+)
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats
 from postroom.consumer.attempts.turns import process_turns
@@ -141,6 +146,8 @@ class RunningAttempts:
         place = "" if attempt.scope is None else location(attempt.scope)
         if place:  # the interruption destroys the evidence
             self.stats.note(attempt.message, f"{error}, while at {place}")
+        if attempt.scope is not None:
+            kill_subprocesses_later(attempt.scope, _RETURN_WITHIN)
         self._interrupt(attempt)
 
     def _interrupt(self, attempt: Attempt) -> None:
@@ -156,10 +163,13 @@ class RunningAttempts:
             self._interrupt(attempt)  # after a deadlock, it may have begun again
         elif attempt.scope is not None:
             # At each check, because a handler may catch the exception.
-            stop_threads(attempt.scope, time.monotonic() - attempt.started)
+            scope = attempt.scope
+            problem = attempt.forced or self._limit_error(attempt)
+            if scope.is_committing and scope.block is not None:
+                scope.block.abandon_commit(problem)
+            stop_threads(scope, time.monotonic() - attempt.started)
             if not attempt.is_abandoned:
                 attempt.is_abandoned = True
-                problem = attempt.forced or self._limit_error(attempt)
                 reason = f"{self._describe(attempt)} does not end ({problem})"
                 self._replacement = self._replacement or (reason, time.monotonic())
 
@@ -170,4 +180,4 @@ class RunningAttempts:
 
 def _is_in_handler(attempt: Attempt) -> bool:
     scope = attempt.scope
-    return scope is not None and (not scope.ended or bool(threads_of(scope)))
+    return scope is not None and (not scope.ended or scope.is_committing or bool(threads_of(scope)))

@@ -403,6 +403,10 @@ class TaskBlock:
             self.task.cancel()
             interrupt_aiosqlite(self.drivers)  # now, because SQLAlchemy's cleanup waits for it
 
+    def abandon_commit(self, _error: BaseException) -> None:
+        """Cancel the task; the inbox row tells whether it has committed."""
+        self.task.cancel()
+
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Schedule a call on the event loop."""
         self.task.get_loop().call_later(seconds, callback, context=EmptyContext())

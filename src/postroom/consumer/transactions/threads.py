@@ -159,6 +159,14 @@ class ThreadBlock:
                 job.aborted = error
                 job.wake()
 
+    def abandon_commit(self, error: BaseException) -> None:
+        """Make the job fail now; the inbox row tells whether it has committed."""
+        job = self._job
+        with job.state_lock:
+            if job.aborted is None and not job.done:
+                job.aborted = error
+                job.wake()
+
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
         """Schedule a call on the event loop."""
         loop = self._job.loop

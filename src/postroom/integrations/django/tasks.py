@@ -1,17 +1,20 @@
 """A backend for `django.tasks`, or for its backport `django-tasks`."""
 
+import asyncio
 import json
 import os
 import socket
 import traceback
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from importlib import import_module
+from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any
 
 import django
+from asgiref.sync import async_to_sync
 from django.apps import apps
 from django.conf import settings
 from django.core.checks import CheckMessage, Error
@@ -20,7 +23,11 @@ from django.utils import timezone
 
 from postroom._internal.derived_ids import follow_up_id
 from postroom.connections.django import savepoint
-from postroom.consumer.failures import FailurePolicy
+from postroom.consumer.failures import (
+    CancelledByRequest,
+    FailurePolicy,
+    TimeLimitError,
+)
 from postroom.errors import InvalidMessage, SettingsError, UnknownType
 from postroom.integrations.django.conf import check_consumer_options, databases
 from postroom.integrations.django.consumer import DjangoConsumer
@@ -40,6 +47,8 @@ else:
     from django.tasks.backends.base import BaseTaskBackend
 
 _OWN_OPTIONS = ("database", "atomic", "modules")
+_CANCEL_CHECK = 0.2
+"""Seconds between two checks whether an async task must stop."""
 _APP = "postroom.integrations.django"
 
 
@@ -135,9 +144,12 @@ class PostroomBackend(BaseTaskBackend):
         options = {key: value for key, value in self.options.items() if key not in _OWN_OPTIONS}
         consumer = DjangoConsumer(name, using=self._database, broker=None, **options)
 
-        @consumer.on(local_type(name, "task"), transaction=self._atomic)
+        message_type = local_type(name, "task")
+        consumer.handlers.name_headers[message_type] = "task"
+
+        @consumer.on(message_type, transaction=self._atomic)
         def run_task(message: Message, context: Any) -> None:
-            self._run(self._load(message), context.attempt or 1, consumer.failures)
+            self._run(self._load(message), context, consumer.failures)
 
         return consumer
 
@@ -190,7 +202,8 @@ class PostroomBackend(BaseTaskBackend):
             worker_ids=[],
         )
 
-    def _run(self, result: Any, attempt: int, failures: FailurePolicy) -> None:
+    def _run(self, result: Any, context: Any, failures: FailurePolicy) -> None:
+        attempt = context.attempt or 1
         status, now = base.TaskResultStatus, timezone.now()
         # Django derives the attempt from this list; earlier workers are not recorded.
         workers = [*["unknown"] * (attempt - 1), f"{socket.gethostname()}-{os.getpid()}"]
@@ -199,12 +212,12 @@ class PostroomBackend(BaseTaskBackend):
         # A receiver's error is only logged, or it would repeat a task that has succeeded.
         signals.task_started.send_robust(type(self), task_result=result)
         finished = partial(signals.task_finished.send_robust, type(self), task_result=result)
-        context = [base.TaskContext(task_result=result)] if result.task.takes_context else []
         try:
             # The savepoint lets receivers query the database after a failed statement.
             with savepoint(connections[self._database]) if self._atomic else nullcontext():
-                value = result.task.call(*context, *result.args, **result.kwargs)
-        except BaseException as error:
+                value = _call(result, context)
+        except BaseException as raised:
+            error = _forced_end(context) or raised
             path = f"{type(error).__module__}.{type(error).__qualname__}"
             trace = traceback.format_exc()
             result.errors.append(base.TaskError(exception_class_path=path, traceback=trace))
@@ -219,6 +232,41 @@ class PostroomBackend(BaseTaskBackend):
             transaction.on_commit(finished, using=self._database)
         else:
             finished()
+
+
+def _call(result: Any, context: Any) -> object:
+    task = result.task
+    first = [base.TaskContext(task_result=result)] if task.takes_context else []
+    if not iscoroutinefunction(task.func):
+        return task.call(*first, *result.args, **result.kwargs)
+
+    # `async_to_sync` runs it in another thread's event loop, which a cancellation does not reach.
+    async def until_cancelled() -> object:
+        watching = asyncio.create_task(_forward_cancellation(context, asyncio.current_task()))
+        try:
+            return await task.func(*first, *result.args, **result.kwargs)
+        except asyncio.CancelledError as error:
+            raise _forced_end(context) or error from None
+        finally:
+            watching.cancel()
+
+    return async_to_sync(until_cancelled)()
+
+
+async def _forward_cancellation(context: Any, task: Any) -> None:
+    while _forced_end(context) is None:  # noqa: ASYNC110 - another thread sets it
+        await asyncio.sleep(_CANCEL_CHECK)
+    task.cancel()
+
+
+def _forced_end(context: Any) -> BaseException | None:
+    """Return the cancellation or time limit that is ending the task; a `timeout` does not."""
+    with suppress(Exception, asyncio.CancelledError):
+        try:
+            context.raise_if_cancelled()
+        except (CancelledByRequest, TimeLimitError) as error:
+            return error
+    return None
 
 
 def _is_final(error: BaseException, attempt: int, failures: FailurePolicy) -> bool:

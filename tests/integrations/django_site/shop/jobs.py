@@ -1,3 +1,5 @@
+import asyncio
+
 import django
 from celery import Celery
 from django.db import connection
@@ -33,6 +35,17 @@ async def bill_async(order, *, fail=False):
     await Invoice.objects.acreate(order=order)
     if fail:
         raise ValueError("declined")
+
+
+@task
+async def hang():
+    await asyncio.Event().wait()
+
+
+@task
+def slow_statement():
+    with connection.cursor() as cursor:
+        cursor.execute("select pg_sleep(60)")
 
 
 @task(takes_context=True, queue_name="mail")

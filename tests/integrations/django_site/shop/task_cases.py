@@ -1,22 +1,27 @@
+import asyncio
 import json
 import sys
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
 from io import StringIO
+from unittest import skipUnless
 from unittest.mock import patch
 
-from asgiref.sync import async_to_sync
+from asgiref.sync import async_to_sync, sync_to_async
 from django.conf import settings
 from django.core.checks import run_checks
 from django.core.management import call_command
-from django.db import transaction
+from django.db import connection, transaction
 from django.test import TestCase, TransactionTestCase, override_settings, tag
 from django.utils import timezone
 
 from postroom import Backoff, Message, RetryPolicy
 from postroom._internal.derived_ids import DerivedIds
 from postroom.chain import caused_by
+from postroom.connections.await_check import AwaitCheck
+from postroom.connections.django_scope import call_sessions
+from postroom.connections.tracked_threads import threads_working_for
 from postroom.errors import InvalidMessage, NoTransaction, UnknownType
 from postroom.integrations.django.celery import OutboxTask
 from postroom.integrations.django.tables import outbox_entries
@@ -195,6 +200,39 @@ class Running(TransactionTestCase):
         assert self.statuses == ["READY", "RUNNING", "READY", "RUNNING", "FAILED"]
         assert invoices() == ["a1", "a2"]
         assert [entry.state for entry in outbox_entries("default")] == ["dead"]
+
+    @with_options(time_limit=0.05, retry=RetryPolicy(max_attempts=1))
+    def test_a_time_limit_cancels_an_async_task(self):
+        jobs.hang.enqueue()
+
+        run("tasks.default")
+
+        (entry,) = outbox_entries("default")
+        assert entry.error.startswith("handler shop.jobs.hang exceeded its time limit of 0.05 s")
+        assert self.statuses == ["READY", "RUNNING", "FAILED"]
+
+    @skipUnless(connection.vendor == "postgresql", "only its statements are cancelled")
+    @with_options(time_limit=0.5, retry=RetryPolicy(max_attempts=1))
+    def test_a_time_limit_cancels_a_statement_in_autocommit(self):
+        jobs.slow_statement.enqueue()
+
+        with patch("postroom.consumer.attempts.running.request_replacement"):
+            run("tasks.default", until=lambda: "FAILED" in self.statuses)
+
+        with connection.cursor() as cursor:
+            cursor.execute(
+                "select count(*) from pg_stat_activity "
+                "where datname = current_database() and wait_event = 'PgSleep'"
+            )
+            assert cursor.fetchone() == (0,)
+
+    def test_the_thread_of_sync_to_async_belongs_to_its_handler(self):
+        async def call():
+            async with call_sessions(awaited=True):
+                with AwaitCheck() as check:
+                    return await sync_to_async(threads_working_for)(check)
+
+        assert len(asyncio.run(call())) == 1
 
     @tag("soak")
     @with_options(atomic=True)

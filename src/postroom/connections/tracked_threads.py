@@ -1,0 +1,66 @@
+"""Record which handler a pool's thread works for, so that it can be stopped with that handler."""
+
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import Context
+from types import FrameType
+from typing import ParamSpec, TypeVar
+
+from postroom.connections.await_check import AwaitCheck, check_in, current_check
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+working_for: dict[int, AwaitCheck] = {}
+"""By thread id: the check of a handler's scope, which identifies the handler in its context."""
+
+
+def threads_working_for(check: AwaitCheck) -> set[int]:
+    """Return the ids of the pool threads that are running a function of this handler."""
+    threads = {thread for thread, owner in working_for.copy().items() if owner is check}
+    for thread, innermost in sys._current_frames().items():  # noqa: SLF001 - documented
+        for frame, _ in traceback.walk_stack(innermost):
+            context = _context_run_by(frame)
+            if isinstance(context, Context) and check_in(context) is check:
+                threads.add(thread)
+    return threads
+
+
+def _context_run_by(frame: FrameType) -> object:
+    """Read the pools that Postroom does not own: AnyIO's, and a web server's default executor."""
+    if frame.f_code.co_name != "run":
+        return None
+    module = frame.f_globals.get("__name__")
+    if module == "anyio._backends._asyncio":
+        return frame.f_locals.get("context")
+    if module == "concurrent.futures.thread":
+        item = frame.f_locals.get("self")
+        # `to_thread` submits `partial(context.run, ...)`; Python 3.14 keeps it in `task`.
+        function = getattr(item, "fn", None) or getattr(item, "task", [None])[0]
+        return getattr(getattr(function, "func", None), "__self__", None)
+    return None
+
+
+class TrackingExecutor(ThreadPoolExecutor):
+    """Runs the functions of `run_in_executor` and of Django's `sync_to_async`."""
+
+    is_used = False
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Run the function in a thread."""
+        self.is_used = True
+        check = current_check()
+        if check is None:
+            return super().submit(fn, *args, **kwargs)
+
+        def tracked() -> T:
+            working_for[threading.get_ident()] = check
+            try:
+                return fn(*args, **kwargs)
+            finally:
+                working_for.pop(threading.get_ident(), None)
+
+        return super().submit(tracked)
