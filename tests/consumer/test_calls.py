@@ -141,6 +141,31 @@ async def test_a_database_error_after_the_call_does_not_repeat_it(server):
     assert len(await invoices(server)) == 2
 
 
+async def test_a_lost_reply_to_a_commit_without_an_inbox_row_costs_no_attempt(server):
+    attempts, losses = [], []
+
+    @asynccontextmanager
+    async def begin():
+        async with server.begin() as connection:
+            yield connection
+        if not losses and await invoices(server):
+            losses.append(None)
+            raise ConnectionResetError
+
+    async def invoice(order, context):
+        attempts.append(context.attempt)
+        await context.put(Invoiced(order.customer, order.number))
+
+    consumer = Consumer("billing", store=server.store, begin=begin, retry=SHORT)
+    consumer.on(OrderPlaced, transaction=False, inbox=False)(invoice)
+    store(server, orders(1, keys=1))
+    async with running(server, consumer):
+        await until(lambda: losses)
+        await drained(server)
+
+    assert attempts == [1, 1]
+
+
 async def test_a_former_owner_commits_nothing(server):
     gate = Gate(server)
     store(server, orders(1, keys=1))

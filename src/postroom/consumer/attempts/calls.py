@@ -23,6 +23,7 @@ from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
 from postroom.connections.call_scope import CallScope, call_sessions_of
+from postroom.connections.outages import caused_by_data
 from postroom.connections.tracked_threads import working_for
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
 from postroom.consumer.attempts.handler_threads import threads_of
@@ -48,12 +49,14 @@ from postroom.consumer.versions import VersionTracker
 from postroom.errors import StoreError, StoreUnavailable, printable
 from postroom.message import Message
 from postroom.outbox import PreparedPut
+from postroom.retry import RetryAfter
 from postroom.store import InboxLookup
 from postroom.tracing import ProcessSpan
 
 _LEASE_CHECK = 1.0
 """The longest time in seconds between two looks at the lease."""
 _POLL = 0.05
+_UNKNOWN_COMMIT = "it is unknown whether the last call was recorded"
 _THREAD_FIX = (
     "give its client a timeout, call context.raise_if_cancelled() between its steps, or set "
     "`time_limit`"
@@ -127,6 +130,7 @@ class Calls:
             if not is_new and (checked := await self._look_up_in_transaction(attempt)):
                 return checked
             attempt.admission.start()
+        may_be_committed = puts is not None and not registration.inbox
         result = None
         try:
             if puts is None:
@@ -138,6 +142,11 @@ class Calls:
                 result = await self._shared_record.run(row, success=Result.DONE, alone=record)
             else:
                 result = await record()
+        except Exception as error:
+            if may_be_committed and caused_by_data(error):
+                # The earlier commit may have stored these puts, and no inbox row tells.
+                raise CallFailedError from RetryAfter(0.01, _UNKNOWN_COMMIT, count_attempt=False)
+            raise
         finally:
             if result is not Result.DONE:
                 self._emit(events.RolledBack(consumer=self._options.name, message=message))
