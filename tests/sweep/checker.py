@@ -297,7 +297,9 @@ class _ConsumerRules:
                 continue
             is_disturbed = _is_disturbed(journal, last.began - LEASE, run.began)
             if last.is_call and last.outcome == "returned" and run.attempt <= last.attempt:
-                sees_duplicates = kind == "broker" and not self._consumer.handler["inbox"]
+                # Without an inbox row, a commit whose reply was lost cannot be told from none.
+                may_repeat = kind == "broker" or is_disturbed
+                sees_duplicates = may_repeat and not self._consumer.handler["inbox"]
                 gave_up = is_disturbed and run.began > last.ended + 3 * LEASE
                 pair = self._name, run.label
                 # A call that returns just as it is cancelled is a dead letter, and is replayed.

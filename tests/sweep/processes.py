@@ -4,6 +4,7 @@ import asyncio
 import re
 import sys
 from contextlib import AsyncExitStack, nullcontext
+from contextvars import Context
 from dataclasses import dataclass, field
 from itertools import count
 from unittest.mock import patch
@@ -105,7 +106,8 @@ class Processes:
         def request_replacement(_reason, **_options):
             for number, current in self._current.items():
                 if current.name == process.get() and not current.stop.is_set():
-                    self._world.start(self.restart(number, 1.1))
+                    # A task in the process's context would end with it, and record no fault.
+                    Context().run(self._world.start, self.restart(number, 1.1))
             return True
 
         def stop_threads(scope, _seconds):
@@ -159,7 +161,7 @@ class Processes:
             if not _REFUSAL.search(event.error):
                 world.errors.append(event.error)
             world.note_fault("kill", event.delay.total_seconds())
-        if isinstance(event, events.ConsumerPaused):
+        if isinstance(event, events.ConsumerPaused | events.ConsumerResumed):
             tenant.journal.reported_outages.append(world.clock.elapsed())
         if isinstance(event, events.Handling):
             tenant.note_handling(event.consumer, event.message)

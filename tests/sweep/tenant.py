@@ -107,18 +107,20 @@ class Tenant:
         await self._operator.resume_all()
         if self.journal.purged and await self._drain():
             await self._operator.reconcile(is_drained=True)
-        replayed = {}
+        replayed = released = {}
         while await self._drain():
             dead = {name: await self.dead_ids(name) for name in self.groups}
             refused = {name: await self.refused_ids(name) for name in self.groups}
             if not any((*dead.values(), *refused.values())):
                 break
+            if (dead, refused) == released:
+                break
             if (dead, refused) == replayed:
                 # Their replay was refused, as after a prune, so they still park their keys.
                 for name in dead:
                     await self._operator.release(name)
-                await self._drain()
-                break
+                released = replayed
+                continue  # the released messages may die too
             for name in dead:
                 await self._operator.replay_refused(name)
                 await self._operator.replay_dead(name)
