@@ -61,7 +61,7 @@ BUGS = {
         "in_turn=is_head",
         "in_turn=True",
         "reordered",
-        seed=66,
+        seed=70,
     ),
     "handler-without-inbox-passes-a-stored-message": Bug(
         "consumer/attempts/deduplication.py",
@@ -199,7 +199,6 @@ BUGS = {
         "row.state is State.WAITING and running_in(row)",
         "False",
         "overlap",
-        seed=23,
     ),
     "cancellation-is-ignored": Bug(
         "consumer/heartbeat.py", "running.cancel(requests)", "pass", "not ended", seed=4
@@ -333,7 +332,7 @@ BUGS = {
         "_turns.take(attempt, turn,",
         "_turns.take(attempt, Turn.SHARED,",
         "false dead letter",
-        seed=168,
+        seed=182,
     ),
     "dead-task-has-no-hook": Bug(
         "consumer/task_rules.py", "if self.hook_type is None:", "if True:", "lost", seed=52
@@ -493,7 +492,7 @@ BUGS = {
         "return result not in (Result.FAILED, Result.RETURNED)",
         "return True",
         "reordered",
-        seed=40,
+        seed=25,
     ),
     "new-subscription-ignores-running-handlers": Bug(
         "consumer/receiving/ordering.py",
@@ -506,7 +505,7 @@ BUGS = {
         "for delivery in (*running, *waiting)]",
         "for delivery in waiting]",
         "reordered",
-        seed=112,
+        seed=92,
     ),
     # The relay
     "relay-deletes-before-publishing": Bug(
@@ -673,7 +672,7 @@ BUGS = {
         "row.owner is not None and row.epoch == lane.epoch",
         "True",
         "settled without its lane",
-        seed=137,
+        seed=28,
     ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
