@@ -118,7 +118,7 @@ class ResetRequested:
 
 @pytest.mark.parametrize(
     ("is_queued", "has_sensitive_type", "levels"),
-    [(True, True, ["warning"]), (True, False, ["note"]), (False, True, [])],
+    [(True, True, ["warning"]), (True, False, ["note"]), (False, True, ["warning"])],
 )
 async def test_a_repair_of_queued_messages_reports_that_it_overtakes_sensitive_ones(
     shop, is_queued, has_sensitive_type, levels

@@ -199,7 +199,8 @@ class Account:
                 "the repair of later messages of its key would overtake it"
             )
             warnings.append(Notice(code="out_of_order", message=text))
-        if self._includes_queued and candidates.has_any_key():
+        has_sensitive = bool(self._consumer.handlers.sensitive_types())
+        if (self._includes_queued or has_sensitive) and candidates.has_any_key():
             warnings.append(self._overtakes_sensitive())
         candidates.order_warnings = warnings
 
@@ -207,7 +208,7 @@ class Account:
         """A sent sensitive message has no row, so a repair cannot put it in its key's order."""
         text = (
             "repaired messages overtake any sensitive messages of their keys that are still in the "
-            f"queue of consumer {self.name}"
+            f"queue of consumer {self.name}, and follow any later ones that it has handled"
         )
         # Other messages are sensitive only if their sender has set the header.
         is_likely = bool(self._consumer.handlers.sensitive_types())
