@@ -195,7 +195,7 @@ def current_check() -> AwaitCheck | None:
     return _current.get()
 
 
-def check_in(context: Context) -> AwaitCheck | None:
+def check_of_context(context: Context) -> AwaitCheck | None:
     """Return `current_check` for a thread that runs in this context."""
     return context.get(_current)
 

@@ -9,7 +9,7 @@ from contextvars import Context
 from types import FrameType
 from typing import ParamSpec, TypeVar
 
-from postroom.connections.await_check import AwaitCheck, check_in, current_check
+from postroom.connections.await_check import AwaitCheck, check_of_context, current_check
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -24,7 +24,7 @@ def threads_working_for(check: AwaitCheck) -> set[int]:
     for thread, innermost in sys._current_frames().items():  # noqa: SLF001 - documented
         for frame, _ in traceback.walk_stack(innermost):
             context = _context_run_by(frame)
-            if isinstance(context, Context) and check_in(context) is check:
+            if isinstance(context, Context) and check_of_context(context) is check:
                 threads.add(thread)
     return threads
 

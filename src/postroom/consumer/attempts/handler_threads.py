@@ -27,7 +27,7 @@ class HandlerEnded(BaseException):
 
 
 def threads_of(scope: ContextScope) -> set[int]:
-    """Return the ids of the threads that are running the handler, its commit or a function."""
+    """Return the ids of the threads that are running the handler, or working for it."""
     threads = threads_working_for(scope.await_check)
     runner = scope.runner
     if isinstance(runner, int) and (not scope.ended or scope.is_committing):
@@ -94,7 +94,7 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
 
 
 def _cancel_django_statement(thread: int) -> None:
-    """The thread waits for it in C code, and outside an atomic block it would still commit."""
+    """Cancel the PostgreSQL statement for which the thread waits, or it could autocommit."""
     innermost = sys._current_frames().get(thread)  # noqa: SLF001 - documented
     for frame, _ in traceback.walk_stack(innermost) if innermost else ():
         if frame.f_globals.get("__name__") == "django.db.backends.utils":
