@@ -14,12 +14,13 @@ from postroom._internal.durations import Duration, duration, to_timedelta
 from postroom.errors import SettingsError
 
 Missed = Literal["latest", "all", "skip"]
-"""Which of the ticks run that no process put within `MISSED_AFTER`."""
+"""Which of the ticks run that have not started within `MISSED_AFTER`."""
 MISSED_AFTER = timedelta(minutes=1)
 _BATCH = 1000
 """The most ticks that one transaction puts or skips."""
 _MAX_EXPRESSION_BYTES = 255
 _SECOND = timedelta(seconds=1)
+_FIELDS_WITH_SECOND = 6
 _EVERY = "every "
 _FORMS = 'write a cron expression such as "0 3 * * *", or an interval such as "15m"'
 _SHORTHANDS = {
@@ -65,6 +66,17 @@ class Schedule:
         return cls._every(interval, timezone)
 
     @classmethod
+    def stored(cls, expression: str, timezone: str) -> Self:
+        """Return a recorded schedule, even one that `parse` now refuses.
+
+        Raises SettingsError if this process does not know its time zone.
+        """
+        if expression.startswith(_EVERY):
+            return cls.parse(expression, timezone)
+        _zone(timezone)
+        return cls(expression, timezone, None)
+
+    @classmethod
     def _every(cls, interval: timedelta, timezone: str) -> Self:
         if not _SECOND <= interval <= LONGEST or interval % _SECOND:
             raise SettingsError(
@@ -84,12 +96,19 @@ class Schedule:
             raise SettingsError(
                 f"a cron expression has at most {_MAX_EXPRESSION_BYTES} ASCII characters"
             )
+        from postroom._internal import cron_mistakes  # noqa: PLC0415 - keeps the import fast
+
+        problem = cron_mistakes.misreading(expression)
+        if problem is not None:
+            raise SettingsError(f"{expression!r} would tick at other times than it says; {problem}")
         schedule = cls(expression, timezone, None)
         try:
             has_tick = schedule.next_after(datetime.now(UTC)) is not None
         except CronSimError as error:
             reason = str(error).lower()
-            raise SettingsError(f"{expression!r} is not a schedule ({reason}): {_FORMS}") from None
+            spelling = next(filter(_is_cron, cron_mistakes.respellings(expression)), None)
+            fix = _FORMS if spelling is None else f'write "{spelling}"'
+            raise SettingsError(f"{expression!r} is not a schedule ({reason}): {fix}") from None
         if not has_tick:
             raise SettingsError(f"{expression!r} matches no date: check its day and month")
         _refuse_partial_shift(schedule)
@@ -112,12 +131,20 @@ class Schedule:
             first = (to_micros(moment) // step + 1) * step
             yield from map(from_micros, count(first, step))
             return
-        for local in CronSim(self.expression, moment.astimezone(self.zone)):
-            # Started in a repeated hour, the library may return the hour's first occurrence.
-            tick = local.astimezone(UTC)
-            if tick > moment:
-                moment = tick
-                yield tick
+        # cronsim follows daylight saving only with five fields, so the seconds are added here.
+        fields = self.expression.split()
+        seconds = [0]
+        if len(fields) == _FIELDS_WITH_SECOND:
+            seconds = sorted(CronSim(self.expression, moment).seconds)
+            del fields[0]
+        start = moment.astimezone(UTC) - seconds[-1] * _SECOND
+        for minute in CronSim(" ".join(fields), start.astimezone(self.zone)):
+            for second in seconds:
+                tick = minute.astimezone(UTC) + second * _SECOND
+                # Started in a repeated hour, the library may return the hour's first occurrence.
+                if tick > moment:
+                    moment = tick
+                    yield tick
 
     def due(self, covered_until: datetime, now: datetime, missed: Missed) -> DueTicks:
         """Return the first ticks after `covered_until` whose time has come."""
@@ -129,13 +156,27 @@ class Schedule:
                 break
             following = next(ticks, None)
             is_latest = following is None or following > now
-            is_on_time = now - tick <= MISSED_AFTER
-            if is_on_time or missed == "all" or (missed == "latest" and is_latest):
-                due.to_put.append(tick)
-            else:
+            if is_skipped(tick, now, missed, is_latest=is_latest):
                 due.skipped.append(tick)
+            else:
+                due.to_put.append(tick)
             tick = following
         return due
+
+
+def is_skipped(tick: datetime, now: datetime, missed: Missed, *, is_latest: bool) -> bool:
+    """Return whether it is too late to put or start this tick."""
+    if missed == "all" or now - tick <= MISSED_AFTER:
+        return False
+    return missed == "skip" or not is_latest
+
+
+def _is_cron(expression: str) -> bool:
+    try:
+        CronSim(expression, datetime.now(UTC))
+    except CronSimError:
+        return False
+    return True
 
 
 def check_missed(missed: object) -> None:
