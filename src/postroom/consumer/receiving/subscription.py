@@ -153,6 +153,9 @@ class Subscription:
         async with subscription as deliveries:
             self._report_subscribed(warnings)
             self._report_recovery()
+            if self._operator_pause.current:  # since the broker was asked
+                await self._end_at_pause()
+                return
             worker = self._worker()
             watching = asyncio.create_task(self._watch(worker))
             pausing = asyncio.create_task(self._end_at_pause())
