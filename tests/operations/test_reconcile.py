@@ -118,9 +118,14 @@ class ResetRequested:
 
 @pytest.mark.parametrize(
     ("is_queued", "has_sensitive_type", "levels"),
-    [(True, True, ["warning"]), (True, False, ["note"]), (False, True, ["warning"])],
+    [
+        (True, True, ["warning"]),
+        (True, False, ["note"]),
+        (False, True, ["warning"]),
+        (False, False, ["note"]),
+    ],
 )
-async def test_a_repair_of_queued_messages_reports_that_it_overtakes_sensitive_ones(
+async def test_a_repair_reports_that_it_cannot_keep_the_order_of_sensitive_messages(
     shop, is_queued, has_sensitive_type, levels
 ):
     if has_sensitive_type:
@@ -189,8 +194,8 @@ async def test_a_repair_delivers_only_the_missing_messages_in_key_order(shop, mo
         ("a3", None),
         ("a4", None),
     ]
-    assert "for 1 missing message, so they take effect out of order" in preview.warnings[-2].message
-    assert (preview.warnings[0].code == "unordered_mode") == (mode == "broker")
+    assert "for 1 missing message, so they take effect out of order" in str(preview.warnings)
+    assert ("unordered_mode" in [notice.code for notice in preview.warnings]) == (mode == "broker")
     assert [m.overtaken_by for m in (await shop.report(ids=["b1"])).messages()] == ["b2"]
     assert [(await repair.apply(actor="ops")).count for _ in range(2)] == [4, 0]
     assert counts(await shop.report()) == {"handled": 2, "stored": 4}

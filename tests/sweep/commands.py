@@ -63,6 +63,7 @@ class Operator:
             self._journal.unordered |= pairs
         if "overtakes_sensitive" in codes:
             self._journal.unordered |= self._sensitive_of_same_keys(pairs)
+            self._journal.unordered |= self._before_handled_sensitive(pairs)
 
     def _sensitive_of_same_keys(self, pairs):
         puts = self._journal.puts.values()
@@ -73,6 +74,17 @@ class Operator:
             for consumer, key in keys
             for put in puts
             if put.is_sensitive and put.key == key
+        }
+
+    def _before_handled_sensitive(self, pairs):
+        """Return those of the pairs whose key has a later sensitive message that has started."""
+        started = {(run.consumer, run.label) for run in self._journal.runs}
+        labels = [put.label for put in self._journal.puts.values()]
+        return {
+            (consumer, label)
+            for consumer, label in pairs
+            for _, other in self._sensitive_of_same_keys({(consumer, label)}) & started
+            if labels.index(other) > labels.index(label)
         }
 
     async def pause(self, consumer, seconds, whole_route):

@@ -52,8 +52,6 @@ class Account:
         self._counts: Counter[str] = Counter()
         self._unknown: Counter[str] = Counter()
         self._first_arrived: int | None = None
-        self._includes_queued = False
-        """Whether some candidates may still be in the broker's queue."""
         self._kind_of = lru_cache(maxsize=4096)(self._classify)
 
     def _classify(self, route_name: str, topic: str, kind: str) -> str:
@@ -199,8 +197,7 @@ class Account:
                 "the repair of later messages of its key would overtake it"
             )
             warnings.append(Notice(code="out_of_order", message=text))
-        has_sensitive = bool(self._consumer.handlers.sensitive_types())
-        if (self._includes_queued or has_sensitive) and candidates.has_any_key():
+        if candidates.has_any_key():
             warnings.append(self._overtakes_sensitive())
         candidates.order_warnings = warnings
 
@@ -232,7 +229,6 @@ class Account:
             await history.update()
             counts["discarded"] += candidates.remove(history.discarded[self.name])
         limit = len(candidates) if backlog.is_busy else backlog.size
-        self._includes_queued = include_in_flight and limit > 0
         limit = 0 if include_in_flight else limit
         if waiting := candidates.remove_newest(limit, sent_since=backlog.sent_since):
             counts["in_flight"] += waiting

@@ -113,13 +113,13 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
     stats = await sources.each(lambda database: optional.quick_stats(database.store))
     for name, candidates in missing.items():
-        sources.warnings += candidates.order_warnings
         if (home := sources.inbox(name)) in stats and name not in known_consumers(stats[home]):
             text = (
                 f"consumer {name} has no records in {home.title}; check its name and store, "
                 "because the messages wait until a consumer of that name runs there"
             )
             sources.warn("never_seen", text)
+        sources.warnings += candidates.order_warnings
     for consumer in sources.consumers:
         if consumer.name in missing and consumer.deliveries_pass_stored:
             text = (
