@@ -16,6 +16,8 @@ from postroom.store import consumer_of, inbox_route
 DEFAULT_BROKER = "default"
 """The name of the broker that the `broker` setting configures."""
 _LOCAL = "postroom:"
+_INTEGRATION_KINDS = frozenset({"task", "webhook"})
+"""The local types of Celery's and Django's tasks, and of webhooks."""
 
 
 def local_type(consumer: str, kind: str) -> str:
@@ -23,6 +25,19 @@ def local_type(consumer: str, kind: str) -> str:
     if not consumer or ":" in consumer:
         raise ValueError(f"the consumer needs a name without a colon, not {consumer!r}")
     return f"{_LOCAL}{consumer}:{kind}"
+
+
+def task_name(message_type: str) -> str | None:
+    """Return the NAME in a task's type `postroom:CONSUMER:NAME`; a hook's is `NAME:failed`."""
+    if not message_type.startswith(_LOCAL):
+        return None
+    name = message_type.removeprefix(_LOCAL).partition(":")[2]
+    return name if name and name not in _INTEGRATION_KINDS else None
+
+
+def type_title(message_type: str) -> str:
+    """Return what operators see of a message type: for a task, its name."""
+    return task_name(message_type) or message_type
 
 
 @lru_cache

@@ -189,7 +189,8 @@ async def portable_entries(store):
     rows.sort(key=itemgetter("route", "type", "payload"))
     text = json.dumps(rows)
     for number, row in enumerate(rows):
-        if UUID(row["id"]).version == 7:
+        # A hook's id derives from the random one of its call.
+        if UUID(row["id"]).version == 7 or row["type"].endswith(":failed"):
             text = text.replace(row["id"], f"id of row {number}")
     return json.loads(text)
 

@@ -3,6 +3,7 @@
 import pytest
 
 from postroom import Query, State
+from postroom.errors import DuplicateRisk
 from postroom.operations import Operations, Selection
 from tests.compat import data, databases, task_calls
 from tests.compat.cases import assert_written_as_released, each_database
@@ -54,12 +55,22 @@ async def test_released_calls_and_hooks_run_once_when_due(release, server):
         database.clock.advance(DELIVER_AT - RETRY_AT)
         assert await run_all_but(shop, left=5) == [("remind", None, "grüß dich")]
 
-        replay = Operations(shop.app).replay_dead(Selection(consumer="tasks"))
-        assert (await replay.apply(actor="Zoë")).count == 5
-        assert unordered(await run_all_but(shop, left=0)) == [
+        operations = Operations(shop.app)
+        for task in ("ship", "reset_password"):
+            hooks = Selection(type=f"postroom:tasks:{task}:failed")
+            await operations.replay_dead(hooks).apply(actor="Zoë")
+        assert unordered(await run_all_but(shop, left=3)) == [
             ("cancel_order", None, ERROR, 1, "dies", "dies"),
-            ("reset_password", SECRET),
             ("revoke", SECRET),
+        ]
+
+        calls = Selection(consumer="tasks")
+        with pytest.raises(DuplicateRisk, match="on_failure"):
+            await operations.replay_dead(calls).apply(actor="Zoë")
+        replay = operations.replay_dead(calls, allow_duplicates=True)
+        assert (await replay.apply(actor="Zoë")).count == 3
+        assert unordered(await run_all_but(shop, left=0)) == [
+            ("reset_password", SECRET),
             ("ship", "1", 1, "dies", "dies"),
             ("ship", "2", 2, "dies", "waits"),
         ]

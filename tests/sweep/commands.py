@@ -1,4 +1,4 @@
-"""The simulated operator, who works through `Operations` and never forces a replay."""
+"""The simulated operator, who works through `Operations` and forces a replay only past a hook."""
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
@@ -156,17 +156,20 @@ class Operator:
             # No warning excuses a parked message: its key has waited for it, unless released.
             parks = self._plans[consumer].options["on_dead"] == "park" and not letters
             excusable = set() if parks else pairs
+            has_hooks = await self._check_hook_guard(selection)
             try:
                 if by_token:
                     preview = await operations.preview("replay", selection)
                     self._read_warnings(preview, excusable)
-                    await operations.apply(preview.token, actor=_ACTOR)
+                    await operations.apply(preview.token, actor=_ACTOR, allow_duplicates=has_hooks)
                     await operations.outcome(preview.token)
                 else:
-                    await self._apply(operations.replay_dead(selection), excusable)
+                    change = operations.replay_dead(selection, allow_duplicates=has_hooks)
+                    await self._apply(change, excusable)
             except DuplicateRisk:
                 self._journal.given_up |= pairs
                 return
+            await self._check_dropped_hooks(selection)
             if by_token or await self._tenant.dead_ids(consumer):
                 return  # it may have done nothing
             if is_risky:
@@ -174,6 +177,31 @@ class Operator:
             if self._plans[consumer].options["on_dead"] == "continue":
                 keyed = self._tenant.pairs((i for i in ids if self._has_key(i)), consumer)
                 self._journal.unwarned |= keyed - self._journal.unordered
+
+    async def _check_hook_guard(self, selection):
+        """Return whether a call has a hook; one that is not dead must refuse the replay."""
+        tenant = self._tenant
+        if not (hook_ids := tenant.hooks_of(selection.ids)):
+            return False
+        last_hooks = {hook for call in selection.ids for hook in tenant.hooks_of([call])[-1:]}
+        with suppress(DuplicateRisk):
+            await self._operations.replay_dead(selection).preview()
+            if last_hooks.difference(await tenant.dead_ids(selection.consumer)):
+                self._journal.unrefused.append("a replay of a call whose hook is not dead")
+        # One that is not dead yet may die before the replay, which then discards it.
+        states = State.READY, State.WAITING, State.DEAD
+        unsent = await tenant.stored_ids(selection.consumer, *states)
+        if tenant.plan.tasks.hook_behaviour != "works":
+            self._give_up(tenant.pairs(set(unsent).intersection(hook_ids)))
+        else:
+            self._give_up(tenant.pairs(set(selection.ids).intersection(hook_ids)))
+        return True
+
+    async def _check_dropped_hooks(self, selection):
+        hook_ids = set(selection.ids).intersection(self._tenant.hooks_of(selection.ids))
+        query = Query(ids=hook_ids, states=[State.READY])
+        if hook_ids and await self._tenant.store.find(query, limit=1):
+            self._journal.unrefused.append("a replay of a dead hook together with its call")
 
     def _has_key(self, message_id):
         return message_id in self._journal.puts and self._journal.puts[message_id].key
@@ -287,11 +315,16 @@ class Operator:
     async def erase(self, key, unsent):
         async with self._command() as operations:
             self._journal.has_deleted_records = True
+            tenant, puts = self._tenant, self._journal.puts
+            hook_ids = tenant.hooks_of([i for i in puts if puts[i].key == f"key-{key}"])
             try:
-                await operations.erase(f"key-{key}", unsent=unsent).apply(actor=_ACTOR)
+                result = await operations.erase(f"key-{key}", unsent=unsent).apply(actor=_ACTOR)
             finally:
-                puts = self._journal.puts
-                self._give_up(self._tenant.pairs(i for i in puts if puts[i].key == f"key-{key}"))
+                ids = [i for i in puts if puts[i].key == f"key-{key}"]
+                self._give_up(tenant.pairs([*ids, *tenant.hooks_of(ids)]))
+            is_complete = hook_ids and result.complete
+            if is_complete and await tenant.store.find(Query(ids=hook_ids), limit=1):
+                self._journal.leaks.add("a hook after the erasure of its key")
 
     async def reconcile(self, *, is_drained=False):
         journal = self._journal

@@ -107,6 +107,8 @@ class Journal:
     """When the periodic task's record was created."""
     stored_ticks: list = field(default_factory=list)
     """Their times, in commit order, without those that a restore or failover has undone."""
+    stored_hooks: list = field(default_factory=list)
+    """Likewise, the id of each dead call and the label of its hook."""
     skips: list = field(default_factory=list)
     """From the audit log: the first and the last skipped tick, and their number."""
     leaks: set = field(default_factory=set)

@@ -335,7 +335,7 @@ BUGS = {
         seed=182,
     ),
     "dead-task-has-no-hook": Bug(
-        "consumer/task_rules.py", "if self.hook_type is None:", "if True:", "lost", seed=52
+        "consumer/stored/outcomes.py", "if self.has_hook(message):", "if False:", "lost", seed=52
     ),
     "skipped-ticks-are-not-audited": Bug(
         "consumer/scheduler.py",

@@ -71,16 +71,47 @@ class TaskRecorder:
             task = puts.get(row.entry.message.id)
             is_task = task is not None and task.route == TASKS and _HOOK not in task.label
             if is_task and isinstance(row.outcome, Dead) and row.entry.seq in done:
-                label = f"{task.label}{_HOOK}{len(puts)}"
-                hook = getattr(row.outcome, "hook", None)
-                owed = Put(label, TASKS, None, TASKS, self._plan.hook_behaviour, 0.01)
-                puts[hook.message.id if hook else label] = owed
+                self._note_hook(row.entry.message.id, getattr(row.outcome, "hook", None))
 
-    def undone_ticks(self):
-        """Return the ids of the ticks that a restore or failover has lost, and that may return."""
+    def _note_hook(self, call_id, hook):
+        """A hook that a restore or failover has lost returns with the same label and id."""
+        journal, puts = self._journal, self._journal.puts
+        deaths = sum(dead_id == call_id for dead_id, _ in journal.stored_hooks)
+        label = f"{puts[call_id].label}{_HOOK}{deaths}"
+        hook_id = hook.message.id if hook else label
+        for other_id, put in list(puts.items()):
+            if (other_id == hook_id) != (put.label == label):
+                if not journal.has_deleted_records:
+                    journal.errors.append(f"{put.label} and {label} disagree on their ids")
+                self._retire(other_id, label)
+        puts[hook_id] = Put(label, TASKS, None, TASKS, self._plan.hook_behaviour, 0.01)
+        journal.stored_hooks.append((call_id, label))
+        for excused in (journal.undone, journal.given_up, journal.unordered):
+            excused.discard((TASKS, label))
+
+    def _retire(self, hook_id, new_label):
+        """A hook's id is used again after its inbox row was pruned."""
+        put = self._journal.puts.pop(hook_id)
+        if put.label != new_label:
+            self._journal.puts[put.label] = put
+        for run in self._journal.runs:
+            if run.label == put.label:
+                run.follow_up_id = None
+
+    def hooks_of(self, call_ids):
+        """Return the ids of these calls' hooks, oldest first."""
+        ids = {put.label: message_id for message_id, put in self._journal.puts.items()}
+        return [ids[label] for call_id, label in self._journal.stored_hooks if call_id in call_ids]
+
+    def undone_ids(self):
+        """Return the ticks and hooks that a restore or failover has lost, and that may return."""
         stored = {f"t{seconds:g}" for seconds in self._journal.stored_ticks}
-        puts = self._journal.puts.items()
-        return {id_ for id_, put in puts if put.key == PERIODIC and put.label not in stored}
+        stored |= {label for _, label in self._journal.stored_hooks}
+        return {
+            message_id
+            for message_id, put in self._journal.puts.items()
+            if (put.key == PERIODIC or _HOOK in put.label) and put.label not in stored
+        }
 
     async def wait_for_last_tick(self):
         for _ in range(_CATCH_UP if self._plan.ticks else 0):

@@ -248,15 +248,17 @@ class Tenant:
         journal, restore_tables = self.journal, self._backend.back_up()
         # These mirror the database.
         lists = list(journal.unique_puts), list(journal.stored_ticks), list(journal.commits)
+        hooks = list(journal.stored_hooks)
         owners, pruned_before = dict(self.lanes.owners), self.inbox_pruned_before
 
         def restore():
             restore_tables()
             self.commits.expect_again()
             journal.unique_puts, journal.stored_ticks, journal.commits = lists
+            journal.stored_hooks = hooks
             self.lanes.owners, self.inbox_pruned_before = owners, pruned_before
 
-        return restore, journal.puts.keys() - (self._tasks.undone_ticks() if self._tasks else ())
+        return restore, journal.puts.keys() - (self._tasks.undone_ids() if self._tasks else ())
 
     async def _fail_over(self, seconds, wait=None):
         """Promote a standby that lacks the last seconds; a proxy hides that from all processes."""
@@ -416,6 +418,9 @@ class Tenant:
         query = Query(route=self.route_of(consumer), states=[State.DEAD])
         rows = await self.store.find(query, limit=_ALL)
         return sorted(row.message.id for row in rows if row.message.expires_at is None)
+
+    def hooks_of(self, call_ids):
+        return self._tasks.hooks_of(call_ids) if self._tasks else []
 
     def route_of(self, consumer):
         return self._plan_of(consumer).route

@@ -6,19 +6,15 @@ from types import MappingProxyType
 from uuid import UUID, uuid5
 
 from postroom._internal.clock import to_micros
-from postroom.abilities.tasks import DeadWithHook, ScheduleRecord
-from postroom.chain import caused_by, chained
-from postroom.message import SENSITIVE, Limits, Message
-from postroom.outcome import Dead
+from postroom.abilities.tasks import ScheduleRecord
+from postroom.message import SENSITIVE, Message
 from postroom.retry import RetryPolicy
 from postroom.schedule import Missed, Schedule
-from postroom.store import Kept
 
 ERROR = "task-error"
 """The header with the last error, on the message for a failed task's hook."""
 TICK = "task-tick"
 """The header with the time of a periodic task's tick."""
-_MAX_ERROR = 1000
 _TICK_IDS = UUID("5b0f1c0e-7a57-4c1b-9d53-0c6a1f4e8b21")
 """The namespace of the ids of ticks. No release may change how they are computed."""
 
@@ -35,22 +31,6 @@ class TaskRules:
     missed: Missed = "latest"
     hook_type: str | None = None
     """The message type of its `on_failure` hook."""
-
-    def with_hook(self, dead: Dead, consumer: str, message: Message) -> Dead:
-        """Return the outcome together with the message for the hook, if there is a hook."""
-        if self.hook_type is None:
-            return dead
-        headers = {ERROR: dead.error.partition("\n")[0][:_MAX_ERROR]}
-        headers |= {
-            name: message.headers[name] for name in (TICK, SENSITIVE) if name in message.headers
-        }
-        # Without a key, because the dead task may block its own.
-        hook = Message(
-            type=self.hook_type, topic=self.hook_type, payload=message.payload, headers=headers
-        )
-        with caused_by(message):
-            hook = chained(hook, trace=True, max_header_bytes=Limits().max_headers_bytes)
-        return DeadWithHook(dead.error, dead.blocks, dead.attempted, hook=Kept(consumer, hook))
 
     def tick_message(self, record: ScheduleRecord, tick: datetime) -> Message:
         """Return the message of a tick.

@@ -260,7 +260,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     limit: ChangeLimit = None,
     allow_duplicates: Annotated[
         bool,
-        typer.Option("--allow-duplicates", help="Also replay messages whose ids may be pruned."),
+        typer.Option("--allow-duplicates", help="Also if ids may be pruned, or a hook has run."),
     ] = False,
     canary: Annotated[
         int | None,

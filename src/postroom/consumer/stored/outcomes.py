@@ -8,6 +8,7 @@ from postroom._internal.cache import BoundedCache
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.failure_hooks import hook_id, with_hook
 from postroom.consumer.failures import AmbiguousError, LeaseLostError, pause_reason, retry_event
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Split, Unavailable
 from postroom.consumer.stored.gaps import GapScheduler
@@ -20,7 +21,9 @@ from postroom.consumer.versions import VersionGapError
 from postroom.errors import UnknownType
 from postroom.message import Entry, Message
 from postroom.outcome import Dead, Outcome, Retry, Sent
+from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
+from postroom.store import Query, Store
 
 HANDLED = Sent()
 """The outcome of a committed message. Compare with `is`: its settle must check the server."""
@@ -36,10 +39,15 @@ class RowOutcomes:
     """Applies the failure policy to stored messages."""
 
     def __init__(
-        self, parts: SharedParts, gaps: GapScheduler, takeovers: Takeovers, peers: Peers
+        self,
+        parts: SharedParts,
+        store: Store,
+        gaps: GapScheduler,
+        takeovers: Takeovers,
+        peers: Peers,
     ) -> None:
         self._consumer = parts.options.name
-        self._store = parts.options.store
+        self._store = store
         self._policy = parts.options.failures
         self._tasks = parts.options.handlers.tasks
         self._database = parts.database
@@ -60,6 +68,15 @@ class RowOutcomes:
         elif attempt.error is not None:
             attempt.free_error()
         return outcome
+
+    def has_hook(self, message: Message) -> bool:
+        """Return whether the message is the call of a task with an `on_failure` hook."""
+        task = self._tasks.get(message.type)
+        return task is not None and task.hook_type is not None
+
+    async def of_expired(self, row: Row) -> Outcome | Unavailable:
+        """Return the outcome of an expired call with a hook; another process may have made it."""
+        return await self._give_up(row.entry, EXPIRED, may_have_committed=True)
 
     def report_dead(self, row: Row, dead: Dead) -> None:
         """Emit the event of a row that was settled as dead, with its handler's error."""
@@ -151,21 +168,44 @@ class RowOutcomes:
         ):
             outcome = replace(outcome, delay=min(outcome.delay, self._lease / 3))
         if isinstance(outcome, Dead):
-            try:
-                # There is no retry to find a committed inbox row, so look before any hook runs.
-                if may_have_committed and await self._has_inbox_row(message):
-                    self._observers.emit(events.Duplicate(consumer=self._consumer, message=message))
-                    return HANDLED
-            except Exception as failure:
-                return Unavailable(pause_reason(failure))
-            self._attempts.failures.forget(message)
-            if task is not None:
-                return task.with_hook(outcome, self._consumer, message)
-        elif not isinstance(error, AmbiguousError):
+            return await self._give_up(entry, outcome, may_have_committed=may_have_committed)
+        if not isinstance(error, AmbiguousError):
             self._observers.emit(retry_event(self._consumer, message, attempt, outcome, error))
         return outcome
 
-    async def _has_inbox_row(self, message: Message) -> bool:
+    async def _give_up(
+        self, entry: Entry, dead: Dead, *, may_have_committed: bool
+    ) -> Outcome | Unavailable:
+        """Return the outcome of a message that gets no further attempt, with its hook."""
+        message = entry.message
+        try:
+            # There is no retry to find a committed inbox row, so look before any hook runs.
+            if may_have_committed and await self._has_inbox_row(message.id):
+                self._observers.emit(events.Duplicate(consumer=self._consumer, message=message))
+                return HANDLED
+            if self.has_hook(message):
+                dead = with_hook(dead, self._consumer, message, await self._next_hook_id(entry))
+        except LockTimeoutError:
+            return Retry(
+                delay=self._database.locks.postpone(message), error=LOCKED, attempted=False
+            )
+        except Exception as failure:
+            return Unavailable(pause_reason(failure))
+        self._attempts.failures.forget(message)
+        return dead
+
+    async def _next_hook_id(self, call: Entry) -> str:
+        """Skip the ids of the hooks from before a replay, or this one would be a duplicate."""
+        number = 0
+        while True:
+            message_id = hook_id(call.message, number)
+            # In this order, because a hook's row is deleted after its inbox row is written.
+            is_stored = await self._store.find(Query(route=call.route, ids=[message_id]), limit=1)
+            if not is_stored and not await self._has_inbox_row(message_id):
+                return message_id
+            number += 1
+
+    async def _has_inbox_row(self, message_id: str) -> bool:
         """Write the row and roll back, because the store's role may not read the inbox."""
-        mark = self._store.mark(self._consumer, message.id)
+        mark = self._store.mark(self._consumer, message_id)
         return not await self._database.executor.dry_run(statement_work(mark))

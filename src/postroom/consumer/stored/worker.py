@@ -44,7 +44,7 @@ from postroom.message import Entry
 from postroom.outcome import Dead, Outcome, Retry, Settled
 from postroom.relay import RelayOptions, Step
 from postroom.relay.leases import LaneLeases
-from postroom.relay.plan import EXPIRED, plan
+from postroom.relay.plan import EXPIRED, Plan, plan
 from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
 from postroom.store import Store, TokenBuckets, driver_of, inbox_route
@@ -97,7 +97,7 @@ class InboxWorker(RouteWorker):
         self._reads = ReadPlanner(consumer, self._ahead, leases, options, observers)
         self._takeovers = Takeovers(consumer, self._reads.max_rows)
         self._peers = Peers(parts)
-        self._outcomes = RowOutcomes(parts, gaps, self._takeovers, self._peers)
+        self._outcomes = RowOutcomes(parts, store, gaps, self._takeovers, self._peers)
         self.handovers = Handovers(parts, leases, self._ahead)
 
         self._store_lock = asyncio.Lock()
@@ -280,6 +280,7 @@ class InboxWorker(RouteWorker):
         """Queue the rows that can run; return those that an earlier row blocks."""
         now = self.sweeper.now()
         todo = plan(entries, suspects=(), now=now, park=self._consumer.on_dead == "park")
+        self._queue_expired_calls(todo)
         rows = rows_of(todo.send, lanes)
         # A read of only blocked or expired rows says nothing about how far a dead owner got.
         if rows or not entries:
@@ -296,6 +297,17 @@ class InboxWorker(RouteWorker):
         if entries:
             self.sweeper.soon()
         return todo.hold
+
+    def _queue_expired_calls(self, todo: Plan) -> None:
+        """Leave the expired calls with a hook to the tasks, which may wait for an inbox row."""
+        calls = {
+            settled.entry.seq: settled.entry
+            for settled in todo.give_up
+            if settled.outcome is EXPIRED and self._outcomes.has_hook(settled.entry.message)
+        }
+        if calls:
+            todo.send = sorted([*todo.send, *calls.values()], key=lambda entry: entry.seq)
+            todo.give_up = [settled for settled in todo.give_up if settled.entry.seq not in calls]
 
     async def _hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
         if await self.hold(lanes, entries):
@@ -361,12 +373,7 @@ class InboxWorker(RouteWorker):
                 if len(rows) > 1:
                     outcome = await self._outcomes.of_batch(rows, admission)
                 else:
-                    row = rows[0]
-                    attempt = self._new_attempt(row, admission, backlog)
-                    result = await self._attempts.run(attempt)
-                    outcome = await self._outcomes.of(row, attempt, result)
-                    if attempt.leased is not None and outcome is not HANDLED:
-                        outcome = await self._record_again(row, outcome, admission, backlog)
+                    outcome = await self._attempt(rows[0], admission, backlog)
             except Exception as error:
                 outcome = Unavailable(reason_of(error))
             if isinstance(outcome, Split):
@@ -380,13 +387,26 @@ class InboxWorker(RouteWorker):
                 if len(taken) > 1:  # many keys may have become ready
                     self._start_tasks()
 
+    async def _attempt(
+        self, row: Row, admission: Admission, backlog: Backlog
+    ) -> Outcome | Unavailable:
+        expiry = row.entry.message.expires_at
+        if expiry and expiry <= self.sweeper.now() and self._may_expire_with_hook(row):
+            return await self._outcomes.of_expired(row)
+        attempt = self._new_attempt(row, admission, backlog)
+        result = await self._attempts.run(attempt)
+        outcome = await self._outcomes.of(row, attempt, result)
+        if attempt.leased is not None and outcome is not HANDLED:
+            outcome = await self._record_again(row, outcome, admission, backlog)
+        return outcome
+
     def _runnable(self, rows: list[Row]) -> list[Row]:
         """Return the rows that may start now; the next read decides about the others."""
         for row in rows:
             expiry = row.entry.message.expires_at
             if self._is_paused() or row.is_forgotten or not self.leases.owns(row.lane):
                 self._abort(row)
-            elif expiry and expiry <= self.sweeper.now():
+            elif expiry and expiry <= self.sweeper.now() and not self._may_expire_with_hook(row):
                 self._finish([row], EXPIRED)
             elif row.is_running and (row.entry.error or self.handovers.rows or self.handovers.keys):
                 postponed = self.handovers.postponement(row)
@@ -396,6 +416,10 @@ class InboxWorker(RouteWorker):
         if self._active.stored and len(rows) == 1 and self._leave_to_delivery(rows[0]):
             return []
         return rows
+
+    def _may_expire_with_hook(self, row: Row) -> bool:
+        message = row.entry.message
+        return message.expires_at is not None and self._outcomes.has_hook(message)
 
     def _leave_to_delivery(self, row: Row) -> bool:
         """If the row was stored while its delivery is still handled, wait without a slot."""
@@ -418,6 +442,8 @@ class InboxWorker(RouteWorker):
     def _may_share_batch(self, row: Row) -> bool:
         entry = row.entry
         if entry.attempts or entry.error is not None or entry.message.id in self._active.stored:
+            return False
+        if self._may_expire_with_hook(row):
             return False
         return self._attempts.batches.may_include(entry.message)
 

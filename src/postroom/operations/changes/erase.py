@@ -24,6 +24,7 @@ from postroom.message import State
 from postroom.operations.archive.files import folder_of, read_file
 from postroom.operations.archive.listing import list_folders, require_folder
 from postroom.operations.changes.execute import announce, audit_broker_change
+from postroom.operations.changes.hooks import hooks_of_key, queued_hook_ids
 from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.endpoint_keys import note_numbered_keys
 from postroom.operations.notices import Notice, broker_title, counted
@@ -225,6 +226,8 @@ class _Run:
         """The ids of the messages to delete even if they are unsent."""
         self.running = set[str]()
         """The ids of the messages that a worker was running at the start."""
+        self._hook_ids = set[str]()
+        """The `on_failure` hooks of the key's calls; they have no key themselves."""
         self.archived: Mapping[Path, Sequence[str]] | None = None
         """The ids of the key's messages by file; None if no archive was given."""
         self.is_archive_incomplete = False
@@ -261,7 +264,9 @@ class _Run:
     async def read_running(self) -> None:
         for _, worker in await read_workers(self.sources):
             ids = {
-                attempt.message_id for attempt in worker.running if attempt.key == self.subject.key
+                attempt.message_id
+                for attempt in worker.running
+                if attempt.key == self.subject.key or attempt.message_id in self._hook_ids
             }
             if worker.is_alive:
                 self.running |= ids
@@ -295,7 +300,11 @@ class _Run:
             rows = await self._key_rows(store.limited_to(VERIFIED_ONLY))
             if any(row.unconfirmed for row in rows):
                 rows = await self._key_rows(await self.sources.verified(database, self._actor))
-        self.rows[database] = rows
+        self._hook_ids |= await queued_hook_ids(database.store, rows)
+        call_ids = self.subject.ids.union(row.id for row in rows)
+        hooks = await hooks_of_key(database.store, self.subject.key, call_ids)
+        self._hook_ids.update(hook.id for hook in hooks)
+        self.rows[database] = [*hooks, *rows]
         if any(row.unconfirmed for row in rows):
             text = (
                 "messages of external routes count as unsent until the connector is known to have "
@@ -308,7 +317,8 @@ class _Run:
         return await erasable.key_rows(self.subject.key, actor=self._actor, dry_run=self.dry_run)
 
     async def read_ids(self, _database: Database, store: Erasable) -> None:
-        ids = {*self.subject.ids, *self.message_ids}.union(*(self.archived or {}).values())
+        ids = {*self.subject.ids, *self.message_ids, *self._hook_ids}
+        ids.update(*(self.archived or {}).values())
         number = 0
         while page := await store.audit_after(number, limit=_BATCH):
             ids.update(*(self.subject.ids_in(record) for _, record in page))
@@ -327,16 +337,17 @@ class _Run:
         for row in self.rows[database]:
             discards = row.id in self.discardable
             if discards or not row.unsent:
-                by_route[row.route].append(row.id)
+                key = None if row.id in self._hook_ids else self.subject.key
+                by_route[row.route, key].append(row.id)
             if discards and row.state is State.READY:
                 self.sources.warn("in_flight", _IN_FLIGHT)
         # The states exclude a row that was replayed since it was read.
         states = () if self.discardable else (State.SENT, State.DEAD)
-        for route, ids in by_route.items():
+        for (route, key), ids in by_route.items():
             # Newest first: deleting a head would free the rows that are held behind it.
             for start in range(0, len(ids), _BATCH):
                 batch = ids[start : start + _BATCH]
-                query = Query(route=route, key=self.subject.key, ids=batch, states=states)
+                query = Query(route=route, key=key, ids=batch, states=states)
                 self._counts[database]["messages"] += (
                     len(batch)
                     if self.dry_run

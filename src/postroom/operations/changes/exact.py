@@ -40,7 +40,7 @@ def picks_by_route(picks: Collection[tuple[str, str]]) -> dict[str, set[str]]:
 
 async def preview(sources: Sources, action: Action, scope: Scope, limit: int) -> Preview:
     """Select the messages, report what the guards find, and pin the messages in a token."""
-    selected = await select(await open_scan(sources, action, scope), limit)
+    selected = await select(await open_scan(sources, action, scope), action, limit)
     count = wanted = min(limit, len(selected.refs))
     while True:
         refs = in_action_order(action, selected.refs[:count])

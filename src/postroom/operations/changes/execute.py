@@ -19,6 +19,7 @@ from postroom.operations.changes.order import batches
 from postroom.operations.changes.refs import MessageRef, by_source, make_ref
 from postroom.operations.dead.sources import BrokerSource, StoreSource
 from postroom.operations.notices import Notice, counted
+from postroom.operations.selection import count_rows
 from postroom.operations.sources import Database, Sources
 from postroom.store import Query, consumer_of, inbox_route
 
@@ -104,6 +105,8 @@ class Executor:
     async def _change_rows(self, source: StoreSource, refs: Sequence[MessageRef]) -> int:
         if not (refs := await self._without_running(source.database, refs)):
             return 0
+        if not (refs := await self._discard_dead_hooks(source.database, refs)):
+            return 0
         action, query = self.action, replace(source.query, route=refs[0].route)
         before = nearest_moment(max(ref.time or 0 for ref in refs) + 1)
         timed = all(ref.time is not None for ref in refs)
@@ -122,6 +125,23 @@ class Executor:
         methods = {"replay": desk.replay, "retry": desk.replay, "release": desk.release}
         query = replace(query, ids=[ref.id for ref in refs])
         return await methods.get(action, desk.discard)(query, limit=len(refs))
+
+    async def _discard_dead_hooks(
+        self, database: Database, refs: Sequence[MessageRef]
+    ) -> Sequence[MessageRef]:
+        """Discard them before their calls are replayed; return the messages that may follow."""
+        hook_ids = [hook_id for ref in refs for hook_id in ref.dead_hook_ids]
+        if not hook_ids:
+            return refs
+        query = Query(states=(State.DEAD,), route=refs[0].route, ids=hook_ids)
+        desk, count = self.sources.desk(database, self.actor), len(hook_ids)
+        # Counted first, so that one changed hook does not cost the others theirs.
+        are_unchanged = await count_rows(database.store, query) == count
+        if are_unchanged and await desk.discard(query, limit=count) == count:
+            return refs
+        text = "calls were left out, because a dead on_failure hook has changed; repeat the replay"
+        self.sources.warn("hook_changed", text)
+        return [ref for ref in refs if not ref.dead_hook_ids]
 
     async def _without_running(
         self, database: Database, refs: Sequence[MessageRef]

@@ -9,6 +9,7 @@ from postroom._internal.clock import span
 from postroom.connections.commit_guard import ENDED_BY_HANDLER
 from postroom.consumer import Consumer
 from postroom.errors import DuplicateRisk, InvalidOperation
+from postroom.operations.changes.hooks import hook_risks, hook_warnings
 from postroom.operations.changes.order import overtaken
 from postroom.operations.changes.refs import MessageRef
 from postroom.operations.dead.scan import Scope
@@ -86,11 +87,14 @@ async def duplicate_window(sources: Sources) -> DuplicateWindow:
     return DuplicateWindow(cutoff, limit, cutoff)
 
 
-async def replay_risk(sources: Sources, refs: Iterable[MessageRef]) -> str | None:
-    """Return why a replay of dead messages could repeat an effect.
+async def replay_risk(sources: Sources, refs: Sequence[MessageRef]) -> str | None:
+    """Return why a replay of dead messages could repeat an effect, or add one to a hook's."""
+    risks = [await _pruned_id_risk(sources, refs), *hook_risks(refs)]
+    return "; ".join(filter(None, risks)) or None
 
-    A consumer's dead rows are exempt, because it never handled them.
-    """
+
+async def _pruned_id_risk(sources: Sources, refs: Iterable[MessageRef]) -> str | None:
+    """A consumer's dead rows are exempt, because it never handled them."""
     times = [
         ref.since
         for ref in refs
@@ -170,6 +174,7 @@ def replay_warnings(
     refs: Sequence[MessageRef], other_causes: Mapping[MessageRef, str]
 ) -> Iterator[Notice]:
     """Warn if a replay may repeat a handler's own commit, or break the order of a key."""
+    yield from hook_warnings(refs)
     if committed := [ref.id for ref in refs if ENDED_BY_HANDLER in ref.error]:
         message = (
             f"{ENDED_BY_HANDLER} for {counted(len(committed), 'message')} (first: "

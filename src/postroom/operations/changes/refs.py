@@ -4,12 +4,16 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
 from sys import intern
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from postroom._internal.clock import to_micros
+from postroom.consumer.failure_hooks import call_id_of, queued_hook_id
 from postroom.message import State, made_at
 from postroom.operations.changes.model import Action
 from postroom.operations.dead.sources import NEVER, DeadMessage, MessageSource, StoreSource
+
+HookState = Literal["queued", "presumed", "dead", "unknown", "call_replayed", "call_gone"]
+"""What became of a dead call's hook or, for the last two, of a dead hook's call."""
 
 
 class Location(NamedTuple):
@@ -57,6 +61,13 @@ class MessageRef:
     """When it died or is due, in microseconds."""
     error: str
     """The first line."""
+    hook_id: str | None = None
+    """Of a dead call: the hook that its error names."""
+    call_id: str | None = None
+    """Of a hook: its call."""
+    hook_state: HookState | None = None
+    """Set for a replay, like `dead_hook_ids`."""
+    dead_hook_ids: tuple[str, ...] = ()
 
     @property
     def location(self) -> Location:
@@ -95,6 +106,8 @@ def make_ref(source: MessageSource, read: DeadMessage, index: int = 0) -> Messag
         since=since,
         time=None if time is None else to_micros(time),
         error=(read.error or "").partition("\n")[0],
+        hook_id=queued_hook_id(read.error),
+        call_id=call_id_of(message),
     )
 
 

@@ -8,6 +8,7 @@ from postroom.broker import Keeper
 from postroom.errors import InvalidOperation
 from postroom.message import State
 from postroom.operations.changes.guard import require_filter
+from postroom.operations.changes.hooks import with_hook_states
 from postroom.operations.changes.model import Action
 from postroom.operations.changes.order import in_key_order
 from postroom.operations.changes.refs import MessageRef, Pin, make_ref
@@ -49,7 +50,7 @@ async def open_scan(sources: Sources, action: Action, scope: Scope) -> MessageSc
     return await MessageScan(sources, scope).open()
 
 
-async def select(scan: MessageScan, limit: int) -> Selected:
+async def select(scan: MessageScan, action: Action, limit: int) -> Selected:
     """Read the matches; dead ones are all read, for their causes and the order of their keys."""
     causes, dead = scan.scope.causes, State.DEAD in scan.scope.states
     refs: list[MessageRef] = []
@@ -63,6 +64,8 @@ async def select(scan: MessageScan, limit: int) -> Selected:
         elif ref.key is not None:
             others[ref] = cause
     scan.require_causes(seen)
+    if action == "replay":
+        refs = await with_hook_states(scan.sources, refs)
     if dead:
         return Selected(in_key_order(refs), len(refs), others)
     return Selected(sorted(refs, key=lambda ref: (ref.since, ref.index)), scan.total, others)
@@ -88,7 +91,7 @@ async def select_pinned(sources: Sources, token: Token) -> list[MessageRef]:
                 unchanged.append(current[pin].pop(0))
         elif key is not None and token.action == "replay":
             stopped.add((route, key))  # it is dead again, and must not be overtaken
-    return unchanged
+    return await with_hook_states(sources, unchanged) if token.action == "replay" else unchanged
 
 
 def pinned_source(sources: Sources, action: Action, pins: Sequence[Pin]) -> MessageSource:

@@ -10,6 +10,7 @@ from postroom.message import Message, State
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import replay_risk, replay_warnings
+from postroom.operations.changes.hooks import with_hook_states
 from postroom.operations.changes.model import Action, ReplayProgress
 from postroom.operations.changes.order import MAX_BATCH, in_action_order, in_key_order
 from postroom.operations.changes.pacing import ControlledReplay, ReplayControl
@@ -34,7 +35,7 @@ async def plan_unsent(
 ) -> "UnsentPlan":
     """Select the messages, and add what an operator should know to the warnings."""
     scan = await open_scan(sources, action, scope)
-    selected = await select(scan, limit)
+    selected = await select(scan, action, limit)
     refs, pacer = selected.refs[:limit], None
     if action == "replay":
         sources.warnings += replay_warnings(refs, selected.other_causes)
@@ -77,10 +78,11 @@ class UnsentPlan:
     async def refresh(self) -> None:
         """Read dead rows again: one that has died again since must not be overtaken."""
         if self.action == "replay":
-            self.refs = in_key_order([ref async for ref, _ in self._current()])
+            current = [ref async for ref, _ in self._current()]
+            self.refs = in_key_order(await with_hook_states(self.sources, current))
 
     async def risk(self) -> str | None:
-        """Check the age of the messages of a replay."""
+        """Return why a replay could repeat an effect."""
         return await replay_risk(self.sources, self.refs) if self.action == "replay" else None
 
     async def run(self, actor: str) -> int:

@@ -1,0 +1,293 @@
+"""A task's `on_failure` hook belongs to its call."""
+
+import asyncio
+
+import pytest
+import sqlalchemy as sa
+
+from postroom import Inbox, Postroom, Query, RetryPolicy, Settings
+from postroom.errors import DuplicateRisk, InvalidOperation
+from postroom.operations import Operations, ReplayControl, Selection
+from tests.tasks.conftest import engine_url
+from tests.tasks.test_tasks import application, run_all
+
+ONCE = RetryPolicy(max_attempts=1)
+EVERYTHING = Selection()
+
+
+@pytest.fixture
+def app(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    yield from application(f"sqlite:///{tmp_path}/shop.db")
+
+
+@pytest.fixture
+def app_on_each(store_url):
+    yield from application(engine_url(store_url))
+
+
+class Shop:
+    """A task that fails until it is fixed, and a hook that refunds."""
+
+    def __init__(self, app, **options):
+        self.app = app
+        self.broken = {"ship"}
+        self.effects = []
+        self.refunds = []
+        """The context of each run of the hook."""
+
+        @app.task(**{"retry": ONCE, "key": "customer", "transaction": False, **options})
+        def ship(customer: str):
+            self._do("ship", customer)
+
+        @ship.on_failure
+        def refund(context, _error, customer):
+            self.refunds.append(context)
+            self._do("refund", customer)
+
+        self.ship = ship
+
+    def _do(self, action, customer):
+        if action in self.broken:
+            raise RuntimeError(f"cannot {action}")
+        self.effects.append((action, customer))
+
+    def order(self, customer="ada@example.com", **options):
+        with self.app.begin() as session:
+            (call,) = self.ship.using(**options).defer(session, customer)
+        return call
+
+    def execute(self, sql, **values):
+        with self.app.begin() as session:
+            session.execute(sa.text(sql), values)
+
+    def as_in_release_0_4(self):
+        """Remove what that release did not record."""
+        self.execute("update postroom_outbox set error = 'RuntimeError' where state = 'dead'")
+        self.execute("delete from postroom_worker")
+
+
+def without_application():
+    return Postroom(Settings(store="sqlite:///shop.db"))
+
+
+async def replay(app, selection=EVERYTHING, **options):
+    async with app:
+        change = Operations(app).replay_dead(selection, **options)
+        await change.preview()
+        return await change.apply(actor="test")
+
+
+def codes(result):
+    return {notice.code for notice in result.warnings}
+
+
+async def test_a_call_whose_hook_has_run_is_replayed_only_on_request(app_on_each):
+    shop = Shop(app_on_each)
+    call = shop.order()
+    await run_all(shop.app)
+    shop.broken.clear()
+
+    with pytest.raises(DuplicateRisk, match=f"on_failure hook has run.*ship {call.id}"):
+        await replay(shop.app)
+    async with shop.app:
+        operations = Operations(shop.app)
+        preview = await operations.preview("replay")
+        assert "on_failure" in preview.duplicate_risk
+        with pytest.raises(DuplicateRisk):
+            await operations.apply(preview.token, actor="test")
+
+    assert (await replay(shop.app, allow_duplicates=True)).count == 1
+    assert await run_all(shop.app) == []
+    assert [action for action, _ in shop.effects] == ["refund", "ship"]
+
+
+async def test_the_guard_needs_neither_the_application_nor_a_record_of_the_hook(app):
+    shop = Shop(app)
+    shop.order()
+    await run_all(app)
+    shop.execute("delete from postroom_inbox")
+    shop.execute("delete from postroom_failure")
+    shop.execute("delete from postroom_worker")
+
+    with pytest.raises(DuplicateRisk, match="on_failure"):
+        await replay(without_application())
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+async def test_a_call_whose_hook_waits_is_guarded(app, is_old):
+    shop = Shop(app)
+    shop.broken.add("refund")
+    shop.order()
+    await run_all(app)
+    await replay(app, Selection(type="postroom:tasks:ship:failed"))
+    if is_old:
+        shop.as_in_release_0_4()
+
+    with pytest.raises(DuplicateRisk, match="is about to"):
+        await replay(without_application())
+
+
+async def test_a_call_that_died_in_release_0_4_is_guarded_as_far_as_its_hook_is_known(app):
+    shop = Shop(app)
+    shop.order()
+    await run_all(app)
+    shop.as_in_release_0_4()
+
+    with pytest.raises(DuplicateRisk, match="has probably run"):
+        await replay(app)
+    assert "hook_unknown" in codes(await replay(without_application()))
+
+
+async def test_a_call_without_a_hook_is_replayed_without_a_warning(app):
+    @app.task(retry=ONCE)
+    def index():
+        raise RuntimeError
+
+    with app.begin() as session:
+        index.defer(session)
+    await run_all(app)
+
+    assert not (await replay(app)).warnings
+
+
+@pytest.mark.parametrize("how", ["all", "by id", "by token", "paced", "old"])
+async def test_a_replayed_call_drops_its_dead_hook(app, how):
+    shop = Shop(app)
+    shop.broken.add("refund")
+    call = shop.order()
+    assert len(await run_all(app)) == 2
+    shop.broken.clear()
+    if how == "old":
+        shop.as_in_release_0_4()
+
+    if how == "by token":
+        async with app:
+            result = await Operations(app).preview("replay")
+            await Operations(app).apply(result.token, actor="test")
+    elif how == "paced":
+        async with app, app.running_consumer(app.consumers[0]):
+            change = Operations(app).replay_dead(EVERYTHING, control=ReplayControl(canary=1))
+            result = await change.apply(actor="test")
+    else:
+        selection = Selection(ids=[call.id]) if how == "by id" else EVERYTHING
+        result = await replay(without_application(), selection)
+
+    assert "hook_dropped" in codes(result)
+    assert await run_all(app) == []
+    assert shop.effects == [("ship", "ada@example.com")]
+
+
+async def test_a_dead_hook_is_guarded_after_its_call_was_replayed_without_guards(app):
+    shop = Shop(app)
+    shop.broken.add("refund")
+    call = shop.order()
+    await run_all(app)
+    async with app:
+        await app.desk.replay(Query(ids=[call.id]))
+
+    with pytest.raises(DuplicateRisk, match="the call was replayed"):
+        await replay(app)
+    shop.broken.clear()
+    await run_all(app)
+    assert "call_gone" in codes(await replay(app))
+
+
+def test_a_hook_that_a_failover_repeats_has_the_same_idempotency_key(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    keys = []
+    for name in ("primary", "standby"):
+        for app in application(f"sqlite:///{tmp_path}/{name}.db"):
+            shop = Shop(app)
+            shop.order()
+            shop.execute("update postroom_outbox set id = 'the call'")
+            asyncio.run(run_all(app))
+            keys += [context.idempotency_key("refund") for context in shop.refunds]
+
+    assert len(keys) == 2
+    assert keys[0] == keys[1]
+
+
+async def test_a_call_that_dies_again_runs_its_hook_again_with_another_key(app_on_each):
+    shop = Shop(app_on_each)
+    shop.order()
+
+    for _ in range(3):
+        await run_all(shop.app)
+        await replay(shop.app, allow_duplicates=True)
+
+    assert len({context.idempotency_key("refund") for context in shop.refunds}) == 3
+
+
+async def test_a_hook_has_the_headers_of_its_call(app):
+    shop = Shop(app)
+    call = shop.order(headers={"tenant": "acme", "correlation-id": "request-1"})
+
+    await run_all(app)
+
+    (context,) = shop.refunds
+    assert context.message.headers.items() >= {**call.headers, "causation-id": call.id}.items()
+
+
+@pytest.mark.parametrize("has_committed", [False, True])
+async def test_an_expired_call_runs_its_hook_unless_it_has_taken_effect(app, has_committed):
+    shop = Shop(app)
+    shop.broken.clear()
+    call = shop.order()
+    shop.order("bob@example.com")
+    shop.execute("update postroom_outbox set expires_at = 1 where id = :id", id=call.id)
+    if has_committed:
+        with app.begin() as session:
+            Inbox(app.store, "tasks").first(session, call.id)
+
+    rows = await run_all(app)
+
+    refunds = [] if has_committed else [("refund", "ada@example.com")]
+    assert sorted(shop.effects) == [*refunds, ("ship", "bob@example.com")]
+    assert [row.error.splitlines()[0] for row in rows] == ["expired while it waited"] * len(refunds)
+
+
+async def erase(app, key="ada@example.com", **options):
+    async with app:
+        return await Operations(app).erase(key, **options).apply(actor="test")
+
+
+@pytest.mark.parametrize("link", ["both", "key", "call"])
+async def test_an_erasure_reaches_the_hook_and_its_failures(app_on_each, link):
+    shop = Shop(app_on_each)
+    shop.broken.add("refund")
+    call = shop.order()
+    shop.order("bob@example.com")
+    await run_all(shop.app)
+    async with shop.app:
+        (hook,) = [row for row in await shop.app.desk.find(Query()) if is_hook_of(row, call)]
+        if link == "key":
+            await shop.app.desk.discard(Query(ids=[call.id]))
+    if link == "call":
+        shop.as_in_release_0_4()
+        shop.execute("update postroom_outbox set headers = replace(headers, 'task-key', 'other')")
+
+    result = await erase(shop.app)
+
+    assert result.complete
+    async with shop.app:
+        rows = await shop.app.desk.find(Query())
+        assert not await shop.app.store.failures(hook.message.id)
+    assert [b"bob" in row.message.payload for row in rows] == [True, True]
+
+
+def is_hook_of(row, call):
+    return row.message.headers.get("causation-id") == call.id
+
+
+async def test_an_erasure_asks_before_it_discards_a_waiting_hook(app):
+    shop = Shop(app)
+    shop.broken.add("refund")
+    shop.order()
+    await run_all(app)
+    await replay(app, Selection(type="postroom:tasks:ship:failed"))
+
+    with pytest.raises(InvalidOperation, match="1 unsent or unhandled"):
+        await erase(app)
+    assert (await erase(app, unsent="discard")).complete
+    assert await run_all(app) == []
