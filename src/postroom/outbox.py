@@ -5,9 +5,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import lru_cache
-from typing import Any, NamedTuple, Protocol, Self, Unpack
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, Unpack, cast
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.derived_ids import RowCheck, current_ids, is_derived, warn_if_random
@@ -34,12 +34,17 @@ from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsE
 from postroom.message import Limits, Message
 from postroom.route import Routes
 from postroom.statement import Statement
-from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, driver_of
+from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, consumer_of, driver_of
 from postroom.tracing import tracer
+
+if TYPE_CHECKING:
+    from postroom.abilities.debouncing import Debounces
 
 _log = logging.getLogger(__name__)
 _puts: Counter[str | None] = Counter()
 """The puts of this process, by the name of their outbox."""
+_DEBOUNCE_GRACE = timedelta(seconds=10)
+"""How long a due call still takes duplicates; their locks could otherwise delay it for good."""
 _ELSEWHERE = (
     "a message was put into a different database than the store's, %s, whose relays never see it: "
     "point the store (`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
@@ -132,7 +137,7 @@ class SyncOutbox:
             return ()
         self._check(connection)
         unique = pop_unique(options, len(events)) if options else None
-        messages, spans = self._encoder.messages(events, options)
+        messages, spans = self._encoder.messages(events, options, unique)
         with spans:
             rows = self._encoder.rows(messages)
             for row, exists in self._encoder.repeat_checks(rows):
@@ -185,10 +190,7 @@ class SyncOutbox:
         """
         if options and pop_unique(options, len(events)) is not None:
             raise InvalidMessage(UNIQUE_NEEDS_PUT)
-        messages, spans = self._encoder.messages(events, options)
-        with spans:
-            self._encoder.require_routes(messages)
-        return messages
+        return self._encoder.prepare(events, options, None)
 
     def _in_time(
         self, connection: SyncConnection, message_ids: tuple[str, ...]
@@ -230,7 +232,7 @@ class Outbox:
             return ()
         await self._check(connection)
         unique = pop_unique(options, len(events)) if options else None
-        messages, spans = self._encoder.messages(events, options)
+        messages, spans = self._encoder.messages(events, options, unique)
         with spans:
             rows = self._encoder.rows(messages)
             for row, exists in self._encoder.repeat_checks(rows):
@@ -298,9 +300,12 @@ class Outbox:
 def prepare_put(outbox: SyncOutbox, events: Sequence[object], options: PutOptions) -> PreparedPut:
     """Like `SyncOutbox.prepare`, for a caller that will honor `unique`; it changes `options`."""
     unique = pop_unique(options, len(events)) if options else None
-    if unique is not None:
-        outbox._encoder.require_claims()  # noqa: SLF001
-    return PreparedPut(outbox.prepare(*events, **options), unique)
+    if unique is None:
+        return PreparedPut(outbox.prepare(*events, **options), None)
+    encoder = outbox._encoder  # noqa: SLF001
+    if not unique.until_start:
+        encoder.require_claims()
+    return PreparedPut(encoder.prepare(tuple(events), options, unique), unique)
 
 
 def claim_for(
@@ -313,7 +318,8 @@ def claim_for(
     require_transaction(connection, encoder.driver)
     if not encoder.rows((message,)):  # a harness outside a test
         return True
-    statement = encoder.require_claims().claim(encoder.digest(message, unique), unique.window)
+    window = unique.window_of(message)
+    statement = encoder.require_claims().claim(encoder.digest(message, unique), window)
     return at_once(claims.claim(join(connection), statement, encoder.driver))
 
 
@@ -323,15 +329,38 @@ async def _insert_unique(
     """Write a message's claim and rows, both or neither; return False for a duplicate."""
     from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
 
-    store, digest = encoder.require_claims(), encoder.digest(rows[0].message, unique)
+    if unique.until_start:
+        return await _insert_debounced(joined, encoder, rows[0], unique)
+    message = rows[0].message
+    store = encoder.require_claims()
+    digest = encoder.digest(message, unique)
     insert = encoder.insert(rows)
-    if not await claims.claim(joined, store.claim(digest, unique.window), encoder.driver):
+    claim = store.claim(digest, unique.window_of(message))
+    if not await claims.claim(joined, claim, encoder.driver):
         return False
     try:
         await joined.run(insert)
     except Exception as error:
         await claims.unclaim(joined, store.unclaim(digest), error)
         raise
+    return True
+
+
+async def _insert_debounced(
+    joined: JoinedTransaction, encoder: "_Encoder", row: Addressed, unique: Unique
+) -> bool:
+    """Write the row, or return False if a call waits; see `postroom.abilities.debouncing`."""
+    from postroom.connections import claims  # noqa: PLC0415 - only for unique puts
+
+    store = cast("Debounces", encoder.store)
+    digest = encoder.digest(row.message, unique)
+    insert = encoder.insert([row])
+    join_call = store.join_call(digest, row.route)
+    assign_call = store.assign_call(digest, row.message, _DEBOUNCE_GRACE)
+    if not await claims.claim_until_start(joined, join_call, assign_call, encoder.driver):
+        return False
+    await joined.run(insert)  # if it fails, the record has no row and claims nothing
+    await joined.run(store.schedule_call(row.route, row.message.id))
     return True
 
 
@@ -487,7 +516,7 @@ class _Encoder:
         return self.store.insert(rows)
 
     def messages(
-        self, events: tuple[object, ...], options: PutOptions
+        self, events: tuple[object, ...], options: PutOptions, unique: Unique | None = None
     ) -> tuple[tuple[Message, ...], AbstractContextManager[object]]:
         """Return the messages as they will be written, and a block whose exit ends their spans.
 
@@ -495,12 +524,25 @@ class _Encoder:
         """
         tracing = tracer()
         messages = tuple([self._message(event, options, not tracing.enabled) for event in events])
+        if unique is not None and unique.until_start and messages:
+            self._require_debounce(messages[0].type)
+            messages = (unique.debounced(messages[0]),)
         self._limits.check(messages)
         if self._external:
             self._check_external(messages)
         if len(messages) > 1 and len({each.id for each in messages}) < len(messages):
             raise InvalidMessage("two messages of one call have the same id; put each once")
         return tracing.put(messages, self._limits.max_headers_bytes)
+
+    def prepare(
+        self, events: tuple[object, ...], options: PutOptions, unique: Unique | None
+    ) -> tuple[Message, ...]:
+        """Return the checked messages of a put that is written later."""
+        messages, spans = self.messages(events, options, unique)
+        with spans:
+            for message in messages:
+                self._destination_of(message.type)  # raises if it matches no route
+        return messages
 
     def require_claims(self) -> UniqueClaims:
         """Return the store; raises PutRefused if it does not support unique puts."""
@@ -534,10 +576,21 @@ class _Encoder:
             return self.store.overdue(ids[0], self._fan_out_places)
         return None
 
-    def require_routes(self, messages: tuple[Message, ...]) -> None:
-        """Raise PutRefused if one of the messages matches no route."""
-        for each in messages:
-            self._destination_of(each.type)
+    def _require_debounce(self, type_name: str) -> None:
+        from postroom.abilities.debouncing import Debounces  # noqa: PLC0415 - only for such puts
+
+        if not isinstance(self.store, Debounces):
+            raise PutRefused(
+                f'{type(self.store).__name__} does not support unique_for="until_start"; upgrade '
+                "its driver, or put each call without `unique`"
+            )
+        places = self._destination_of(type_name).places
+        if len(places) > 1 or consumer_of(places[0]) is None:
+            raise PutRefused(
+                f'unique_for="until_start" needs one consumer in this database, but {type_name} '
+                "goes to a broker or to several consumers; defer a task instead, or route the type "
+                "with `consumers` to one"
+            )
 
     def _check_external(self, messages: tuple[Message, ...]) -> None:
         for each in messages:

@@ -194,7 +194,7 @@ def test_before_the_migrations_everything_works_and_asks_for_init(shop):
         connection.executescript(
             "drop index postroom_outbox_sent_key; drop table postroom_failure;"
             "drop table postroom_server; drop table postroom_unique; drop table postroom_schedule; "
-            "drop table postroom_worker; drop table postroom_cancel; "
+            "drop table postroom_worker; drop table postroom_cancel; drop table postroom_debounce; "
             "drop table postroom_position; delete from postroom_schema where version < 0"
         )
     dead, _, sent = shop.put(shop.order(size=2000), shop.order(size=2000), shop.order(key="a"))

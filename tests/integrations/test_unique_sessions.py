@@ -2,6 +2,7 @@
 
 import random
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -233,3 +234,68 @@ async def test_a_prune_deletes_expired_claims_and_skips_locked_ones(app, engine,
             place.query("alter table hidden_claims rename to postroom_unique")
     finally:
         await store.close()
+
+
+on_mysql = pytest.mark.parametrize(
+    "place",
+    on_servers([("pymysql", "asyncmy")], ("pymysql",), lambda clients: clients[0]),
+    indirect=True,
+)
+
+
+@pytest.mark.soak
+@on_mysql
+@pytest.mark.parametrize("unique_for", ["1h", "until_start"])
+def test_a_deadlock_through_a_queued_put_is_detected(place, engine, unique_for):
+    """A has x and B has y. C waits for x, B queues behind C, and then A waits for y."""
+    app = Postroom.from_engine(engine, store=place.store, routes=[Route(consumers=("billing",))])
+
+    def put(session, value):
+        app.put(session, OrderPlaced(value), unique=value, unique_for=unique_for)
+
+    def put_and_end(session, value):
+        try:
+            put(session, value)
+        except sa.exc.OperationalError as error:
+            session.rollback()
+            return error.orig.args[0]
+        session.commit()
+        return None
+
+    with Session(engine) as a, Session(engine) as b, Session(engine) as c:
+        put(a, "x")
+        put(b, "y")
+        began = time.monotonic()
+        with ThreadPoolExecutor(3) as threads:
+            puts = []
+            for session, value in ((c, "x"), (b, "x"), (a, "y")):
+                puts.append(threads.submit(put_and_end, session, value))
+                time.sleep(0.15)
+
+    assert [put.result() for put in puts if put.result()] == [1213]
+    assert time.monotonic() - began < 5
+
+
+@pytest.mark.soak
+@on_mysql
+def test_puts_that_wait_for_seconds_survive_a_rollback_and_keep_their_timeout(app, engine, place):
+    def put(timeout):
+        with Session(engine) as session:
+            session.execute(sa.text(f"set session innodb_lock_wait_timeout = {timeout}"))
+            try:
+                result = len(app.put(session, OrderPlaced("1"), unique="paid"))
+            except sa.exc.OperationalError as error:
+                result = error.orig.args[0]
+            assert session.scalar(sa.text("select @@innodb_lock_wait_timeout")) == timeout
+            session.commit()
+            return result
+
+    with Session(engine) as first, ThreadPoolExecutor(4) as threads:
+        app.put(first, OrderPlaced("1"), unique="paid")
+        assert threads.submit(put, 2).result() == 1205
+        results = threads.map(put, [40] * 4)
+        time.sleep(3)
+        first.rollback()
+
+    assert sorted(results) == [0, 0, 0, 1]
+    assert place.keys() == ["1"]

@@ -39,6 +39,7 @@ DOWNGRADE = (
     "drop table postroom_schedule",
     "drop table postroom_worker",
     "drop table postroom_cancel",
+    "drop table postroom_debounce",
     "delete from postroom_schema where version < 0",
 )
 

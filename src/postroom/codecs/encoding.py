@@ -37,7 +37,10 @@ class PutOptions(TypedDict, total=False):
     unique: str | UUID | int | None
     """Nothing is written, and `()` returned, if the type was put with this value in the window."""
     unique_for: Duration | None
-    """The window that this put opens for its `unique` value; 24 hours by default."""
+    """The window that this put opens for its `unique` value, or "until_start" for a debounce.
+
+    By default it lasts 24 hours, and at least until an hour after `deliver_at`.
+    """
 
 
 _UNIQUE_OPTIONS = frozenset({"unique", "unique_for"})

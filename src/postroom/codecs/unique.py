@@ -1,16 +1,24 @@
 """Check the options of a unique put, and compute the digest that the store keeps."""
 
 import hashlib
-from dataclasses import dataclass
-from datetime import timedelta
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
 from uuid import UUID
 
 from postroom._internal.clock import check_span
+from postroom._internal.derived_ids import is_derived
 from postroom._internal.durations import Duration, to_timedelta
 from postroom.codecs.encoding import PutOptions
 from postroom.errors import InvalidMessage
+from postroom.message import Message, new_id_text
 
 DEFAULT_WINDOW = timedelta(hours=24)
+UNTIL_START = "until_start"
+DEBOUNCE = "debounce"
+"""The header of a put with `until_start`: a name for its type and value, and its message id."""
+_WINDOW_AFTER_DUE = timedelta(hours=1)
+"""How long the default window lasts at least, once a scheduled message is due."""
 _SHORTEST_WINDOW = timedelta(milliseconds=1)
 
 
@@ -19,7 +27,28 @@ class Unique:
     """The checked `unique` and `unique_for` of a put."""
 
     value: str
-    window: timedelta
+    window: timedelta | None = None
+    """None for the default, and with `until_start`."""
+    until_start: bool = False
+
+    def window_of(self, message: Message) -> timedelta:
+        """Return the window; the default one covers the message's delay."""
+        if self.window is not None or message.deliver_at is None:
+            return self.window or DEFAULT_WINDOW
+        return max(DEFAULT_WINDOW, message.deliver_at - datetime.now(UTC) + _WINDOW_AFTER_DUE)
+
+    def debounced(self, message: Message) -> Message:
+        """Return the message as a put with `until_start` writes it."""
+        name = self.digest(message.type).hex()[:32]
+        # A handler that runs again needs a new call: the first one may have finished.
+        message_id = new_id_text() if is_derived(message.id) else message.id
+        return replace(
+            message,
+            id=message_id,
+            # Without a key, an earlier and slower run could overwrite the result of a later one.
+            key=f"debounce:{name}" if message.key is None else message.key,
+            headers={**message.headers, DEBOUNCE: f"{name} {message_id}"},
+        )
 
     def digest(self, type_name: str, salt: bytes = b"") -> bytes:
         """Return the key of the claim. No release may change how it is computed."""
@@ -28,9 +57,18 @@ class Unique:
         return hashlib.sha256(salt + len(name).to_bytes(4) + name + value).digest()
 
 
+def debounce_name(message_id: str, headers: Mapping[str, str]) -> str | None:
+    """Return what all debounced puts of one value share; None also for copied headers."""
+    name, _, owner = headers.get(DEBOUNCE, "").partition(" ")
+    return name if owner and owner == message_id else None
+
+
 def options_of(unique: Unique | None) -> PutOptions:
     """Return the options that make a later put of a prepared message unique."""
-    return {} if unique is None else {"unique": unique.value, "unique_for": unique.window}
+    if unique is None:
+        return {}
+    lifetime = UNTIL_START if unique.until_start else unique.window
+    return {"unique": unique.value, "unique_for": lifetime}
 
 
 def pop_unique(options: PutOptions, event_count: int) -> Unique | None:
@@ -46,7 +84,9 @@ def pop_unique(options: PutOptions, event_count: int) -> Unique | None:
             f"a unique put takes one event, not {event_count}; put each with its own value, or put "
             "the others only if the first put returns a message"
         )
-    return Unique(value=_text(value), window=DEFAULT_WINDOW if window is None else _window(window))
+    if window == UNTIL_START:
+        return Unique(value=_text(value), until_start=True)
+    return Unique(value=_text(value), window=None if window is None else _window(window))
 
 
 def _text(value: object) -> str:
@@ -69,7 +109,10 @@ def _window(given: Duration) -> timedelta:
             'unique_for must be a timedelta, seconds, or text such as "1h", not '
             + type(given).__name__
         )
-    window = to_timedelta("unique_for", given, InvalidMessage)
+    try:
+        window = to_timedelta("unique_for", given, InvalidMessage)
+    except InvalidMessage as error:
+        raise InvalidMessage(f'{error}; for a debounce, write "{UNTIL_START}"') from None
     try:
         check_span("unique_for", window, least=_SHORTEST_WINDOW)
     except ValueError as error:

@@ -1,6 +1,7 @@
 """Take the claim of a unique put in the caller's transaction, which stays usable."""
 
-from contextlib import suppress
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 
 from postroom.connections.outages import caused_by_setup, code_of, failed_statement, rolled_back
 from postroom.connections.savepoints import ENDED, savepoint
@@ -9,9 +10,10 @@ from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import SchemaMismatch
 from postroom.statement import Statement
 
+_SERIALIZATION_FAILURE = "40001"
 _NO_TABLE = (
-    "a unique put needs the table of claims (postroom_unique), which is missing or not granted; "
-    "nothing was put. Run `postroom init` (Alembic: upgrade_tables(version=7); Django: `manage.py "
+    "a unique put needs the table of claims ({table}), which is missing or not granted; nothing "
+    "was put. Run `postroom init` (Alembic: upgrade_tables(version={version}); Django: `manage.py "
     "migrate`), and grant this role SELECT, INSERT and UPDATE on the table"
 )
 
@@ -22,19 +24,38 @@ async def claim(joined: JoinedTransaction, statement: Statement, driver: str) ->
     Raises SchemaMismatch if its table or a grant is missing.
     """
     try:
-        if driver != "postgresql":
-            return bool(await joined.run(statement))
-        # Any error would end the transaction. Plain SQL, which a session's listeners do not see.
-        async with savepoint(joined, JoinedTransaction.run):
+        async with _surviving_errors(joined, driver):
             return bool(await joined.run(statement))
     except Exception as error:
-        if failed_statement(error) != statement.name or ENDED in getattr(error, "__notes__", ()):
+        if not _is_recovered_error(error, [statement]):
             raise
         if code_of(error) == UNIQUE_VIOLATION:
             return False
         if caused_by_setup(error):
-            raise SchemaMismatch(_NO_TABLE) from error
+            raise SchemaMismatch(_NO_TABLE.format(table="postroom_unique", version=7)) from error
         raise
+
+
+async def claim_until_start(
+    joined: JoinedTransaction, join_call: Sequence[Statement], assign_call: Statement, driver: str
+) -> bool:
+    """Record a new call, or lock the one that waits and return False; raises like `claim`."""
+    try:
+        async with _surviving_errors(joined, driver):
+            for statement in join_call:
+                if await joined.run(statement):
+                    return False
+            await joined.run(assign_call)
+    except Exception as error:
+        if not _is_recovered_error(error, [*join_call, assign_call]):
+            raise
+        if caused_by_setup(error):
+            problem = _NO_TABLE.format(table="postroom_debounce", version=8)
+            raise SchemaMismatch(f"{problem}, and SELECT and UPDATE on postroom_outbox") from error
+        # PostgreSQL cannot lock a row that is newer than the snapshot. One more call is harmless.
+        if driver != "postgresql" or code_of(error) != _SERIALIZATION_FAILURE:
+            raise
+    return True
 
 
 async def unclaim(joined: JoinedTransaction, statement: Statement, error: Exception) -> None:
@@ -44,3 +65,14 @@ async def unclaim(joined: JoinedTransaction, statement: Statement, error: Except
     with suppress(Exception):  # the transaction cannot commit, or has ended
         await joined.require()
         await joined.run(statement)
+
+
+def _surviving_errors(joined: JoinedTransaction, driver: str) -> AbstractAsyncContextManager[None]:
+    """On PostgreSQL any error would end the transaction. Sessions do not see plain SQL."""
+    return savepoint(joined, JoinedTransaction.run) if driver == "postgresql" else nullcontext()
+
+
+def _is_recovered_error(error: Exception, statements: Sequence[Statement]) -> bool:
+    """Return whether one of the statements raised the error, and its savepoint was rolled back."""
+    is_ours = failed_statement(error) in {statement.name for statement in statements}
+    return is_ours and ENDED not in getattr(error, "__notes__", ())

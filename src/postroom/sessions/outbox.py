@@ -220,8 +220,13 @@ class SessionOutbox:
         outbox = item.outbox or self._outbox
         # A put on a connection follows the flush too, so both take their locks in the same order.
         autoflush(session)
-        item.is_duplicate = not claim_for(outbox, self._connection(session), item.message, unique)
-        if item.is_duplicate:
+        connection = self._connection(session)
+        if unique.until_start:
+            # Its row is its claim. Writing it early is safe: it takes its place when it is due.
+            item.is_duplicate = not outbox.put(connection, item.message, **options_of(unique))
+        else:
+            item.is_duplicate = not claim_for(outbox, connection, item.message, unique)
+        if item.is_duplicate or unique.until_start:
             item.written_in = current(session)
         else:
             item.written_in, item.claimed_in = None, current(session)
@@ -368,9 +373,6 @@ class SessionOutbox:
         if pending.inserting or not pending.unwritten():
             return
         connection = self._connection(session)
-        if session.twophase and connection.dialect.name == "postgresql":
-            # A transaction that sent NOTIFY cannot be prepared; the relay's next poll finds it.
-            connection.exec_driver_sql("set local postroom.quiet = 'on'")
         pending.inserting = True
         try:
             while unwritten := pending.unwritten():
@@ -387,9 +389,13 @@ class SessionOutbox:
 
     def _connection(self, session: Session) -> Connection:
         try:
-            return join(session, self._bind_arguments)
+            connection = join(session, self._bind_arguments)
         except UnboundExecutionError as error:
             raise PutRefused(UNBOUND) from error
+        if session.twophase and connection.dialect.name == "postgresql":
+            # A transaction that sent NOTIFY cannot be prepared; the relay's next poll finds it.
+            connection.exec_driver_sql("set local postroom.quiet = 'on'")
+        return connection
 
     def _is_ours(self, session: Session, connection: Connection) -> bool:
         """Return whether this connection is to the outbox's engine; a session may have several."""

@@ -7,7 +7,7 @@ from weakref import WeakKeyDictionary
 
 from postroom._internal.captures import Capture, captures
 from postroom.codecs import PutOptions
-from postroom.codecs.unique import Unique
+from postroom.codecs.unique import Unique, debounce_name
 from postroom.message import Message
 from postroom.outbox import _Encoder
 from postroom.statement import Statement
@@ -45,10 +45,10 @@ def rows(encoder: _Encoder, messages: tuple[Message, ...]) -> list[Addressed]:
 
 
 def messages(
-    encoder: _Encoder, events: tuple[object, ...], options: PutOptions
+    encoder: _Encoder, events: tuple[object, ...], options: PutOptions, unique: Unique | None = None
 ) -> tuple[tuple[Message, ...], AbstractContextManager[object]]:
     """Record the event of each message."""
-    encoded, spans = _plain_messages(encoder, events, options)
+    encoded, spans = _plain_messages(encoder, events, options, unique)
     if capture := captures.get(id(encoder.store)):
         capture.encoded(events, encoded)
     return encoded, spans
@@ -58,4 +58,7 @@ def digest(encoder: _Encoder, message: Message, unique: Unique) -> bytes:
     """Return a key of the claim that no other test has."""
     if (capture := captures.get(id(encoder.store))) is None:
         return _plain_digest(encoder, message, unique)
-    return unique.digest(message.type, _salts.setdefault(capture, secrets.token_bytes(16)))
+    salt = _salts.setdefault(capture, secrets.token_bytes(16))
+    if unique.until_start:
+        salt += capture.debounce_starts[debounce_name(message.id, message.headers)].to_bytes(8)
+    return unique.digest(message.type, salt)

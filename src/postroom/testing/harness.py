@@ -5,6 +5,7 @@ sends them, and the other messages of a development database stay as they are.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -18,6 +19,7 @@ from postroom.app import Postroom
 from postroom.app.runner import IdleRunner
 from postroom.app.wiring import installed, resources_of
 from postroom.brokers.memory import MemoryBroker
+from postroom.codecs.unique import debounce_name
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
 from postroom.drivers import store_of
@@ -49,6 +51,7 @@ class _Puts:
         self.events: dict[str, object] = {}
         self.routes: dict[str, set[str]] = {}
         self.webhooks: set[str] = set()
+        self.debounce_starts: Counter[str | None] = Counter()
         self.recording = False
         """False outside a test's block, where nothing would delete the rows."""
 
@@ -255,6 +258,7 @@ class Harness(PutAssertions):
             if receives and (message.id, consumer.name) not in self._done:
                 if message.id in self._puts.webhooks:
                     consumer = replace(consumer, handlers=consumer.handlers.without_inbox())
+                self._puts.debounce_starts[debounce_name(message.id, message.headers)] += 1
                 await _handle(consumer, message)
                 self._done.add((message.id, consumer.name))
                 count += 1

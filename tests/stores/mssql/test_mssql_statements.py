@@ -108,7 +108,7 @@ def test_every_query_of_the_shared_procedures_exists_and_needs_no_more_than_on_m
 
     assert len(needed) > 100
     assert needed - SQL.keys() == set()
-    for name in needed:
+    for name in needed - {"join-call"}:  # MySQL has other steps for it
         ours, theirs = (
             parameters(sql[name] + " " + sql.get(f"find-{name}", "")) for sql in (SQL, MYSQL)
         )

@@ -147,6 +147,9 @@ PLANS = {
     "trim-failures": ["PRIMARY KEY (rowid=?)", "INDEX postroom_failure_message (message_key=?)"],
     "unclaim": ["PRIMARY KEY (digest=?)"],
     "prune-claims": ["PRIMARY KEY (digest=?)", "INDEX postroom_unique_expiry (expires_at<?)"],
+    "join-call": ["(id=? AND route=?)", "PRIMARY KEY (digest=?)"],
+    "schedule-call": ["(id=? AND route=?)"],
+    "prune-debounces": ["PRIMARY KEY (digest=?)", "INDEX postroom_debounce_expiry (expires_at<?)"],
     "prune-failures": ["PRIMARY KEY (rowid=?)", "INDEX postroom_failure_failed (failed_at<?)"],
 }
 AGES = {"due-since", "dead-since"}
@@ -234,6 +237,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("may-read-positions", "may-change-positions", "add-positions"),
         *("recorded-server", "add-server", "change-server", "server-records"),
         *("claim", "may-prune-claims", "may-read-schedules"),
+        *("assign-call", "may-prune-debounces", "queued-after"),
         *("schedules", "has-schedule", "add-schedule", "change-schedule"),
         *("may-read-workers", "may-change-workers", "store-time", "not-blocking", "workers"),
         *("errors-among", "add-worker", "change-worker", "delete-worker"),

@@ -28,6 +28,7 @@ class Changes:
     starts: dict[Mark, Starts] = field(default_factory=dict)
     versions: dict[Mark, Version] = field(default_factory=dict)
     claims: dict[bytes, datetime] = field(default_factory=dict)
+    debounces: dict[bytes, tuple[str, datetime]] = field(default_factory=dict)
 
     def copy(self) -> "Changes":
         """Return a copy, for a savepoint."""
@@ -40,6 +41,7 @@ class Changes:
             starts=dict(self.starts),
             versions=dict(self.versions),
             claims=dict(self.claims),
+            debounces=dict(self.debounces),
         )
 
     def commit(self) -> None:
@@ -59,6 +61,7 @@ class Changes:
         self.tables.starts.update(self.starts)
         self.tables.versions.update(self.versions)
         self.tables.claims.update(self.claims)
+        self.tables.debounces.update(self.debounces)
 
     def insert(self, messages: Sequence[Addressed]) -> int:
         """Add outbox rows, all or none."""
@@ -105,6 +108,33 @@ class Changes:
     def unclaim(self, digest: bytes) -> int:
         """Drop a claim of this transaction."""
         return int(self.claims.pop(digest, None) is not None)
+
+    def join_call(self, digest: bytes, route: str) -> int:
+        """Lock the digest's call and return 1, if that is scheduled."""
+        now = self.clock.now()
+        record = self.debounces.get(digest) or self.tables.debounces.get(digest)
+        if record is None or record[1] <= now:
+            return 0
+        return self._change(
+            (row, row)
+            for row in self._scheduled([record[0]])
+            if row.route == route
+            and (row.message.expires_at is None or row.message.expires_at > now)
+        )
+
+    def assign_call(self, digest: bytes, call: Message, grace: timedelta) -> int:
+        """Record the digest's call."""
+        now = self.clock.now()
+        self.debounces[digest] = (call.id, max(call.deliver_at or now, now) + grace)
+        return 1
+
+    def schedule_call(self, route: str, message_id: str) -> int:
+        """Make a new row scheduled and due, if it is ready."""
+        return self._change(
+            (row, replace(row, state=State.SCHEDULED, due_at=self.clock.now()))
+            for row in self._seen(())
+            if (row.route, row.message.id, row.state) == (route, message_id, State.READY)
+        )
 
     def mark(self, consumer: str, message_id: str, key: str | None) -> int:
         """Mark a new message in the inbox, unless a stored message of its key must go first."""

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from postroom._internal.clock import span_micros
 from postroom.abilities.workers import HandOver
 from postroom.lane import Lane
+from postroom.message import Message
 from postroom.statement import Statement
 from postroom.store import NO_KEYS, Addressed, Kept
 from postroom.stores.memory.changes import Changes
@@ -49,6 +50,18 @@ class MemoryWriter:
     def unclaim(self, digest: bytes) -> Statement:
         """Return the statement that ends a claim which this transaction has taken."""
         return _statement("unclaim", lambda changes: changes.unclaim(digest))
+
+    def join_call(self, digest: bytes, route: str) -> Sequence[Statement]:
+        """Return the statement that locks the digest's call and counts 1, if that is scheduled."""
+        return [_statement("join-call", lambda changes: changes.join_call(digest, route))]
+
+    def assign_call(self, digest: bytes, call: Message, grace: timedelta) -> Statement:
+        """Return the statement that records the digest's call, until `grace` after that is due."""
+        return _statement("assign-call", lambda changes: changes.assign_call(digest, call, grace))
+
+    def schedule_call(self, route: str, message_id: str) -> Statement:
+        """Return the statement that makes a new row scheduled and due, if it is ready."""
+        return _statement("schedule-call", lambda changes: changes.schedule_call(route, message_id))
 
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
         """Return the statement that marks a message in the inbox; 1 row if new, else 0."""

@@ -78,6 +78,8 @@ class Tables:
         """By consumer and name."""
         self.claims: dict[bytes, datetime] = {}
         """When the claim of each unique put ends, by its digest."""
+        self.debounces: dict[bytes, tuple[str, datetime]] = {}
+        """By digest: the id of the latest call, and when that record expires."""
         self.workers: dict[str, tuple[str, datetime]] = {}
         """By name: the JSON and the time of the last heartbeat."""
         self.cancels: dict[str, dict[str, str]] = {}

@@ -135,6 +135,32 @@ where not exists (
     where digest = :digest
 );
 
+-- name: join-call
+select 1 from postroom_outbox with ({seek-id}, updlock, rowlock)
+where route = :route and id = (
+    select message_id from postroom_debounce with (readcommitted)
+    where digest = :digest and expires_at > {now}
+) and state = 'scheduled' and (expires_at is null or expires_at > {now});
+
+-- name: lock-debounce
+update held set expires_at = expires_at
+from postroom_debounce as held with (forceseek, index(postroom_debounce_pk), readcommittedlock)
+where digest = :digest;
+
+-- name: new-debounce
+{unless-duplicate};
+insert into postroom_debounce (digest, message_id, expires_at) values (:digest, 0x, 0);
+
+-- name: assign-call
+declare @moment bigint = {now};
+update postroom_debounce
+set message_id = :id, expires_at = iif(:deliver_at > @moment, :deliver_at, @moment) + :length
+where digest = :digest;
+
+-- name: schedule-call
+update entry set state = 'scheduled', due_at = {now}
+from postroom_outbox as entry with ({seek-id}, rowlock) where {one-row} and state = 'ready';
+
 -- name: unclaim
 update postroom_unique set expires_at = 0 where digest = :digest;
 
@@ -217,6 +243,12 @@ where route = :route and number = :number and epoch = :epoch and owner is not nu
 
 -- name: has-row
 select 1 from postroom_outbox with (readcommitted, {seek-id}) where {one-row};
+
+-- name: queued-after
+select top (:limit) seq, id, state, headers from postroom_outbox with (index(by_key))
+where [key] = :key and route = :route and state in ('ready', 'held', 'waiting', 'dead')
+    and (state = 'ready' or blocks = 1) and seq > :seq
+order by seq;
 
 -- name: unblocked
 {stored-first};
@@ -749,6 +781,21 @@ where expires_at <= {now} order by expires_at;
 -- The search has locked only the entries of its index.
 delete held from openjson(:found) with (digest varchar(64) '$[0]') as old
 join postroom_unique as held with (forceseek, index(postroom_unique_pk), {skip-locked})
+    on held.digest = convert(binary(32), old.digest, 2)
+where held.expires_at <= {now};
+
+-- name: may-prune-debounces
+select iif(object_id(N'postroom_debounce', N'U') is null, 0, 1)
+    * has_perms_by_name(N'postroom_debounce', N'OBJECT', N'SELECT')
+    * has_perms_by_name(N'postroom_debounce', N'OBJECT', N'DELETE');
+
+-- name: find-prune-debounces
+select top (:limit) digest from postroom_debounce with (index(by_time), {skip-locked})
+where expires_at <= {now} order by expires_at;
+
+-- name: prune-debounces
+delete held from openjson(:found) with (digest varchar(64) '$[0]') as old
+join postroom_debounce as held with (forceseek, index(postroom_debounce_pk), {skip-locked})
     on held.digest = convert(binary(32), old.digest, 2)
 where held.expires_at <= {now};
 

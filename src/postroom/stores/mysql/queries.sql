@@ -115,6 +115,40 @@ on duplicate key update expires_at = expires_at;
 {latest-rows} update postroom_unique set expires_at = {now} + :length
 where digest = unhex(:digest) and expires_at <= {now};
 
+-- name: latest-call
+select hex(message_id) from postroom_debounce where digest = unhex(:digest) and expires_at > {now};
+
+
+-- name: locked-latest-call
+{latest-rows} {latest-call} for update;
+
+
+-- name: call-is-scheduled
+select 1 from postroom_outbox force index (primary)
+where {one-row} and state = 'scheduled' and coalesce(expires_at > {now}, true);
+
+
+-- name: join-call
+{latest-rows} {call-is-scheduled} lock in share mode;
+
+
+-- name: lock-debounce
+{latest-rows}
+insert into postroom_debounce (digest, message_id, expires_at) values (unhex(:digest), '', 0)
+on duplicate key update expires_at = expires_at;
+
+
+-- name: assign-call
+{latest-rows} update postroom_debounce
+set message_id = unhex(:id), expires_at = greatest(coalesce(:deliver_at, 0), {now}) + :length
+where digest = unhex(:digest);
+
+
+-- name: schedule-call
+update postroom_outbox force index (primary) set state = 'scheduled', due_at = {now}
+where {one-row} and state = 'ready';
+
+
 -- name: unclaim
 update postroom_unique set expires_at = 0 where digest = unhex(:digest);
 
@@ -122,7 +156,13 @@ update postroom_unique set expires_at = 0 where digest = unhex(:digest);
 sha2(concat(hex(database()), 'postroom_unique', hex(unhex(:digest))), 256);
 
 -- name: take-claim-turn
-select get_lock({claim-turn}, @@innodb_lock_wait_timeout);
+-- Where a lock timeout ends the transaction, a turn cannot pass on, so others soon wait without it.
+select get_lock({claim-turn}, if(@@innodb_rollback_on_timeout, 1, @@innodb_lock_wait_timeout)),
+    @@innodb_lock_wait_timeout, @@innodb_rollback_on_timeout;
+
+
+-- name: set-lock-timeout
+set session innodb_lock_wait_timeout = :seconds;
 
 -- name: end-claim-turn
 do release_lock({claim-turn});
@@ -412,6 +452,13 @@ update {paired} set entry.seq = chosen.new_seq, {made-ready};
 -- name: blockers
 select seq, state from {of-key} = 'blocking' order by seq limit :limit;
 
+-- name: queued-after
+(select seq, id, state, headers from {of-key} = 'stored' and seq > :seq order by seq limit :limit)
+union all
+(select seq, id, state, headers from {of-key} = 'blocking' and seq > :seq order by seq limit :limit)
+order by seq limit :limit;
+
+
 -- name: follows-ready
 select coalesce(
     (select 1 from {of-key} = 'stored' and seq < :before limit 1),
@@ -669,6 +716,17 @@ order by expires_at limit :limit for update skip locked;
 -- name: prune-claims
 delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[0]')) as old
 straight_join postroom_unique as claim force index (primary) on claim.digest = unhex(old.digest);
+
+-- name: may-prune-debounces
+{table-named} = 'postroom_debounce';
+
+-- name: find-prune-debounces
+select digest from postroom_debounce force index (by_time) where expires_at <= {now}
+order by expires_at limit :limit for update skip locked;
+
+-- name: prune-debounces
+delete claim from json_table(:found, '$[*]' columns (digest char(64) path '$[0]')) as old
+straight_join postroom_debounce as claim force index (primary) on claim.digest = unhex(old.digest);
 
 -- name: may-prune-failures
 select 1;

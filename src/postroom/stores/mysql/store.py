@@ -1,9 +1,12 @@
 """Implement the store contract on MySQL and MariaDB."""
 
-from collections.abc import AsyncIterator, Collection, Sequence
+import secrets
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
-from typing import Any, cast
+from functools import partial
+from typing import Any, TypeVar, cast
 
 from postroom._internal.clock import Clock
 from postroom.connections.outages import mysql_number
@@ -17,11 +20,15 @@ from postroom.stores.polling.server import Mode, Timeouts
 from postroom.stores.polling.steps import Caller
 from postroom.stores.polling.store import POLL_INTERVAL, PollingStore
 from postroom.stores.polling.transaction import Transaction
+from postroom.stores.rows import text_of
 from postroom.stores.sql import migrations
 from postroom.stores.sql.queries import load_migrations, load_queries
 from postroom.stores.sql.statements import Values
 
+T = TypeVar("T")
+
 _CREATE_DENIED = 1142
+_LOCK_TIMEOUT = 1205
 _NO_NAMED_LOCKS = {1105, 1235}
 """The errors with which Percona XtraDB Cluster and MariaDB's Galera refuse GET_LOCK."""
 _PACKAGE = "postroom.stores.mysql"
@@ -59,36 +66,84 @@ class _MysqlCaller(Caller):
             visible = await self.rows(self.sql["claim-is-live"], row)
         if visible and visible[0][0]:
             return 0
-        async with self._turn(row):
-            if not visible:
-                if await self.insert(self.sql["claim"], row):
-                    return 1
-                ((is_live,),) = await self.rows(self.sql["locked-claim-is-live"], row)
-                if is_live:
-                    return 0
-            # An update alone would lock a gap if the claim has been pruned.
-            await self.change(self.sql["lock-claim"], row)
-        return await self.change(self.sql["renew-claim"], row)
+        is_new = await self._in_turn(row, partial(self._lock_claim, row, is_known=bool(visible)))
+        return await self.change(self.sql["renew-claim"], row) if is_new is None else int(is_new)
 
-    @asynccontextmanager
-    async def _turn(self, row: Values) -> AsyncIterator[None]:
+    async def _lock_claim(self, row: Values, *, is_known: bool) -> bool | None:
+        """Return True for a new claim and False for a live one; lock any other."""
+        if not is_known:
+            if await self.insert(self.sql["claim"], row):
+                return True
+            ((is_live,),) = await self.rows(self.sql["locked-claim-is-live"], row)
+            if is_live:
+                return False
+        # An update alone would lock a gap if the claim has been pruned.
+        await self.change(self.sql["lock-claim"], row)
+        return None
+
+    async def join_call(self, row: Values) -> int:
+        # Look before locking: the lock on a call that was deleted would be a gap lock.
+        async with self.without_snapshot():
+            visible = await self._call_of("latest-call", row)
+            is_scheduled = visible and await self.rows(self.sql["call-is-scheduled"], visible)
+        if visible and is_scheduled and await self.rows(self.sql["join-call"], visible):
+            return 1
+        await self._in_turn(row, partial(self.change, self.sql["lock-debounce"], row))
+        latest = await self._call_of("locked-latest-call", row)
+        if latest is None or latest == visible:
+            return 0
+        return len(await self.rows(self.sql["join-call"], latest))
+
+    async def _call_of(self, query: str, row: Values) -> Values | None:
+        """Return the values with the id of the digest's call, if it has one."""
+        calls = await self.rows(self.sql[query], row)
+        return {**row, "id": bytes.fromhex(text_of(calls[0][0]))} if calls else None
+
+    async def _in_turn(self, row: Values, lock: Callable[[], Awaitable[T]]) -> T:
         """Let one insert at a time wait for a claim: if that rolls back, two would deadlock.
 
-        Without the named lock, after its timeout or on Galera, the primary key still decides.
+        InnoDB does not see who waits for the turn, a named lock. So the turn passes on after about
+        a second, and each put in a deadlock comes to wait for the row, where InnoDB detects it.
+        """
+        began = time.monotonic()
+        seconds = 1
+        while True:
+            async with self._turn(row, seconds) as timeout:
+                try:
+                    return await lock()
+                except Exception as error:
+                    is_early = time.monotonic() - began < timeout
+                    if mysql_number(error) != _LOCK_TIMEOUT or not is_early:
+                        raise
+            # Two puts of one deadlock may be in different queues, and must get a turn at once.
+            seconds = 1 + secrets.randbelow(2)
+
+    @asynccontextmanager
+    async def _turn(self, row: Values, seconds: int) -> AsyncIterator[int]:
+        """Take the turn, and shorten the session's lock timeout; yield its usual value.
+
+        Yields 0 if the timeout stays as it is. Without the named lock, after its own timeout or on
+        Galera, the primary key still decides.
         """
         may_hold = True
+        timeout = 0
         try:
             try:
-                await self.rows(self.sql["take-claim-turn"], row)
+                ((has_turn, usual, is_fatal),) = await self.rows(self.sql["take-claim-turn"], row)
+                timeout = int(usual) if has_turn and not is_fatal and usual > seconds else 0
             except Exception as error:
                 if mysql_number(error) not in _NO_NAMED_LOCKS:
                     raise
                 may_hold = False
-            yield
+            if timeout:
+                await self.change(self.sql["set-lock-timeout"], {"seconds": seconds})
+            yield timeout
         finally:
-            if may_hold:
-                with suppress(Exception):  # a connection that has ended has released it
+            with suppress(Exception):  # a connection that has ended has released it
+                if may_hold:
                     await self.change(self.sql["end-claim-turn"], row)
+                if timeout:
+                    await self.change(self.sql["set-lock-timeout"], {"seconds": timeout})
 
     def bind(self, values: Values) -> Row:
         return _in_hex(values, self.now)

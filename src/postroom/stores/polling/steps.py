@@ -44,6 +44,14 @@ class Caller:
         renewed = await self.change(self.sql["renew-claim"], row)
         return renewed or await self.insert(self.sql["claim"], row)
 
+    async def join_call(self, row: Values) -> int:
+        """Lock the digest's scheduled call and return 1, or lock its record and return 0."""
+        if not await self.change(self.sql["lock-debounce"], row):
+            if await self.insert(self.sql["new-debounce"], row):
+                return 0
+            await self.change(self.sql["lock-debounce"], row)
+        return len(await self.rows(self.sql["join-call"], row))
+
     async def change(self, sql: str, values: Values) -> int:
         """Run a statement; return how many rows it affected."""
         return await self.executor.change(sql, self.bind(values))
@@ -174,6 +182,9 @@ _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "unmark": partial(_change, "unmark"),
     "claim": lambda caller, row: caller.claim(row),
     "unclaim": partial(_change, "unclaim"),
+    "join-call": lambda caller, row: caller.join_call(row),
+    "assign-call": partial(_change, "assign-call"),
+    "schedule-call": partial(_change, "schedule-call"),
     "keep": _keep,
     "start": partial(_update, "new-start", "start"),
     "advance": partial(_update, "new-version", "advance"),

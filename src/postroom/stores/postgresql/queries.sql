@@ -170,6 +170,37 @@ added as (
 )
 select 1 from renewed union all select 1 from added;
 
+-- name: join-call
+select 1 from postroom_outbox
+where route = cast(:route as text) and id = (
+    select message_id from postroom_debounce
+    where digest = cast(:digest as bytea) and expires_at > {now}
+) and state = 'scheduled' and coalesce(expires_at > {now}, true)
+for share;
+
+
+-- name: lock-debounce
+-- The update changes nothing, but locks the row. The statement counts 0.
+with locked as (
+    insert into postroom_debounce (digest, message_id, expires_at)
+    values (cast(:digest as bytea), '', 0)
+    on conflict (digest) do update set expires_at = 0 where false
+)
+select 1 where false;
+
+
+-- name: assign-call
+update postroom_debounce
+set message_id = cast(:id as text),
+    expires_at = greatest(cast(:deliver_at as bigint), {now}) + cast(:length as bigint)
+where digest = cast(:digest as bytea);
+
+
+-- name: schedule-call
+update postroom_outbox set state = 'scheduled', due_at = {now} + {wake}
+where id = cast(:id as text) and route = cast(:route as text) and state || '' = 'ready';
+
+
 -- name: unclaim
 update postroom_unique set expires_at = 0 where digest = cast(:digest as bytea);
 
@@ -288,6 +319,18 @@ where lane.owner is not null;
 
 -- name: has-row
 select 1 from postroom_outbox where id = cast(:id as text) and route = cast(:route as text);
+
+-- name: queued-after
+select stored.seq, stored.id, stored.state, stored.headers from postroom_outbox as stored
+where starts_with(stored.route, 'inbox:')
+    and (stored.blocks or stored.state not in ('sent', 'dead'))
+    and hashtextextended(stored.key, hashtextextended(stored.route, 0))
+        = hashtextextended(cast(:key as text), hashtextextended(cast(:route as text), 0))
+    and (stored.blocks or stored.state = 'ready')
+    and stored.route || '' = cast(:route as text) and stored.key || '' = cast(:key as text)
+    and stored.seq + 0 > cast(:seq as bigint)
+order by stored.seq + 0 limit :limit;
+
 
 -- name: unblocked
 select 1 where not postroom_behind(cast(:route as text), cast(:key as text));
@@ -1111,6 +1154,17 @@ from pg_class where oid = to_regclass('postroom_unique');
 -- Waiting for a claim that is being renewed could deadlock with its transaction.
 delete from postroom_unique where digest = any (array(
     select digest from postroom_unique where expires_at <= (select {now})
+    order by expires_at limit :limit for update skip locked
+));
+
+-- name: may-prune-debounces
+select has_table_privilege(oid, 'select') and has_table_privilege(oid, 'update')
+    and has_table_privilege(oid, 'delete')
+from pg_class where oid = to_regclass('postroom_debounce');
+
+-- name: prune-debounces
+delete from postroom_debounce where digest = any (array(
+    select digest from postroom_debounce where expires_at <= (select {now})
     order by expires_at limit :limit for update skip locked
 ));
 

@@ -165,6 +165,11 @@ class PostgresqlStore(ServerStore):
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         return statements.statement(self._sql, name, rows, self._now())
 
+    def join_call(self, digest: bytes, route: str) -> Sequence[Statement]:
+        """Look again after waiting for a concurrent put: only a new statement sees its call."""
+        (join,) = super().join_call(digest, route)
+        return [join, self._statement("lock-debounce", [{"digest": digest}]), join]
+
     async def located(self) -> Statement:
         """Return the statement that affects 1 row in a transaction in this database, else 0."""
         ((number, started),) = await self._database.read(lambda tx: tx.rows("identity"))

@@ -15,6 +15,7 @@ from postroom.stores.sql.dialect import Dialect, Transaction
 
 _ALL_CONSUMERS = ""
 _START = -(2**63)
+_PRUNE_CLAIMS = ("prune-claims", "prune-debounces")
 
 
 class _Deletion(NamedTuple):
@@ -125,7 +126,7 @@ async def step(
     progress.sent += sent
     progress.inbox += inbox
     # Last, because puts wait for these rows until the commit.
-    claims = await _delete_claims(tx, limit)
+    claims = max([await _delete_claims(tx, query, limit) for query in _PRUNE_CLAIMS])
     progress.done = max(sent + inbox, failures, claims) < limit and not progress.deletions
     return progress
 
@@ -137,12 +138,12 @@ async def delete_failures(tx: Transaction, before: datetime | None, limit: int) 
     return await tx.change("prune-failures", before=micros(before), limit=limit)
 
 
-async def _delete_claims(tx: Transaction, limit: int) -> int:
+async def _delete_claims(tx: Transaction, query: str, limit: int) -> int:
     """Delete at most `limit` expired claims of unique puts; none without their table or grants."""
-    if not await tx.value("may-prune-claims"):
+    if not await tx.value(f"may-{query}"):
         return 0
     try:
-        return await tx.change("prune-claims", limit=limit)
+        return await tx.change(query, limit=limit)
     except Exception as error:
         if caused_by_setup(error):  # MySQL's catalog does not show a role's DELETE
             return 0

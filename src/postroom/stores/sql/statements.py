@@ -8,10 +8,11 @@ from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.reserved_rows import retention_key
 from postroom.abilities.workers import HandOver
 from postroom.lane import Lane
+from postroom.message import Message
 from postroom.outcome import Dead, Retry
 from postroom.statement import Scalar, Statement
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route
-from postroom.stores.rows import marked_error, message_mark, new_row, seen_key, storable
+from postroom.stores.rows import marked_error, message_mark, micros, new_row, seen_key, storable
 
 Values = Mapping[str, Scalar]
 
@@ -43,6 +44,19 @@ class SqlWriter:
     def unclaim(self, digest: bytes) -> Statement:
         """Return the statement that ends a claim which this transaction has taken."""
         return self._statement("unclaim", [{"digest": digest}])
+
+    def join_call(self, digest: bytes, route: str) -> Sequence[Statement]:
+        """Return the statement that locks the digest's call and counts 1, if that is scheduled."""
+        return [self._statement("join-call", [{"digest": digest, "route": route}])]
+
+    def assign_call(self, digest: bytes, call: Message, grace: timedelta) -> Statement:
+        """Return the statement that records the digest's call, until `grace` after that is due."""
+        row = {"digest": digest, "id": call.id, "deliver_at": micros(call.deliver_at)}
+        return self._statement("assign-call", [{**row, "length": span_micros(grace)}])
+
+    def schedule_call(self, route: str, message_id: str) -> Statement:
+        """Return the statement that makes a new row scheduled and due, if it is ready."""
+        return self._statement("schedule-call", [{"id": message_id, "route": route}])
 
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
         """Return the statement that marks a message in the inbox; 1 row if new, else 0."""

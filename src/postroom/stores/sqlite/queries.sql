@@ -38,6 +38,22 @@ where id = :id and state = 'scheduled' and (expires_at is null or expires_at > :
 insert into postroom_unique as held (digest, expires_at) values (:digest, :now + :length)
 on conflict (digest) do update set expires_at = excluded.expires_at where held.expires_at <= :now;
 
+-- name: join-call
+update postroom_outbox set attempts = attempts
+where id = (select message_id from postroom_debounce where digest = :digest and expires_at > :now)
+    and route = :route and +state = 'scheduled' and coalesce(expires_at > :now, 1);
+
+
+-- name: assign-call
+insert or replace into postroom_debounce (digest, message_id, expires_at)
+values (:digest, :id, max(coalesce(:deliver_at, 0), :now) + :length);
+
+
+-- name: schedule-call
+update postroom_outbox set state = 'scheduled', due_at = :now
+where id = :id and route = :route and +state = 'ready';
+
+
 -- name: unclaim
 update postroom_unique set expires_at = 0 where digest = :digest;
 
@@ -117,6 +133,13 @@ where route = :route and number = :number and epoch = :epoch and owner is not nu
 
 -- name: has-row
 update postroom_outbox set attempts = attempts where id = :id and route = :route;
+
+-- name: queued-after
+select seq, id, state, headers from postroom_outbox
+where substr(route, 1, 6) = 'inbox:' and (blocks = 1 or state not in ('sent', 'dead'))
+    and route = :route and key = :key and (blocks = 1 or state = 'ready') = 1 and seq > :seq
+order by seq limit :limit;
+
 
 -- name: unblocked
 update postroom_schema set applied_at = applied_at where version = 1 and not exists ({stored-first});
@@ -411,6 +434,14 @@ select count(*) from sqlite_master where type = 'table' and name = 'postroom_uni
 -- name: prune-claims
 delete from postroom_unique where digest in (
     select digest from postroom_unique where expires_at <= :now order by expires_at limit :limit
+);
+
+-- name: may-prune-debounces
+select count(*) from sqlite_master where type = 'table' and name = 'postroom_debounce';
+
+-- name: prune-debounces
+delete from postroom_debounce where digest in (
+    select digest from postroom_debounce where expires_at <= :now order by expires_at limit :limit
 );
 
 -- name: may-prune-failures

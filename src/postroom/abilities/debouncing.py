@@ -1,0 +1,35 @@
+"""What unique puts with `unique_for="until_start"` ask of a store.
+
+Invariant: a put is a duplicate only while it has locked the *scheduled* row of an earlier call. A
+sweep must make that row ready before any worker can read it, and skips locked rows. So the call
+starts after the duplicate's transaction has ended, whichever release runs it. Nothing has to end
+a claim: it is void once its row is ready, dead or deleted.
+"""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Protocol, runtime_checkable
+
+from postroom.message import Message
+from postroom.statement import Statement
+
+
+@runtime_checkable
+class Debounces(Protocol):
+    """Optional: a store that records the latest call of each digest until `prune` deletes it."""
+
+    def join_call(self, digest: bytes, route: str) -> Sequence[Statement]:
+        """Return statements, to run until one counts 1: it has locked the digest's scheduled call.
+
+        They wait for a concurrent transaction that is recording a call. All count 0 if the call or
+        its record has expired, and the record is then locked.
+        """
+        ...
+
+    def assign_call(self, digest: bytes, call: Message, grace: timedelta) -> Statement:
+        """Return the statement that records the digest's call, until `grace` after that is due."""
+        ...
+
+    def schedule_call(self, route: str, message_id: str) -> Statement:
+        """Return the statement that makes a new row scheduled and due, if it is ready."""
+        ...
