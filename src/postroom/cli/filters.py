@@ -24,7 +24,7 @@ DeadIds = Annotated[
     list[str] | None,
     typer.Argument(help="Message ids or, with --from, positions; default: all matches."),
 ]
-Type = Annotated[str | None, typer.Option("--type", help="Only messages of this type.")]
+Type = Annotated[str | None, typer.Option("--type", help="Only messages of this type or task.")]
 Key = Annotated[str | None, typer.Option("--key", help="Only messages of this key.")]
 RouteName = Annotated[str | None, typer.Option("--route", help="Only messages of this route.")]
 Since = Annotated[

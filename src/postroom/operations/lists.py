@@ -10,7 +10,7 @@ from postroom._internal.reserved_rows import prune_sentence
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
-from postroom.message import Entry
+from postroom.message import Entry, State
 from postroom.operations.dead.groups import DeadListing, dead_listing
 from postroom.operations.dead.index import DeadIndex
 from postroom.operations.dead.scan import MessageScan, Scope
@@ -25,6 +25,7 @@ from postroom.operations.selection import (
     with_spellings,
 )
 from postroom.operations.sources import Sources
+from postroom.operations.task_types import with_task_type
 from postroom.store import AuditRecord
 
 __all__ = ["DeadListing", "Listing", "Lists"]
@@ -89,8 +90,9 @@ class Lists:
         self, selection: Selection | None = None, *, offset: int = 0, limit: int = 50
     ) -> Listing[BlockedKey]:
         """Return the blocked keys whose head matches, oldest head first."""
-        query, bounds = query_of(with_spellings(_checked(selection))), _bounds(offset, limit)
+        selection, bounds = with_spellings(_checked(selection)), _bounds(offset, limit)
         sources = await Sources(self._postroom, self._consumers).open()
+        query = query_of(await with_task_type(sources, selection, State.WAITING, State.DEAD))
         items, more = await blocked_page(sources, query, *bounds)
         return Listing(items=tuple(items), more=more, warnings=sources.notices)
 
@@ -98,8 +100,9 @@ class Lists:
         self, selection: Selection | None = None, *, offset: int = 0, limit: int = 50
     ) -> Listing[Entry]:
         """Return the scheduled messages, next due first."""
-        query, bounds = query_of(with_spellings(_checked(selection))), _bounds(offset, limit)
+        selection, bounds = with_spellings(_checked(selection)), _bounds(offset, limit)
         sources = await Sources(self._postroom, self._consumers).open()
+        query = query_of(await with_task_type(sources, selection, State.SCHEDULED))
         items, more = await scheduled_page(sources, query, *bounds)
         return Listing(items=tuple(items), more=more, warnings=sources.notices)
 

@@ -17,6 +17,7 @@ from postroom.operations.notices import Notice, counted, first_line
 from postroom.operations.passive import can_browse
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Database, Sources
+from postroom.route import type_title
 from postroom.store import Query, Searchable, consumer_of
 
 _PAGE = 200
@@ -140,7 +141,8 @@ class Rehearser:
     def _add(
         self, consumer: Consumer | None, message: Message, state: State, damage: str | None = None
     ) -> None:
-        if any(fnmatchcase(message.type, pattern) for pattern in self._ignore):
+        names = (message.type, type_title(message.type))
+        if any(fnmatchcase(name, pattern) for name in names for pattern in self._ignore):
             self._has_ignored = True
             return
         result, error = self._decode(consumer, message, damage)

@@ -17,6 +17,7 @@ from postroom.operations.notices import Notice
 from postroom.operations.search_scan import CLOCK_SKEW, Scan, newest
 from postroom.operations.selection import UNSTORABLE, Selection, row_identity
 from postroom.operations.sources import Database, Sources
+from postroom.operations.task_types import full_type
 from postroom.store import Query, consumer_of
 
 _QUICK_SECONDS = 1.0
@@ -77,6 +78,7 @@ async def find_messages(
     if search.correlation_id is not None and search.since is None and search.until is None:
         search = replace(search, since=await _start_of_chain(sources, search.correlation_id))
 
+    search = replace(search, type=await full_type(sources, _query(search), quick=quick))
     query, correlation = _query(search), search.correlation_id
     header = None if correlation is None else (CORRELATION, correlation)
     scans = {

@@ -15,6 +15,7 @@ from postroom._internal.redact import redacted
 from postroom._internal.running_rows import shown_state
 from postroom._internal.store_clock import store_now
 from postroom.operations.notices import first_line, has_outage
+from postroom.route import type_title
 from postroom.store import consumer_of, inbox_route
 
 HEADERS = {
@@ -106,6 +107,7 @@ def _environment() -> Environment:
         "consumer": consumer_of,
         "inbox_route": inbox_route,
         "sentence": _sentence,
+        "type_title": type_title,
     }
     return environment
 

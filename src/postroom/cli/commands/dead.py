@@ -69,6 +69,7 @@ from postroom.operations import (
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, first_line
 from postroom.operations.selection import ALL
+from postroom.route import type_title
 from postroom.store import route_title
 
 
@@ -479,6 +480,7 @@ def _print_list(found: Sequence[dict[str, Any]]) -> None:
     fields = [*(["position"] if numbered else []), "id", "type", "key", "where", "attempts"]
     fields = ["outbox", *fields] if "outbox" in found[0] else fields
     found = [{**each, "broker position": each["headers"].get(_BROKER_POSITION)} for each in found]
+    found = [{**each, "type": type_title(each["type"])} for each in found]
     if any(each["broker position"] for each in found):
         fields.insert(-1, "broker position")
     print_table(

@@ -21,6 +21,7 @@ from postroom.message import Entry, State
 from postroom.operations import Search, SearchResult, Selection
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import Notice, first_line
+from postroom.route import type_title
 from postroom.store import route_title
 
 app = typer.Typer()
@@ -194,7 +195,7 @@ def _row(entry: Entry) -> tuple[object, ...]:
     return (
         message.id,
         format_time(entry.created_at),
-        message.type,
+        type_title(message.type),
         message.key,
         route_title(entry.route),
         shown_state(entry),

@@ -13,6 +13,7 @@ from postroom.cli.runtime import Json, chosen_consumers, examples
 from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
 from postroom.operations import Rehearsal, RehearsedType
 from postroom.operations.members import receiving_from
+from postroom.route import type_title
 
 app = typer.Typer()
 
@@ -86,6 +87,7 @@ def _print(rows: list[dict[str, Any]], failures: int) -> None:
     columns = [name for name in rows[0] if name not in {"example_id", "error"}]
     total = sum(row["states"].total() for row in rows)
     for row in rows:
+        row["type"] = type_title(row["type"])
         row["states"] = ", ".join(f"{count} {state}" for state, count in row["states"].items())
     print_table(columns, ([row[name] for name in columns] for row in rows))
     echo("")

@@ -44,6 +44,7 @@ from postroom.operations.members import for_outbox
 from postroom.operations.notices import first_line
 from postroom.operations.running import running_messages
 from postroom.operations.selection import UNSTORABLE, spellings
+from postroom.route import task_name
 from postroom.store import consumer_of, inbox_route, route_title
 
 app = typer.Typer()
@@ -110,7 +111,10 @@ def show(
     if as_json:
         print_json(fields | _document(context, timeline, named))
     else:
-        print_fields(fields | _running_fields(timeline, rows[0] if rows else None))
+        shown = fields | _running_fields(timeline, rows[0] if rows else None)
+        if task := task_name(fields["type"] or ""):
+            shown = {"task": task} | shown
+        print_fields(shown)
         _print_timeline(context, timeline, named)
         if not (timeline.consumers or timeline.waits):
             eprint(_NO_SUBSCRIBER.format(fields["topic"]) if paths else _NO_CONSUMER)

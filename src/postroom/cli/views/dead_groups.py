@@ -10,6 +10,7 @@ from postroom.cli.output import echo, eprint, format_time, printable
 from postroom.cli.suggestions import command_line
 from postroom.operations import DeadGroup, DeadGroups
 from postroom.operations.notices import counted
+from postroom.route import type_title
 
 _CANARY = 5
 _LISTED = 5
@@ -58,7 +59,7 @@ def print_groups(found: DeadGroups, outboxes: Mapping[str, Mapping[str, int]]) -
             "outbox": ", ".join(
                 f"{name} ({count})" for name, count in outboxes.get(one.id, {}).items()
             ),
-            "types": ", ".join(one.types),
+            "types": ", ".join(map(type_title, one.types)),
             "first": format_time(one.first_at),
             "last": format_time(one.last_at),
             "example": f"{one.example_id}{key}",

@@ -17,6 +17,7 @@ from postroom.operations.positions import OriginalOrder, ordered_pages, unknown_
 from postroom.operations.selection import Selection, query_of, scan_rows, stored_ids, with_spellings
 from postroom.operations.sensitive import warn_of_sensitive
 from postroom.operations.sources import Sources
+from postroom.operations.task_types import with_task_type
 from postroom.store import Query, consumer_of
 
 KEEP_HANDLED = (
@@ -108,6 +109,8 @@ async def plan_sent(
     await sources.require_consumer(consumer)
     if sources.inbox(consumer).down:
         return SentPlan(sources, consumer, (), 0)
+    if reprocess:
+        selection = await with_task_type(sources, selection, State.SENT)
     store, sent = sources.inbox(consumer).store, query_of(with_spellings(selection), State.SENT)
     queries = [sent]
     if not reprocess:

@@ -40,7 +40,7 @@ async def plan_unsent(
     if action == "replay":
         sources.warnings += replay_warnings(refs, selected.other_causes)
     elif action == "retry":
-        query = query_of(with_spellings(scope.selection), State.DEAD)
+        query = query_of(with_spellings(scan.scope.selection), State.DEAD)
         if dead := sum((await sources.each(lambda home: count_rows(home.store, query))).values()):
             message = f"a retry leaves out {counted(dead, 'dead message')}"
             sources.note("dead_skipped", message)

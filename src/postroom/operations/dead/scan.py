@@ -41,6 +41,7 @@ from postroom.operations.selection import (
     with_spellings,
 )
 from postroom.operations.sources import Sources
+from postroom.operations.task_types import with_task_type
 from postroom.settings import suggestion
 from postroom.store import consumer_of, inbox_route
 
@@ -110,6 +111,8 @@ class MessageScan:
 
     async def open(self) -> Self:
         """Find where the messages can be, and how their ids are spelled."""
+        selection = await with_task_type(self.sources, self.scope.selection, *self.scope.states)
+        self.scope = replace(self.scope, selection=selection)
         scope, brokers = self.scope, self.sources.postroom.brokers
         if scope.broker is None:
             self.searched += self._row_sources()

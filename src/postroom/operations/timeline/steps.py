@@ -14,6 +14,7 @@ from postroom.operations.running import waits_without_failure
 from postroom.operations.search import trace_id_of
 from postroom.operations.timeline.evidence import Evidence
 from postroom.operations.timeline.interventions import Intervention, discard_at_mark, interventions
+from postroom.route import type_title
 from postroom.store import Failure, consumer_of, inbox_route, route_title
 
 _DONE: Mapping[str, str] = {
@@ -66,7 +67,9 @@ def _origin_steps(evidence: Evidence) -> Iterator[TimelineStep]:
     message, row = evidence.message, evidence.outbox_row
     if message is not None and (cause := header_of(message.headers, CAUSATION)):
         first = evidence.cause[0] if evidence.cause else None
-        text = f"caused by {cause}" + ("" if first is None else f" ({first.message.type})")
+        text = f"caused by {cause}" + (
+            "" if first is None else f" ({type_title(first.message.type)})"
+        )
         at = None if first is None else first.created_at
         yield TimelineStep(kind="caused_by", at=at, text=text, related_id=cause)
     if row is not None:
@@ -155,7 +158,7 @@ def _caused_steps(rows: Sequence[Entry]) -> Iterator[TimelineStep]:
         by_id.setdefault(row.message.id, []).append(row)
     for message_id, (first, *others) in by_id.items():
         states = ", ".join(f"{one.state} in {route_title(one.route)}" for one in (first, *others))
-        text = f"caused {message_id} ({first.message.type}): {states}"
+        text = f"caused {message_id} ({type_title(first.message.type)}): {states}"
         yield TimelineStep(kind="caused", at=first.created_at, text=text, related_id=message_id)
 
 

@@ -11,6 +11,7 @@ from postroom.errors import encodable
 from postroom.integrations.django.admin.text import place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.operations.notices import first_line
+from postroom.route import type_title
 
 _ERROR_CHARACTERS = 140
 _ID_CHARACTERS = 12
@@ -30,7 +31,7 @@ class Columns:
     @display(description="type")
     def message_type(self, letter: DeadLetter) -> str:
         """Return the message's type."""
-        return encodable(letter.dead.message.type)
+        return encodable(type_title(letter.dead.message.type))
 
     @display(description="key")
     def key(self, letter: DeadLetter) -> str:

@@ -39,6 +39,7 @@ from postroom.message import SENSITIVE, Message, is_sensitive
 from postroom.operations import Operations, RunningMessage
 from postroom.operations.changes.model import MAX_PREVIEWED, Applied, Preview
 from postroom.operations.notices import counted, has_outage
+from postroom.route import type_title
 
 if TYPE_CHECKING:
     _ModelAdmin = admin.ModelAdmin[DeadLetter]
@@ -211,7 +212,7 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
             "preview": preview,
             "rows": [
                 [
-                    *map(encodable, (one.id, one.type, one.key or "-")),
+                    *map(encodable, (one.id, type_title(one.type), one.key or "-")),
                     encodable(self.redact_error(request, one.error)),
                     place_of(one.route),
                 ]

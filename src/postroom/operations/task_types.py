@@ -1,0 +1,76 @@
+"""Find the message type that an operator means by a task's name."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from postroom._internal import optional
+from postroom._internal.browsing import RangeSearchable
+from postroom.errors import InvalidOperation
+from postroom.message import Entry, State
+from postroom.operations.selection import UNSTORABLE, Selection, known_consumers, query_of
+from postroom.operations.sources import Database, Sources
+from postroom.route import local_type, task_name
+from postroom.store import Query, Store, consumer_of, inbox_route
+from postroom.tasks.declaring import DEFAULT_CONSUMER
+
+_QUICK_ROWS = 5000
+
+
+async def with_task_type(sources: Sources, selection: Selection, *states: State) -> Selection:
+    """Return the selection with the full type in place of a task's name."""
+    return replace(selection, type=await full_type(sources, query_of(selection, *states)))
+
+
+async def full_type(sources: Sources, query: Query, *, quick: bool = False) -> str | None:
+    """Return the query's type or, if no row in its states has that, the task with this name.
+
+    With `quick`, only the newest sent rows count. Raises InvalidOperation if the tasks of several
+    consumers have such rows.
+    """
+    name, route, states = query.type, query.route, query.states or tuple(State)
+    if not name or task_name(name) or UNSTORABLE.search(name + (route or "")):
+        return name
+    if await _has_row(sources, Query(states=states, route=route, type=name), quick=quick):
+        return name
+    types = []
+    consumers = await _consumers(sources) if route is None else [consumer_of(route)]
+    for consumer in sorted(each for each in consumers if each and ":" not in each):
+        task_type = local_type(consumer, name)
+        calls = Query(states=states, route=inbox_route(consumer), type=task_type)
+        if await _has_row(sources, calls, quick=quick):
+            types.append(task_type)
+    if len(types) > 1:
+        raise InvalidOperation(
+            f"several consumers have a task {name}", fix=f"give the type {' or '.join(types)}"
+        )
+    return types[0] if types else name
+
+
+async def _consumers(sources: Sources) -> Collection[str | None]:
+    async def of_database(database: Database) -> Collection[str]:
+        store = database.store
+        if isinstance(store, RangeSearchable):
+            return (await store.participants()).consumers
+        return known_consumers(await optional.quick_stats(store))
+
+    recorded = await sources.each(of_database)
+    return {DEFAULT_CONSUMER, *sources.homes}.union(*recorded.values())
+
+
+async def _has_row(sources: Sources, query: Query, *, quick: bool) -> bool:
+    for database in sources.databases:
+        if not database.down:
+            with sources.tolerating(database):
+                # One state at a time, because each has its own index; sent rows are the most.
+                for state in sorted(query.states, key=lambda state: state is State.SENT):
+                    if await _first(database.store, replace(query, states=(state,)), quick=quick):
+                        return True
+    return False
+
+
+async def _first(store: Store, query: Query, *, quick: bool) -> Sequence[Entry]:
+    if not (quick and State.SENT in query.states and isinstance(store, RangeSearchable)):
+        return await store.find(query, limit=1)
+    newest = await store.search_range(Query(), limit=1)
+    after_seq = max(newest[0].seq - _QUICK_ROWS, 0) if newest else 0
+    return await store.search_range(replace(query, after_seq=after_seq), limit=1)
