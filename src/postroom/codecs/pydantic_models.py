@@ -5,10 +5,10 @@ Imported only when such a class is used, so that pydantic stays optional.
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
-from pydantic import TypeAdapter, ValidationError
+from pydantic import PydanticUserError, TypeAdapter, ValidationError
 from pydantic_core import SchemaValidator
 
 from postroom.codecs.pydantic_decimals import DecimalPaths, decimal_paths, quoted
@@ -41,6 +41,34 @@ def reader(cls: type) -> Callable[[bytes], object]:
             raise ValueError("; ".join(_error_lines(error))) from None
 
     return read
+
+
+def codec_of(
+    annotation: Any,
+) -> tuple[Callable[[Any], Any], Callable[[Any], bytes], Callable[[bytes], Any]] | None:
+    """Return functions that validate, encode and decode a type; None if pydantic lacks it too.
+
+    They raise ValueError, without the value.
+    """
+    try:
+        adapter = TypeAdapter(annotation)
+        adapter.json_schema()  # fails for a type that it can only check, such as a callable
+    except PydanticUserError:
+        return None
+    except ImportError as error:  # EmailStr needs a package of its own
+        raise TypeError(str(error)) from None
+
+    def checked(validate: Callable[[Any], Any], value: object) -> Any:
+        try:
+            return validate(value)
+        except ValidationError as error:
+            raise ValueError("; ".join(_error_lines(error))) from None
+
+    return (
+        partial(checked, adapter.validate_python),
+        partial(adapter.dump_json, by_alias=True, round_trip=True, warnings="error"),
+        partial(checked, adapter.validate_json),
+    )
 
 
 @cache

@@ -11,7 +11,7 @@ from uuid import UUID
 import msgspec
 
 from postroom.codecs.errors import JSON_ERRORS
-from postroom.codecs.serializers import plain, reader, to_json, writer
+from postroom.codecs.serializers import nested_kinds, plain, reader, to_json, writer
 from postroom.errors import InvalidMessage
 
 
@@ -22,6 +22,8 @@ class _Codec(NamedTuple):
     read: Callable[[bytes], object]
     comparable: bool
     """Whether two events with the same content are equal."""
+    allows_naive: bool
+    """Whether a datetime may lack a time zone, as in a task's call, which no other system reads."""
 
 
 def payload_of(event: object, cls: Any) -> bytes:
@@ -53,7 +55,7 @@ def _parameterized(event: object) -> Any:
 def _checked_payload(event: object, cls: Any) -> bytes:
     actual: Any = type(event)
     try:
-        write, read, comparable = _codec(actual, cls)
+        write, read, comparable, allows_naive = _codec(actual, cls)
         payload = write(event)
         back = read(payload)
     except JSON_ERRORS as error:
@@ -64,10 +66,27 @@ def _checked_payload(event: object, cls: Any) -> bytes:
     except (ArithmeticError, TypeError, ValueError, RecursionError):  # as for a signaling NaN
         same = False
     if not same:
-        raise InvalidMessage(_explain(event, None))
-    if cls is not Any:
+        raise InvalidMessage(_explain(event, None, _changed_key(event, back)))
+    if cls is not Any and not allows_naive:
         _refuse_naive(event, cls)
     return payload
+
+
+def is_same_content(value: object, decoded: object) -> bool:
+    """Return whether a value has survived its round trip."""
+    try:
+        return value == decoded or _content(value) == _content(decoded)
+    except (ArithmeticError, TypeError, ValueError, RecursionError):
+        return False
+
+
+def _changed_key(event: object, decoded: object) -> str:
+    """Return the path of the first item of a dict that has changed; empty for other events."""
+    if isinstance(event, dict) and isinstance(decoded, dict):
+        for key in event:
+            if key in decoded and not is_same_content(event[key], decoded[key]):
+                return f"[{key!r:.40}]"
+    return ""
 
 
 def _content(value: object) -> object:
@@ -96,7 +115,11 @@ def _content(value: object) -> object:
 def _codec(actual: Any, cls: Any) -> _Codec:
     config = getattr(actual, "__struct_config__", None)
     comparable = actual.__eq__ is not object.__eq__ and (config is None or config.eq)
-    return _Codec(writer(actual), reader(cls), comparable)
+    return _Codec(writer(actual), reader(cls), comparable, _allows_naive(actual))
+
+
+def _allows_naive(cls: type) -> bool:
+    return hasattr(cls, "__postroom_naive_times__")
 
 
 def _refuse_naive(event: object, cls: Any) -> None:
@@ -131,36 +154,19 @@ def _datetime_fields(cls: Any) -> Collection[str] | None:
 def _has_times(kind: msgspec.inspect.Type) -> bool:
     # A custom type is a pydantic model, which may contain anything.
     timed = msgspec.inspect.DateTimeType | msgspec.inspect.CustomType
-    return any(isinstance(part, timed) for part in _kinds(kind))
-
-
-def _kinds(kind: msgspec.inspect.Type) -> Iterator[msgspec.inspect.Type]:
-    """Yield this type and all its nested types, each once."""
-    waiting: list[object] = [kind]
-    seen: set[int] = set()
-    while waiting:
-        item = waiting.pop()
-        if id(item) in seen:
-            continue
-        seen.add(id(item))
-        if isinstance(item, tuple | list):
-            waiting.extend(item)
-        elif isinstance(item, msgspec.inspect.Type):
-            yield item
-            waiting.extend(getattr(item, name) for name in item.__struct_fields__)
-        elif isinstance(item, msgspec.inspect.Field):
-            waiting.append(item.type)
+    return any(isinstance(part, timed) for part in nested_kinds(kind))
 
 
 _NAIVE = "is a datetime without a time zone; use datetime.now(UTC)"
 
 
-def _explain(event: object, error: Exception | None) -> str:
+def _explain(event: object, error: Exception | None, changed: str = "") -> str:
     """Return an error message that names the field that does not round-trip, and the fix."""
     name, private = type(event).__qualname__, ""
     try:
         for path, value in _walk(event, ""):
-            if problem := _problem_of(value):
+            problem = _problem_of(value)
+            if problem and not (problem is _NAIVE and _allows_naive(type(event))):
                 return f"{name}{path} {problem}"
             if path.rpartition(".")[2].startswith("_"):
                 private = private or path
@@ -170,8 +176,8 @@ def _explain(event: object, error: Exception | None) -> str:
     if error is not None:
         return f"{name} would not survive a JSON round trip: {error}{hint}"
     return (
-        f"{name} would decode to a different value{hint}; annotate its fields with the types that "
-        "they hold (sets, tuples, UUIDs and times need it), and make it compare by value"
+        f"{name}{changed} would decode to a different value{hint}; annotate its fields with the "
+        "types that they hold (sets, tuples, UUIDs and times need it), and make it compare by value"
     )
 
 

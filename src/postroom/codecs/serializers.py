@@ -1,9 +1,11 @@
 """Encode and decode JSON with msgspec, or with pydantic for pydantic classes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache
+from pathlib import PurePath
+from types import NoneType
 from typing import Any
 
 import msgspec
@@ -21,6 +23,7 @@ _COPIERS: dict[type, Callable[[Any, Any], object]] = {
     timedelta: lambda cls, value: cls(microseconds=timedelta.__floordiv__(value, _MICROSECOND)),
 }
 """The types whose subclasses msgspec rejects, each with a function that copies into a class."""
+_JSON_CLASSES = (str, int, float, list, dict, NoneType)
 
 
 def to_json(value: object) -> bytes:
@@ -49,12 +52,53 @@ def reader(cls: Any) -> Callable[[bytes], object]:
     return msgspec.json.Decoder(cls, dec_hook=_read_part).decode
 
 
+def unsupported_class(annotation: Any) -> type | None:
+    """Return a class in the annotation that `reader` cannot produce, if there is one.
+
+    Raises one of `JSON_ERRORS` if msgspec refuses the annotation itself.
+    """
+    reader(annotation)
+    for kind in nested_kinds(msgspec.inspect.type_info(annotation)):
+        if isinstance(kind, msgspec.inspect.CustomType) and not _is_readable(kind.cls):
+            return kind.cls
+    return None
+
+
+def _is_readable(cls: Any) -> bool:
+    if _builtin_base(cls) is not None or _is_model(cls) or issubclass(cls, PurePath):
+        return True
+    try:
+        return any(issubclass(json_class, cls) for json_class in _JSON_CLASSES)
+    except TypeError:  # a protocol that cannot be checked
+        return False
+
+
+def nested_kinds(kind: msgspec.inspect.Type) -> Iterator[msgspec.inspect.Type]:
+    """Yield this type and all its nested types, each once."""
+    waiting: list[object] = [kind]
+    seen: set[int] = set()
+    while waiting:
+        item = waiting.pop()
+        if id(item) in seen:
+            continue
+        seen.add(id(item))
+        if isinstance(item, tuple | list):
+            waiting.extend(item)
+        elif isinstance(item, msgspec.inspect.Type):
+            yield item
+            waiting.extend(getattr(item, name) for name in item.__struct_fields__)
+        elif isinstance(item, msgspec.inspect.Field):
+            waiting.append(item.type)
+
+
 def plain(value: object) -> object:
     """Return the value as dicts, lists and simple values, for a comparison by content."""
     return msgspec.to_builtins(value, enc_hook=_plain_part)
 
 
 def _plain_part(value: object) -> object:
+    if isinstance(value, PurePath):
+        return str(value)
     base = _builtin_base(type(value))
     return vars(value) if base is None else _COPIERS[base](base, value)
 
@@ -70,19 +114,23 @@ def _is_model(cls: Any) -> bool:
 
 
 def _write_part(value: object) -> object:
-    """Encode a subclass of a built-in type, or a pydantic model that is nested in another type."""
+    """Encode a subclass of a built-in type, a path, or a pydantic model in another type."""
     cls: Any = type(value)
     if (base := _builtin_base(cls)) is not None:
         return _COPIERS[base](base, value)
+    if isinstance(value, PurePath):
+        return str(value)
     if not _is_model(cls):
         raise TypeError(f"Encoding objects of type {cls.__qualname__} is unsupported")
     return msgspec.Raw(to_json(value))
 
 
-def _read_part(cls: type, value: object) -> object:
+def _read_part(cls: Any, value: object) -> object:
     """Decode what `_write_part` encodes; return other values unchanged."""
     if (base := _builtin_base(cls)) is not None:
         return _COPIERS[base](cls, msgspec.convert(value, base))
+    if PurePath in getattr(cls, "__mro__", ()):
+        return cls(msgspec.convert(value, str))
     return reader(cls)(_encoder.encode(value)) if _is_model(cls) else value
 
 
