@@ -269,8 +269,8 @@ async def test_a_worker_waits_for_an_unknown_argument_and_refuses_a_missing_one(
         ({"user": 1, "usr": 1}, TypeError, "unexpected keyword argument 'usr'"),
         ({"user": "7"}, InvalidMessage, "send .*Expected `int`, got `str` - at `\\$.user`"),
         ({"user": object()}, InvalidMessage, r"send\['user'\] .* JSON cannot represent"),
-        ({"user": 1, "at": datetime(2030, 1, 1)}, InvalidMessage, "time zone"),  # noqa: DTZ001
-        ({"user": 1, "extra": {1, 2}}, InvalidMessage, "annotate"),
+        ({"user": 1, "at": "2030-01-01T00:00:00Z"}, InvalidMessage, r"send\['at'\] would decode"),
+        ({"user": 1, "extra": Line(Decimal(1))}, InvalidMessage, r"send\['extra'\] .* annotate"),
     ],
 )
 def test_a_wrong_argument_is_refused_at_defer(app, arguments, error, text):
@@ -285,9 +285,7 @@ def test_a_wrong_argument_is_refused_at_defer(app, arguments, error, text):
 
 
 def plain(user: int): ...
-def variadic(*users: int): ...
 def late_context(user: int, context): ...
-def two_lists(users: list[int] | set[int]): ...
 def misnamed(ctx: Context, user: int): ...
 def with_session(session: Session): ...
 def undefined(user: "Missing"): ...  # noqa: F821
@@ -299,14 +297,12 @@ def generator():
 @pytest.mark.parametrize(
     ("declare", "text"),
     [
-        (lambda app: app.task(variadic), "stored by name"),
         (lambda app: app.task(late_context), "must be its first parameter"),
-        (lambda app: app.task(two_lists), "JSON cannot represent"),
         (lambda app: app.task(misnamed), "name the first parameter `context`"),
         (lambda app: app.task(with_session), "context.connection"),
         (lambda app: app.task(plain).defer(object(), 1, delay=5), r"plain.using\(delay="),
         (lambda app: app.task(generator), "generator"),
-        (lambda app: app.task(undefined).defer(object(), 1), "'Missing' is not defined.*import"),
+        (lambda app: app.task(undefined), "'Missing' is not defined.*import"),
         (lambda app: app.task("name"), "name="),
         (lambda app: app.task(lambda: None), "pass name="),
         (lambda app: app.task(partial(plain, 1)), "pass name="),
@@ -320,7 +316,7 @@ def generator():
         (lambda app: app.task(consumer=app.consumer("mail"))(plain), "broker=None"),
         (lambda app: app.task(plain).on_failure(plain), r"def hook\(error, user\)"),
         (lambda app: app.task(plain).defer(user=1), "pass the session first"),
-        (lambda app: app.task(plain).using(countdown=1), "no option countdown"),
+        (lambda app: app.task(plain).using(countdown=1), "no option countdown.*use delay="),
         (lambda app: app.task(plain).using(delay=-1).defer(object(), 1), "delay must be from"),
         (lambda app: app.periodic("1h")(plain), "rename or remove user"),
         (lambda app: app.periodic(plain), "a function is not a schedule"),

@@ -63,6 +63,8 @@ class HandlerStats:
     """The class of the exception; the failure history has its text."""
     last_failed_id: str | None = None
     """None unless the id is a UUID, because any other may hold personal data."""
+    module: str | None = None
+    """Of a task that is named after its function."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -352,6 +352,15 @@ class Postroom(DeclaresTasks):
         is_added = any(consumer.handlers is given.handlers for consumer in self.consumers)
         return given if is_added else self.add_consumer(given)
 
+    def _engine_is_async(self, consumer: Consumer) -> bool | None:
+        database = self._resources.database
+        if database is None or consumer.begin != self._begin_for_handler:
+            return None
+        return database.engine.dialect.is_async
+
+    def _task_store(self) -> Store:
+        return self.store
+
     def middleware(self, function: M) -> M:
         """Add a middleware to all its consumers, outside their own; see `Consumer.middleware`."""
         self._middleware.append(as_middleware(function))

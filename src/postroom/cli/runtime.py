@@ -146,6 +146,7 @@ def consumers_by_argument(
             load_consumer(given) if isinstance(given, str) else given for given in options.consumers
         ]
     )
+    own = list({id(consumer): consumer for consumer in own}.values())  # listed, and with tasks
     pairs: list[tuple[str, AnyConsumer]] = []
     names = [consumer.name for consumer in own]
     for path in dict.fromkeys(paths or names):

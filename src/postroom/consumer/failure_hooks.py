@@ -5,7 +5,7 @@ from uuid import UUID, uuid5
 
 from postroom.abilities.tasks import DeadWithHook
 from postroom.chain import CAUSATION, caused_by, chained
-from postroom.consumer.task_rules import ERROR, TICK
+from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, TICK
 from postroom.message import Limits, Message
 from postroom.outcome import Dead
 from postroom.route import task_name
@@ -13,7 +13,6 @@ from postroom.store import Kept
 
 CALL_KEY = "task-key"
 """The header with the call's key. A hook has no key, because its dead call may block that."""
-_SUFFIX = ":failed"
 _MAX_ERROR = 1000
 _HOOK_IDS = UUID("c1d4a7e2-3b58-4f96-8a0d-6e2f9b7c5d13")
 """The namespace of the ids of hooks. No release may change how they are computed."""
@@ -53,12 +52,12 @@ def queued_hook_id(error: str | None) -> str | None:
 
 def hook_type_of(call_type: str) -> str:
     """Return the message type of a task's hook."""
-    return call_type + _SUFFIX
+    return call_type + HOOK_SUFFIX
 
 
 def is_hook_type(message_type: str) -> bool:
     """Return whether this is the message type of some task's hook."""
-    return (task_name(message_type) or "").endswith(_SUFFIX)
+    return (task_name(message_type) or "").endswith(HOOK_SUFFIX)
 
 
 def call_id_of(message: Message) -> str | None:

@@ -2,7 +2,7 @@
 
 import traceback
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from types import TracebackType
 from typing import Literal
@@ -14,6 +14,7 @@ from postroom.connections.outages import caused_by_setup
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.connections.redaction import error_text, has_hidden_text, hide_text
 from postroom.consumer.result import Action
+from postroom.consumer.task_rules import TaskRules
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
     HandlerNeverEnded,
@@ -85,6 +86,18 @@ class FailurePolicy:
     def park(self) -> bool:
         """Whether a dead message blocks the later messages of its key."""
         return self.on_dead == "park"
+
+    def of_task(self, task: TaskRules | None) -> "FailurePolicy":
+        """Return the policy with a task's own options."""
+        if task is None or not (task.retry or task.errors):
+            return self
+        # A task's rule also covers the subclasses for which the consumer has one.
+        inherited = {
+            kind: action
+            for kind, action in self.errors.items()
+            if not issubclass(kind, tuple(task.errors))
+        }
+        return replace(self, retry=task.retry or self.retry, errors=inherited | dict(task.errors))
 
     def action(self, error: BaseException) -> Action:
         """Return what to do about an error."""

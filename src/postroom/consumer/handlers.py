@@ -22,7 +22,7 @@ from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, must_await
 from postroom.connections.call_scope import CallScope, OpenCall, no_call_sessions
 from postroom.consumer.scope import ContextScope, guard_connection
-from postroom.consumer.task_rules import TaskRules
+from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TaskRules
 from postroom.errors import SettingsError, UnknownType, printable
 from postroom.message import Message, message_type
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox, prepare_put
@@ -159,7 +159,8 @@ class _BaseCallContext(_BaseContext):
         def connection(self) -> NoReturn:
             raise AttributeError(
                 "a handler with transaction=False has no connection: put a message for a "
-                "transactional handler, or open a short transaction of your own"
+                "transactional handler, or open a short transaction of your own; a task's hook "
+                "gets one with on_failure(transaction=True)"
             )
 
 
@@ -199,6 +200,13 @@ class AsyncCallContext(_BaseCallContext):
         self._call.threads.append(thread)
         result: T = await asyncio.shield(thread)
         return result
+
+
+def store_of_context(context: Any) -> object:
+    """Return the store into which a handler's context puts."""
+    outbox = context._call.outbox if isinstance(context, _BaseCallContext) else context.outbox  # noqa: SLF001
+    encoder = getattr(outbox, "_encoder", None)  # a test may pass a mock
+    return getattr(encoder, "store", None)
 
 
 Handler = Callable[[Any, Any], Any]
@@ -415,8 +423,36 @@ class Handlers:
     def refuse(self, message: Message) -> NoReturn:
         """Raise UnknownType for a message that no handler takes."""
         kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
-        fix = "; import its module where the worker's application is" if self.tasks else ""
-        raise UnknownType(f"no handler takes {kind}{fix}")
+        if not self.tasks:
+            raise UnknownType(f"no handler takes {kind}")
+        from postroom.consumer.task_lookup import explain_unknown  # noqa: PLC0415 - rarely needed
+
+        raise UnknownType(
+            f"no handler takes {kind}; {explain_unknown(self.tasks.values(), message)}"
+        )
+
+    def rename_task(self, task: TaskRules, name: str, message_type: str) -> None:
+        """Change the name and the type of a task, and those of its hook."""
+        self.require_incomplete()
+        if task.hook_type is not None:
+            hook = self.tasks[task.hook_type]
+            self.rename_task(hook, name + HOOK_SUFFIX, message_type + HOOK_SUFFIX)
+            task.hook_type = hook.message_type
+        previous = task.message_type
+        task.name, task.message_type = name, message_type
+        if self.tasks.get(previous) is task:
+            self.tasks[message_type] = self.tasks.pop(previous)
+            self._table[message_type] = self._table.pop(previous)
+            self._topics[self._topics.index((None, (previous,)))] = (None, (message_type,))
+
+    def task_of(self, message: Message) -> TaskRules | None:
+        """Return the task or hook that runs the message, if there is one."""
+        task = self.tasks.get(message.type)
+        if not self.tasks or (task and message.headers.get(MODULE, task.module) == task.module):
+            return task
+        from postroom.consumer.task_lookup import find_task  # noqa: PLC0415 - rarely needed
+
+        return find_task(self.tasks.values(), message)
 
     def name_and_timeout(self, message: Message) -> tuple[str, timedelta | None]:
         """Return the name of the message's handler, and the timeout it was registered with."""
@@ -427,6 +463,11 @@ class Handlers:
         """Return the name of the task or function that handles each type."""
         names = {kind: entry.name for kind, entry in self._table.items()}
         return names | {kind: task.name for kind, task in self.tasks.items() if kind in names}
+
+    def module_of(self, message_type: str) -> str | None:
+        """Return the module of a task that is named after its function."""
+        task = self.tasks.get(message_type)
+        return None if task is None else task.module
 
     def type_of(self, message: Message) -> str:
         """Return the type for which the message's handler was registered."""
@@ -442,7 +483,7 @@ class Handlers:
         header = self.name_headers.get(message.type)
         if header is not None and message.headers.get(header):
             return printable(message.headers[header])
-        task = self.tasks.get(message.type)
+        task = self.task_of(message)
         return task.name if task is not None else self.name_and_timeout(message)[0]
 
     def time_limits(self, default: timedelta | None) -> set[float]:
@@ -454,6 +495,12 @@ class Handlers:
         """Return the message's handler and its options; None if no handler takes it."""
         kind = message.type or message.topic
         registration = self._table.get(kind)
+        task = self.tasks.get(kind)
+        if task is not None and message.headers.get(MODULE, task.module) == task.module:
+            return registration
+        if task is not None or (registration is None and self.tasks):
+            task = self.task_of(message)
+            registration = None if task is None else self._table[task.message_type]
         if registration is not None or kind != message.topic:
             return registration
         # Drivers name a message without a type after its topic.

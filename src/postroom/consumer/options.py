@@ -319,6 +319,8 @@ class ConsumerOptions:
                 "their module"
             )
         self._check_store()
+        for task in self.handlers.tasks.values():
+            task.check()
         routes = self.routes or Routes()
         for name, topic in self.handlers.types() if self.broker is not None else ():
             route = routes.of_type(name)

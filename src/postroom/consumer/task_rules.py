@@ -1,12 +1,15 @@
 """What a consumer does for a task beyond calling its handler."""
 
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from datetime import datetime
 from types import MappingProxyType
+from typing import Any
 from uuid import UUID, uuid5
 
 from postroom._internal.clock import to_micros
 from postroom.abilities.tasks import ScheduleRecord
+from postroom.consumer.result import Action
 from postroom.message import SENSITIVE, Message
 from postroom.retry import RetryPolicy
 from postroom.schedule import Missed, Schedule
@@ -15,6 +18,10 @@ ERROR = "task-error"
 """The header with the last error, on the message for a failed task's hook."""
 TICK = "task-tick"
 """The header with the time of a periodic task's tick."""
+MODULE = "task-module"
+"""The header with the module of a task that is named after its function."""
+HOOK_SUFFIX = ":failed"
+"""Follows a task's name and type in those of its hook."""
 _TICK_IDS = UUID("5b0f1c0e-7a57-4c1b-9d53-0c6a1f4e8b21")
 """The namespace of the ids of ticks. No release may change how they are computed."""
 
@@ -31,6 +38,20 @@ class TaskRules:
     missed: Missed = "latest"
     hook_type: str | None = None
     """The message type of its `on_failure` hook."""
+    errors: Mapping[type[BaseException], Action] = field(default_factory=dict)
+    module: str | None = None
+    """None for a task with `name=`, which takes the calls of any module."""
+    call_headers: Mapping[str, str] = field(default_factory=dict)
+    source_file: str | None = None
+    decode: Callable[[Message], dict[str, Any]] = field(default=lambda _: {})
+    """Returns a call's arguments; raises UnknownType or Undecodable as an attempt would."""
+    check: Callable[[], object] = field(default=lambda: None)
+    """Raises SettingsError for an annotation whose name is still not defined."""
+
+    @property
+    def short_name(self) -> str:
+        """Its name without the module, which precedes it if another task has the same."""
+        return self.name if self.module is None else self.name.removeprefix(f"{self.module}.")
 
     def tick_message(self, record: ScheduleRecord, tick: datetime) -> Message:
         """Return the message of a tick.
@@ -39,7 +60,7 @@ class TaskRules:
         `created_at` keeps the ids of different databases apart.
         """
         identity = f"{self.message_type}/{to_micros(record.created_at)}/{to_micros(tick)}"
-        headers = {TICK: tick.isoformat()}
+        headers = {TICK: tick.isoformat(), **self.call_headers}
         if self.sensitive:
             headers[SENSITIVE] = "true"
         return Message(

@@ -2,114 +2,274 @@
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
-from functools import cached_property
-from types import SimpleNamespace
-from typing import Any, NotRequired, TypedDict, cast, get_origin, get_type_hints
+from inspect import Parameter
+from types import NoneType
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    NamedTuple,
+    NotRequired,
+    TypedDict,
+    Unpack,
+    cast,
+    get_args,
+    get_origin,
+)
 
+from postroom._internal.combinations import warn_once
 from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
-from postroom.codecs.serializers import reader
-from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Context
+from postroom.codecs.serializers import unsupported_class
 from postroom.consumer.handlers import UNEVALUATED
-from postroom.errors import SettingsError, UnknownType
-from postroom.message import Message, message
+from postroom.consumer.task_rules import TaskRules
+from postroom.errors import InvalidMessage, SettingsError, Undecodable, UnknownType
+from postroom.message import Message, is_sensitive, message
+from postroom.tasks.annotations import (
+    CONTEXTS,
+    classes_of,
+    context_parameter,
+    holds_data,
+    may_be_defined_later,
+    members_of,
+    resolve,
+)
 
-_BY_NAME = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
-CONTEXTS = (Context, CallContext, AsyncContext, AsyncCallContext)
+if TYPE_CHECKING:
+    from postroom.codecs.task_values import Converter
+
+_SHAPES = "$types"
+"""The payload's key for the shapes of `codecs/task_values.py`; no parameter can have this name."""
+_VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
+_POSITIONAL = (Parameter.VAR_POSITIONAL, Parameter.POSITIONAL_ONLY)
+_JSON_TYPES = (str, int, float, bool, NoneType, list, dict, Any, object)
+_PLAIN = frozenset({str, int, float, bool, NoneType})
 
 
-def takes_context(function: Callable[..., Any]) -> bool:
-    """Return whether the function's first parameter is called `context`."""
-    return next(iter(inspect.signature(function, **UNEVALUATED).parameters), None) == "context"
+class _Layout(NamedTuple):
+    """How the parameters are stored under one name of the task."""
 
-
-def _is_context_or_session(annotation: object) -> bool:
-    """Return whether it is the class of a handler's context, or of a SQLAlchemy session."""
-    cls = get_origin(annotation) or annotation
-    return cls in CONTEXTS or hasattr(cls, "expunge_all")
+    message_type: str
+    payload_class: type
+    """A `TypedDict` of the parameters, marked as the message type."""
+    call_class: type[dict[str, Any]]
+    """Errors name the class of the value that is put."""
+    keys: frozenset[str]
+    untyped: frozenset[str]
+    converters: Mapping[str, "Converter"]
 
 
 class Arguments:
-    """The payload is a JSON object with the arguments that the caller gave, by name."""
+    """The payload is a JSON object with the arguments that the caller gave, by name.
 
-    def __init__(
-        self, function: Callable[..., Any], *, name: str, message_type: str, sensitive: bool
-    ) -> None:
+    `*args` is a list and `**kwargs` an object, each under its parameter's name.
+    """
+
+    def __init__(self, function: Callable[..., Any], rules: TaskRules) -> None:
         """Raise SettingsError for a parameter that a message cannot hold."""
         self._function = function
-        self._name = name
-        self._mark = message(message_type, sensitive=sensitive)
-        # Errors name the class of the value that is put.
-        self._named_dict = type(name, (dict,), {})
+        self._rules = rules
+        self.takes_context = context_parameter(function) is not None
         signature = inspect.signature(function, **UNEVALUATED)
-        parameters = list(signature.parameters.values())[int(takes_context(function)) :]
-        for parameter in parameters:
-            if parameter.kind not in _BY_NAME:
-                raise SettingsError(
-                    f"task {name}: arguments are stored by name, so {parameter.name} cannot be "
-                    "positional-only or variadic; use named parameters, or a list or dict"
-                )
-            if parameter.name == "context":
-                raise SettingsError(f"task {name}: `context` must be its first parameter")
+        parameters = list(signature.parameters.values())[int(self.takes_context) :]
         self.signature = signature.replace(parameters=parameters)
-        # An annotation may name a class that its module defines later.
-        with suppress(NameError):
-            self._build_class()
-
-    @cached_property
-    def payload_class(self) -> type:
-        """A `TypedDict` of the parameters, marked as the task's message type."""
-        try:
-            return self._build_class()
-        except NameError as error:
-            raise SettingsError(
-                f"task {self._name}: {error}; its annotations are needed at run time, so import "
-                "that name at the top of the module, outside TYPE_CHECKING"
-            ) from None
-
-    def _build_class(self) -> type:
-        parameters = self.signature.parameters.values()
-        annotations = {
-            parameter.name: Any if parameter.annotation is parameter.empty else parameter.annotation
-            for parameter in parameters
-        }
-        fields = get_type_hints(
-            SimpleNamespace(__annotations__=annotations),
-            getattr(inspect.unwrap(self._function), "__globals__", {}),
-            include_extras=True,
+        self._check_names()
+        self.are_by_name = not any(
+            parameter.kind in (*_VARIADIC, *_POSITIONAL) for parameter in parameters
         )
-        for parameter in parameters:
-            if _is_context_or_session(fields[parameter.name]):
-                raise SettingsError(
-                    f"task {self._name}: {parameter.name} cannot be an argument; name the first "
-                    "parameter `context`, and use context.connection as the session"
-                )
-            if parameter.default is not parameter.empty:
-                fields[parameter.name] = NotRequired[fields[parameter.name]]
-        payload_class: type = cast("Any", TypedDict)(self._name, fields)
+        """Whether the function can be called with the decoded arguments as keywords."""
+        self._layout: _Layout | None = None
         try:
-            reader(payload_class)
-        except JSON_ERRORS as error:
+            self._layout = self._build_layout()
+        except NameError as error:
+            if not may_be_defined_later(function, error.name):
+                raise self._undefined(error) from None
+
+    def _check_names(self) -> None:
+        name = self._rules.name
+        late = self.signature.parameters.get("context")
+        if late is not None and late.default is late.empty and not holds_data(self._function, late):
             raise SettingsError(
-                f"task {self._name} has a parameter that JSON cannot represent: {error}"
-            ) from error
-        return self._mark(payload_class)
+                f"task {name}: for a handler's context, `context` must be its first parameter; "
+                "for an argument, annotate it, as in `context: dict`"
+            )
+        if next(iter(self.signature.parameters), None) == "self":
+            warn_once(
+                f"task {name}",
+                "its parameter `self` is an ordinary argument, which each call must pass",
+                "in place of Celery's bind=True, name the first parameter `context`",
+            )
+
+    def layout(self) -> _Layout:
+        """Raise SettingsError if an annotation names something that is still not defined."""
+        layout = self._layout
+        if layout is None or layout.message_type != self._rules.message_type:
+            try:
+                layout = self._layout = self._build_layout()
+            except NameError as error:
+                raise self._undefined(error) from None
+        return layout
+
+    def _undefined(self, error: NameError) -> SettingsError:
+        return SettingsError(
+            f"task {self._rules.name}, {error}; annotations are needed at run time, so import that "
+            "name at the top of the module, outside TYPE_CHECKING"
+        )
+
+    def _build_layout(self) -> _Layout:
+        rules = self._rules
+        fields: dict[str, Any] = {_SHAPES: NotRequired[dict[str, Any]]}
+        converters: dict[str, Converter] = {}
+        untyped: set[str] = set()
+        for name, parameter in self.signature.parameters.items():
+            annotation = self._annotation_of(parameter)
+            converter = self._converter_for(parameter, annotation)
+            if converter is not None:
+                converters[name], annotation = converter, Any
+            elif _is_untyped(annotation):
+                untyped.add(name)
+            fields[name] = annotation if is_required(parameter) else NotRequired[annotation]
+        payload_class: type = cast("Any", TypedDict)(rules.name, fields)
+        return _Layout(
+            message_type=rules.message_type,
+            payload_class=message(rules.message_type, sensitive=rules.sensitive)(payload_class),
+            call_class=type(rules.name, (dict,), {"__postroom_naive_times__": True}),
+            keys=frozenset(fields),
+            untyped=frozenset(untyped),
+            converters=converters,
+        )
+
+    def _annotation_of(self, parameter: Parameter) -> Any:
+        """Return the type of the parameter's value in the payload."""
+        try:
+            annotation = resolve(self._function, parameter.annotation)
+        except NameError as error:
+            raise NameError(f"parameter {parameter.name}: {error}", name=error.name) from None
+        if any(cls in CONTEXTS or hasattr(cls, "expunge_all") for cls in classes_of(annotation)):
+            raise SettingsError(
+                f"task {self._rules.name}: {parameter.name} cannot be an argument; name the first "
+                "parameter `context`, and use context.connection as the session"
+            )
+        if parameter.kind in _VARIADIC and get_origin(annotation) is Unpack:
+            return get_args(annotation)[0]
+        if parameter.kind is Parameter.VAR_POSITIONAL:
+            return list[annotation]  # type: ignore[valid-type]
+        if parameter.kind is Parameter.VAR_KEYWORD:
+            return dict[str, annotation]  # type: ignore[valid-type]
+        if parameter.default is None and annotation not in (Any, object):
+            return annotation | None
+        return annotation
+
+    def _converter_for(self, parameter: Parameter, annotation: Any) -> "Converter | None":
+        """Return None if a message's field can have the type."""
+        try:
+            if unsupported_class(annotation) is None:
+                return None
+            is_accepted_by_msgspec = True
+        except JSON_ERRORS:
+            is_accepted_by_msgspec = False
+        from postroom.codecs.task_values import Converter  # noqa: PLC0415 - most tasks need none
+
+        try:
+            return Converter(members_of(annotation))
+        except TypeError as error:
+            about = f"task {self._rules.name}, parameter {parameter.name}"
+            can_be_empty = not is_required(parameter) or NoneType in members_of(annotation)
+            if not (is_accepted_by_msgspec and can_be_empty):
+                raise SettingsError(f"{about}: {error}") from None
+            warn_once(about, "a call cannot pass a value for it", str(error))
+            return None
 
     def bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:
         """Return the arguments by name; raises TypeError as a call of the function would."""
-        bound = self.signature.bind(*args, **kwargs)
-        values: dict[str, Any] = self._named_dict(bound.arguments)
+        values: dict[str, Any] = self.signature.bind(*args, **kwargs).arguments
+        for name in () if self.are_by_name else values:
+            if self.signature.parameters[name].kind is Parameter.VAR_POSITIONAL:
+                values[name] = list(values[name])
         return values
+
+    def event_of(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Return what is put for these arguments; raises InvalidMessage for a wrong one."""
+        layout = self.layout()
+        event = layout.call_class(values)
+        stored: tuple[object, object]
+        for name, value in values.items():
+            if name in layout.converters:
+                try:
+                    stored = layout.converters[name].store(value)
+                except ValueError as error:
+                    detail = "it does not match its annotation" if self._rules.sensitive else error
+                    raise InvalidMessage(f"{self._rules.name}[{name!r}]: {detail}") from None
+            elif name in layout.untyped and type(value) not in _PLAIN:
+                from postroom.codecs.task_values import store_untyped  # noqa: PLC0415
+
+                stored = store_untyped(value) or (value, None)
+            else:
+                continue
+            event[name], shape = stored
+            if shape is not None:
+                event.setdefault(_SHAPES, {})[name] = shape
+        return event
 
     def value_of(self, name: str, values: Mapping[str, Any]) -> Any:
         """Return an argument, or its default."""
         return values.get(name, self.signature.parameters[name].default)
 
     def decode(self, stored: Message) -> dict[str, Any]:
-        """Return the arguments; raises UnknownType if only a newer worker can take them."""
-        unknown = decode(stored, dict).keys() - self.signature.parameters.keys()
+        """Return the arguments by name.
+
+        Raises UnknownType if only a newer worker can take them, and Undecodable if none can.
+        """
+        layout = self.layout()
+        unknown = decode(stored, dict).keys() - layout.keys
         if unknown:
-            raise UnknownType(f"task {self._name} has no parameter {', '.join(sorted(unknown))}")
-        values: dict[str, Any] = decode(stored, self.payload_class)
+            listed = ", ".join(sorted(unknown))
+            raise UnknownType(f"task {self._rules.name} has no parameter {listed}")
+        values: dict[str, Any] = decode(stored, layout.payload_class)
+        if layout.converters or _SHAPES in values:
+            self._restore(stored, layout, values)
         return values
+
+    def _restore(self, stored: Message, layout: _Layout, values: dict[str, Any]) -> None:
+        from postroom.codecs.task_values import restore_untyped  # noqa: PLC0415
+
+        shapes = values.pop(_SHAPES, {})
+        for name, json in values.items():
+            try:
+                if name in layout.converters:
+                    values[name] = layout.converters[name].restore(json, shapes.get(name))
+                elif name in layout.untyped:
+                    values[name] = restore_untyped(json, shapes.get(name))
+            except JSON_ERRORS as error:
+                detail = type(error).__name__ if is_sensitive(stored) else error
+                raise Undecodable(f"{stored.type}, parameter {name}: {detail}") from None
+
+    def for_call(self, values: Mapping[str, Any]) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        """Return all arguments with their defaults: by position where required, and by name."""
+        bound = inspect.BoundArguments(self.signature, dict(values))
+        bound.apply_defaults()
+        names = list(self.signature.parameters)
+        kinds = [parameter.kind for parameter in self.signature.parameters.values()]
+        if Parameter.VAR_POSITIONAL in kinds:
+            return bound.args, bound.kwargs
+        count = kinds.count(Parameter.POSITIONAL_ONLY)
+        named = dict(zip(names[count:], bound.args[count:], strict=False))
+        return bound.args[:count], named | bound.kwargs
+
+
+def is_required(parameter: Parameter) -> bool:
+    """Return whether each call must pass it."""
+    return parameter.default is parameter.empty and parameter.kind not in _VARIADIC
+
+
+def _is_untyped(annotation: Any) -> bool:
+    """Return whether it has only JSON's own types, and leaves some type open."""
+    waiting, is_open = [annotation], False
+    while waiting:
+        for member in members_of(waiting.pop()):
+            origin = get_origin(member) or member
+            if origin not in (*_JSON_TYPES, Mapping, Sequence):
+                return False
+            is_container = origin in (list, dict, Mapping, Sequence)
+            is_open |= origin in (Any, object) or (is_container and not get_args(member))
+            waiting += get_args(member)
+    return is_open

@@ -1,13 +1,19 @@
 """The decorators `task` and `periodic`, for every kind of application."""
 
+import re
 from collections.abc import Callable
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
+from postroom._internal.captures import captures
 from postroom._internal.durations import Duration
-from postroom.consumer import Consumer
+from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Consumer, Context
+from postroom.consumer.handlers import store_of_context
+from postroom.errors import PutRefused, SettingsError
 from postroom.schedule import Missed, Schedule, check_missed
-from postroom.tasks.task import BaseTask, Put, Task, TaskOptions, check_task_options
+from postroom.store import Writer
+from postroom.tasks.options import TaskOptions, check_task_options
+from postroom.tasks.task import BaseTask, Task, TaskHost, add_schedule
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -34,47 +40,64 @@ class _Decorator(Protocol):
 class Declarer:
     """Creates the tasks of one application."""
 
-    def __init__(
-        self,
-        kind: type[BaseTask[Any, Any]],
-        consumer_for: Callable[[Consumer | None], Consumer],
-        put: Put,
-    ) -> None:
-        """`consumer_for` adds a given consumer to the application, or returns its default one."""
+    def __init__(self, kind: type[BaseTask[Any, Any]], host: TaskHost) -> None:
+        """Create tasks of this class."""
         self._kind = kind
-        self._consumer_for = consumer_for
-        self._put = put
+        self._host = host
 
     def task(
         self, function: Callable[..., Any] | None, key: str | None, options: TaskOptions
     ) -> Any:
         """Return the task, or without a function the decorator."""
         check_task_options(options, key)
-        declare = partial(self._declare, options, key=key)
+        declare = partial(self._kind, host=self._host, options=options, key=key)
         return declare if function is None else declare(function)
 
     def periodic(self, when: Duration, timezone: str, missed: Missed, options: TaskOptions) -> Any:
         """Return the decorator of a periodic task."""
         check_task_options(options, None)
         check_missed(missed)
+        if options.get("expires_in") is not None:
+            raise SettingsError('ticks do not expire; for late ticks, pass missed="skip"')
         schedule = Schedule.parse(when, timezone)
-        return partial(self._declare, options, schedule=schedule, missed=missed)
 
-    def _declare(
-        self, options: TaskOptions, function: Callable[..., Any], **rules: Any
-    ) -> BaseTask[Any, Any]:
-        consumer = self._consumer_for(options.get("consumer"))
-        return self._kind(function, consumer, self._put, options, **rules)
+        def declare(function: Callable[..., Any]) -> BaseTask[Any, Any]:
+            if not isinstance(function, BaseTask) or options.keys() & {"name", "consumer"}:
+                return self._kind(function, self._host, options, schedule=schedule, missed=missed)
+            if options:
+                raise SettingsError(
+                    f"task {function.name} has its own options: move {', '.join(options)} to its "
+                    "declaration, or pass name= for a separate periodic task"
+                )
+            add_schedule(function, schedule, missed)
+            return function
+
+        return declare
 
 
 class DeclaresTasks:
-    """Adds `task` and `periodic` to an application."""
+    """Adds `task` and `periodic` to an application, which is their `TaskHost`."""
 
-    put: Put
+    put: Callable[..., Any]
 
     def _task_consumer(self, given: Consumer | None) -> Consumer:
-        """See `Declarer`."""
         raise NotImplementedError
+
+    def _engine_is_async(self, consumer: Consumer) -> bool | None:
+        raise NotImplementedError
+
+    def _task_store(self) -> Writer:
+        """Return the store into which `put` writes."""
+        raise NotImplementedError
+
+    def _put_call(
+        self, task: BaseTask[Any, Any], target: Any, call: object, /, **options: Any
+    ) -> Any:
+        if not isinstance(target, Context | CallContext | AsyncContext | AsyncCallContext):
+            return self.put(target, call, **options)
+        if target.consumer != task.consumer.name:
+            _require_same_database(task.name, target, self._task_store())
+        return target.put(call, **options)
 
     @overload
     def task(self, function: WithContext[P, R], /) -> Task[P, R]: ...
@@ -111,6 +134,8 @@ class DeclaresTasks:
     ) -> _Decorator:
         """Make a function a task that is put once for each tick of a cron expression or interval.
 
+        Given a task, it adds the schedule to that task.
+
         A parameter called `at` gets the tick's time. `missed` says which ticks still run if no
         process has put them within a minute: only the `latest`, `all`, or none (`skip`).
         """
@@ -118,4 +143,30 @@ class DeclaresTasks:
         return decorator
 
     def _declarer(self) -> Declarer:
-        return Declarer(Task, self._task_consumer, self.put)
+        return Declarer(Task, self)
+
+
+def _require_same_database(name: str, context: Any, own_store: Writer) -> None:
+    """Refuse a call that would commit where no worker of the task reads."""
+    store = store_of_context(context)
+    own_url, url = getattr(own_store, "url", None), getattr(store, "url", None)
+    if own_url is None or url is None or id(store) in captures:
+        return
+    if own_url != url and _tables_of(own_url) != _tables_of(url):
+        raise PutRefused(
+            f"task {name} is stored in {own_url}, but consumer {context.consumer!r} commits to "
+            f"{url}, where it would never run; declare the task on an application of that "
+            "database, or give both the same URL if they are one database"
+        )
+
+
+def _tables_of(url: str) -> tuple[object, ...]:
+    """Return the parts of a store's URL that select its tables."""
+    from urllib.parse import parse_qs, urlsplit  # noqa: PLC0415 - only for two databases
+
+    parts = urlsplit(url)
+    query = parse_qs(parts.query)
+    hosts = parts.netloc.rpartition("@")[2].replace("localhost", "127.0.0.1")
+    hosts = re.sub(r":(5432|3306|1433)\b", "", hosts)
+    options = [query.get(option) for option in ("host", "port", "dbname", "prefix")]
+    return hosts, parts.path, query.get("schema", ["public"]), options

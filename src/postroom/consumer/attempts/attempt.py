@@ -219,7 +219,7 @@ class Attempts:
         """Apply the policy `ignore`, report a commit, and take back a counted start."""
         message = attempt.message
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
-        if isinstance(outcome, Failed) and self.failures.is_ignored(outcome.error):
+        if isinstance(outcome, Failed) and self.failures.is_ignored(message, outcome.error):
             outcome = await self._ignore(attempt)
         if outcome is Result.DUPLICATE and message.id in self._active.stored:
             outcome = Result.STORED  # stored while it waited for its transaction

@@ -20,6 +20,7 @@ from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.failures import (
     AmbiguousError,
     CancelledByRequest,
+    FailurePolicy,
     from_handler,
     hide_if_sensitive,
     reason_of,
@@ -95,6 +96,7 @@ class FailureClassifier:
         self._consumer = options.name
         self._store = options.store
         self._policy = options.failures
+        self._handlers = options.handlers
         self._database = database
         self._deduplicator = deduplicator
         self._outages = OutageClassifier(options.clock)
@@ -111,7 +113,7 @@ class FailureClassifier:
         if isinstance(error, CallFailedError):
             raised = error.__cause__ or error
             raised.__traceback__ = from_handler(raised)
-            return self._by_policy(requested_retry(raised) or raised)
+            return self._by_policy(message, requested_retry(raised) or raised)
         if is_cancelled() or isinstance(error, KeyboardInterrupt):
             raise error
         cause = error.__cause__ if isinstance(error, NotBegunError) else None
@@ -159,9 +161,12 @@ class FailureClassifier:
                 return Failed(CancelledByRequest(message.id, "an operator"))
         return None
 
-    def is_ignored(self, error: BaseException) -> bool:
+    def is_ignored(self, message: Message, error: BaseException) -> bool:
         """Return whether the message counts as handled despite this error."""
-        return self._policy.action(error) == "ignore"
+        return self._policy_for(message).action(error) == "ignore"
+
+    def _policy_for(self, message: Message) -> FailurePolicy:
+        return self._policy.of_task(self._handlers.task_of(message))
 
     def forget(self, message: Message, *, will_be_retried: bool = False) -> None:
         """Drop the error history of a message that is committed or dead."""
@@ -172,7 +177,7 @@ class FailureClassifier:
     def _refused_retry(self, message: Message, error: BaseException) -> Failed | None:
         """Return the final failure of a handler that has committed, unless its error is ignored."""
         reason = self._deduplicator.stopped.get(message.id)
-        if reason is None or self.is_ignored(error):
+        if reason is None or self.is_ignored(message, error):
             return None
         refusal = EndedByHandler(reason).with_traceback(error.__traceback__)
         refusal.__cause__ = None if isinstance(error, EndedByHandler) else error
@@ -183,7 +188,7 @@ class FailureClassifier:
         if request:
             return Failed(request)
         outage_reason = outage(error)
-        counts_at_once = self._policy.names(error)
+        counts_at_once = self._policy_for(message).names(error)
         is_own = self._database.note_failure(error)
         if isinstance(error, NotBegunError):
             error = error.__cause__ or error
@@ -204,10 +209,10 @@ class FailureClassifier:
                 return Unavailable(reason)
             if not counts_at_once and self._outages.is_uncounted(message.id):
                 return Failed(AmbiguousError(reason_of(error)))
-        return self._by_policy(error)
+        return self._by_policy(message, error)
 
-    def _by_policy(self, error: BaseException) -> Failed | Unavailable:
-        if self._policy.action(error) == "pause":
+    def _by_policy(self, message: Message, error: BaseException) -> Failed | Unavailable:
+        if self._policy_for(message).action(error) == "pause":
             return Unavailable(reason_of(error))
         return Failed(error)
 

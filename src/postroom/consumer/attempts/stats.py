@@ -169,6 +169,7 @@ class AttemptStats:
                 last_failure_at=optional(handler.last_failure.at),
                 last_error=handler.last_failure.error,
                 last_failed_id=handler.last_failure.message_id,
+                module=self._handlers.module_of(kind),
             )
             for kind, handler in self._by_type.items()
         ]

@@ -49,7 +49,7 @@ class RowOutcomes:
         self._consumer = parts.options.name
         self._store = store
         self._policy = parts.options.failures
-        self._tasks = parts.options.handlers.tasks
+        self._handlers = parts.options.handlers
         self._database = parts.database
         self._attempts = parts.attempts
         self._observers = parts.observers
@@ -71,7 +71,7 @@ class RowOutcomes:
 
     def has_hook(self, message: Message) -> bool:
         """Return whether the message is the call of a task with an `on_failure` hook."""
-        task = self._tasks.get(message.type)
+        task = self._handlers.task_of(message)
         return task is not None and task.hook_type is not None
 
     async def of_expired(self, row: Row) -> Outcome | Unavailable:
@@ -155,17 +155,10 @@ class RowOutcomes:
                 return Unavailable(pause_reason(failure))
         message = entry.message
         attempt = entry.attempts + 1
-        policy = self._policy
-        task = self._tasks.get(message.type)
-        if task is not None and task.retry is not None:
-            policy = replace(policy, retry=task.retry)
+        policy = self._policy.of_task(self._handlers.task_of(message))
         outcome = policy.store(error, attempt)
         is_unknown = isinstance(error, UnknownType)
-        if (
-            is_unknown
-            and isinstance(outcome, Retry)
-            and await self._peers.have_handler(message.type)
-        ):
+        if is_unknown and isinstance(outcome, Retry) and await self._peers.have_handler(message):
             outcome = replace(outcome, delay=min(outcome.delay, self._lease / 3))
         if isinstance(outcome, Dead):
             return await self._give_up(entry, outcome, may_have_committed=may_have_committed)

@@ -9,7 +9,9 @@ from typing import cast
 
 from postroom.abilities.workers import RecordsWorkers
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.task_lookup import is_declared_by
 from postroom.errors import StoreError
+from postroom.message import Message
 
 _REMEMBERED_LEASES = 4
 """For how many leases a worker gives way after it has read such a message."""
@@ -25,14 +27,19 @@ class Peers:
         self._lease = parts.options.lease.total_seconds()
         self._store = cast("RecordsWorkers", parts.options.store)
         self._running = parts.attempts.running
-        self._own_types = frozenset(parts.options.handlers.names())
-        self._groups: set[frozenset[str]] = set()
+        handlers = parts.options.handlers
+        self._own_types = frozenset(
+            (kind, handlers.module_of(kind) or "") for kind in handlers.names()
+        )
+        self._groups: set[frozenset[tuple[str, str]]] = set()
+        """The types of each worker, each with its task's module."""
         self._read_at = self._gives_way_until = -math.inf
 
-    async def have_handler(self, message_type: str) -> bool:
-        """Return whether another worker takes a type that is unknown here."""
+    async def have_handler(self, message: Message) -> bool:
+        """Return whether another worker takes a message that is unknown here."""
         await self._read()
-        if not any(message_type in types for types in self._groups - {self._own_types}):
+        others = frozenset().union(*self._groups - {self._own_types})
+        if not any(is_declared_by(module, kind, message) for kind, module in others):
             return False
         self._gives_way_until = time.monotonic() + _REMEMBERED_LEASES * self._lease
         return True
@@ -56,7 +63,7 @@ class Peers:
         if self._running.are_recorded and time.monotonic() - self._read_at > self._lease / 3:
             with suppress(StoreError):  # the message is retried later in any case
                 self._groups = {
-                    frozenset(stats.type for stats in worker.handlers)
+                    frozenset((stats.type, stats.module or "") for stats in worker.handlers)
                     for worker in await self._store.workers()
                     if worker.consumer == self._consumer and worker.state == "running"
                 }

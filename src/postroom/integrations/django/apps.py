@@ -4,7 +4,7 @@ from django.apps import AppConfig
 from django.core import checks
 from django.db.models.signals import post_migrate
 
-from postroom.integrations.django.checks import check_settings
+from postroom.integrations.django.checks import check_settings, check_tasks
 from postroom.integrations.django.tables import create_missing_tables
 
 
@@ -18,4 +18,5 @@ class PostroomConfig(AppConfig):
     def ready(self) -> None:
         """Connect the app to Django."""
         checks.register(check_settings, "postroom")
+        checks.register(check_tasks, "postroom")
         post_migrate.connect(create_missing_tables, sender=self)

@@ -1,6 +1,8 @@
 """System checks; none of them connects to a database."""
 
 from collections.abc import Iterator
+from importlib.util import find_spec
+from pathlib import Path
 from pkgutil import resolve_name
 
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
@@ -11,7 +13,11 @@ from postroom.app import Postroom
 from postroom.checks.broker import uses_default_broker
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths, databases, settings_of
-from postroom.integrations.django.declared_tasks import declared_consumers
+from postroom.integrations.django.declared_tasks import (
+    declared_consumers,
+    import_task_modules,
+    loaded_consumers,
+)
 from postroom.integrations.django.store_url import UnsupportedEngine
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.settings import Settings
@@ -26,6 +32,30 @@ def check_settings(**_: object) -> list[CheckMessage]:
         return [Error(error.reason, id="postroom.E002")]
     except SettingsError as error:
         return [Error(error.reason, id="postroom.E001")]
+
+
+def check_tasks(**_: object) -> list[CheckMessage]:
+    """Report the tasks that a worker could not run."""
+    try:
+        errors = import_task_modules()
+        for consumer in loaded_consumers():
+            for task in consumer.handlers.tasks.values():
+                task.check()
+    except SettingsError as error:
+        return [Error(error.reason, id="postroom.E003")]
+    return [
+        Warning(
+            f"{module} cannot be imported, so its tasks do not run: {error!r}", id="postroom.W003"
+        )
+        for module, error in errors.items()
+        if _uses_postroom(module)
+    ]
+
+
+def _uses_postroom(module: str) -> bool:
+    spec = find_spec(module)
+    path = Path(spec.origin) if spec and spec.origin else None
+    return path is not None and (path.name == "__init__.py" or b"postroom" in path.read_bytes())
 
 
 def _needs_broker(settings: Settings) -> bool:

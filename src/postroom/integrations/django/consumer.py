@@ -4,11 +4,13 @@ from dataclasses import dataclass, field
 
 from django.db import DEFAULT_DB_ALIAS
 
+from postroom._internal.combinations import warn_once
 from postroom.connections import django_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.options import Begin, ConsumerOptions
 from postroom.integrations.django.outbox import get_postroom
 from postroom.store import Writer
+from postroom.tasks import DEFAULT_CONSUMER
 
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
@@ -32,8 +34,46 @@ class DjangoConsumer(_DjangoOptions, Consumer):
         def invoice(order: OrderPlaced, context: Context) -> None:
             Invoice.objects.create(order_id=order.order_id)
 
-    It takes `using` in place of `begin` and `store`. Handlers are plain functions.
+    It takes `using` in place of `begin` and `store`. Handlers are plain functions. One that is
+    called `tasks`, with `broker=None`, runs the tasks that name no consumer.
     """
+
+    def __post_init__(self) -> None:
+        """Check the options."""
+        super().__post_init__()
+        # A copy shares the handlers of its original.
+        if self.name == DEFAULT_CONSUMER and self.broker is None and not any(self.handlers):
+            _configure_tasks(self)
+
+
+class _DefaultConsumer:
+    current: DjangoConsumer | None = None
+    is_configured = False
+
+
+def default_task_consumer() -> DjangoConsumer:
+    """Return the project's consumer `tasks`, or else one with the default options."""
+    if _DefaultConsumer.current is None:
+        _DefaultConsumer.current = DjangoConsumer(DEFAULT_CONSUMER, broker=None)
+        _DefaultConsumer.is_configured = False
+    return _DefaultConsumer.current
+
+
+def _configure_tasks(consumer: DjangoConsumer) -> None:
+    """Let it run the tasks, also those of apps that Django has imported before it."""
+    current = _DefaultConsumer.current
+    if current is not None and current.handlers is consumer.handlers:
+        return
+    if current is not None and _DefaultConsumer.is_configured:
+        warn_once(
+            f"consumer {DEFAULT_CONSUMER}",
+            "it is declared twice, and tasks that name no consumer use the first",
+            "declare it in one module",
+        )
+        return
+    if current is not None:
+        object.__setattr__(consumer, "handlers", current.handlers)
+    _DefaultConsumer.current, _DefaultConsumer.is_configured = consumer, True
 
 
 def _current_store(consumer: DjangoConsumer) -> Writer:

@@ -2,21 +2,28 @@
 
 import logging
 from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
 from importlib import import_module
+from pkgutil import resolve_name
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from django.apps import apps
+from django.conf import settings
 from django.utils.module_loading import module_has_submodule
+from django.utils.timezone import get_default_timezone, make_aware
 
 from postroom._internal.durations import Duration
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
-from postroom.integrations.django.consumer import DjangoConsumer
+from postroom.integrations.django.conf import consumer_paths
+from postroom.integrations.django.consumer import DjangoConsumer, default_task_consumer
 from postroom.integrations.django.outbox import put_task
 from postroom.message import Message
 from postroom.schedule import Missed
 from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext
-from postroom.tasks.task import BaseTask, TaskOptions
+from postroom.tasks.options import TaskOptions
+from postroom.tasks.task import BaseTask
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -78,8 +85,12 @@ def periodic(
     return decorator
 
 
-def declared_consumers() -> list[Consumer]:
-    """Import the `tasks` module of each installed app, and return the consumers with tasks."""
+def import_task_modules() -> dict[str, Exception]:
+    """Import the `tasks` module of each installed app; return the errors by module.
+
+    Raises SettingsError for a wrong declaration.
+    """
+    errors: dict[str, Exception] = {}
     for config in apps.get_app_configs():
         if config.label == "postroom" or not module_has_submodule(config.module, "tasks"):
             continue
@@ -87,25 +98,61 @@ def declared_consumers() -> list[Consumer]:
             import_module(f"{config.name}.tasks")
         except SettingsError:
             raise
-        except Exception:  # noqa: BLE001
+        except Exception as error:  # noqa: BLE001
             # The module may belong to another task queue, which this process need not have.
-            _log.exception("cannot import %s.tasks, so its tasks do not run", config.name)
-    return list(_consumers.values())
+            errors[f"{config.name}.tasks"] = error
+    return errors
 
 
-def _consumer_for(given: Consumer | None) -> Consumer:
-    if given is None:
-        given = _consumers.get(DEFAULT_CONSUMER) or DjangoConsumer(DEFAULT_CONSUMER, broker=None)
-    if not isinstance(given, DjangoConsumer):
-        raise SettingsError('a task needs a DjangoConsumer: DjangoConsumer("mail", broker=None)')
-    if _consumers.setdefault(given.name, given) is not given:
-        raise SettingsError(f"two consumers are called {given.name!r}: give each a unique name")
-    return given
+def declared_consumers() -> list[Consumer]:
+    """Import the tasks of the installed apps, and return the consumers that have any."""
+    for module, error in import_task_modules().items():
+        _log.error("cannot import %s, so its tasks do not run", module, exc_info=error)
+    return loaded_consumers()
 
 
-def _put(consumer: DjangoConsumer, event: object, **options: Any) -> tuple[Message, ...]:
-    fix = "give the task a consumer=DjangoConsumer(NAME, using=..., broker=None)"
-    return put_task(event, consumer.using, fix=fix, **options)
+def loaded_consumers() -> list[Consumer]:
+    """Return the consumers of the tasks that have been imported."""
+    for path in consumer_paths() if DEFAULT_CONSUMER in _consumers else ():
+        with suppress(Exception):  # `run` reports it
+            resolve_name(path)  # it may be the consumer `tasks`
+    return [_host.current(consumer) for consumer in _consumers.values()]
 
 
-_declarer = Declarer(DjangoTask, _consumer_for, _put)
+class _Project:
+    """The `TaskHost` of a Django project."""
+
+    def current(self, consumer: DjangoConsumer) -> DjangoConsumer:
+        """Return the consumer, or the project's own `tasks` consumer in place of the default."""
+        if consumer.name != DEFAULT_CONSUMER:
+            return consumer
+        default = default_task_consumer()
+        return default if default.handlers is consumer.handlers else consumer
+
+    def _task_consumer(self, given: Consumer | None) -> Consumer:
+        if given is None:
+            given = default_task_consumer()
+        if not isinstance(given, DjangoConsumer):
+            raise SettingsError(
+                'a task needs a DjangoConsumer: DjangoConsumer("mail", broker=None)'
+            )
+        if _consumers.setdefault(given.name, given).handlers is not given.handlers:
+            raise SettingsError(f"two consumers are called {given.name!r}: give each a unique name")
+        return given
+
+    def _engine_is_async(self, consumer: Consumer) -> bool:  # noqa: ARG002
+        return False
+
+    def _put_call(
+        self, _task: BaseTask[Any, Any], target: DjangoConsumer, call: object, /, **options: Any
+    ) -> tuple[Message, ...]:
+        for option in ("deliver_at", "expires_at"):
+            moment = options.get(option)
+            if not settings.USE_TZ and isinstance(moment, datetime) and moment.tzinfo is None:
+                options[option] = make_aware(moment, get_default_timezone())
+        fix = "give the task a consumer=DjangoConsumer(NAME, using=..., broker=None)"
+        return put_task(call, self.current(target).using, fix=fix, **options)
+
+
+_host = _Project()
+_declarer = Declarer(DjangoTask, _host)

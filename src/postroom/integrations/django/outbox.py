@@ -31,11 +31,7 @@ def put_task(
     event: object, alias: str, *, fix: str, **options: Unpack[PutOptions]
 ) -> tuple[Message, ...]:
     """Put the task into the open atomic block, or commit it if no database has one."""
-    in_block = [
-        connection.alias
-        for connection in connections.all(initialized_only=True)
-        if not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
-    ]
+    in_block = open_blocks()
     if alias in in_block:
         return put(event, using=alias, **options)
     if in_block:
@@ -46,6 +42,15 @@ def put_task(
         )
     with transaction.atomic(using=alias):
         return put(event, using=alias, **options)
+
+
+def open_blocks() -> list[str]:
+    """Return the databases with an open atomic block, other than those of a `TestCase`."""
+    return [
+        connection.alias
+        for connection in connections.all(initialized_only=True)
+        if not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+    ]
 
 
 def get_postroom(using: str | None = None) -> Postroom:

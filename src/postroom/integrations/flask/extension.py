@@ -25,6 +25,7 @@ from postroom.errors import SettingsError
 from postroom.integrations.flask.scope import context_per_message, transactions
 from postroom.message import Message
 from postroom.settings import Settings, SettingsArguments, suggestion
+from postroom.store import Store
 from postroom.tasks import DEFAULT_CONSUMER, DeclaresTasks
 
 _OPTIONS = {*SettingsArguments.__annotations__, "store", "store_options", "settings", "observers"}
@@ -156,6 +157,12 @@ class FlaskPostroom(DeclaresTasks):
                 f'declare the consumer of a task with postroom.consumer("{name}", broker=None)'
             )
         return given
+
+    def _engine_is_async(self, consumer: Consumer) -> bool:  # noqa: ARG002
+        return False
+
+    def _task_store(self) -> Store:
+        return self.for_app().store
 
     def middleware(self, function: M) -> M:
         """Add a middleware to all consumers; see `Consumer.middleware`."""

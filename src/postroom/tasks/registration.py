@@ -1,0 +1,255 @@
+"""Register a task and its hook as handlers of a consumer."""
+
+import inspect
+import sys
+from collections.abc import Callable
+from datetime import datetime
+from pathlib import PurePath
+from typing import Any
+
+from postroom.abilities.tasks import RunsTasks
+from postroom.consumer import Consumer
+from postroom.consumer.handlers import UNEVALUATED, is_async
+from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, MODULE, TICK, TaskRules
+from postroom.errors import SettingsError
+from postroom.message import Message
+from postroom.route import local_type
+from postroom.schedule import Missed, Schedule
+from postroom.tasks.annotations import asks_for_transaction, context_parameter
+from postroom.tasks.arguments import Arguments, is_required
+from postroom.tasks.options import TaskOptions
+
+_MAX_NAME_BYTES = 100
+_STUB_NAMES = {"NotImplementedError"}
+_VARIADIC: dict[object, str] = {
+    inspect.Parameter.VAR_POSITIONAL: "*",
+    inspect.Parameter.VAR_KEYWORD: "**",
+}
+
+
+class TaskRegistration:
+    """One task's function, rules and arguments, which its copies from `using` share."""
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        consumer: Consumer,
+        options: TaskOptions,
+        *,
+        key: str | None,
+        engine_is_async: bool | None,
+    ) -> None:
+        """Check the declaration, and raise SettingsError if it cannot run in that consumer.
+
+        `engine_is_async` is None if the consumer has a `begin` of its own.
+        """
+        self._function = function
+        self._consumer = consumer
+        self._options = options
+        self._engine_is_async = engine_is_async
+        name = _name_of(function, options.get("name"))
+        code = getattr(inspect.unwrap(function), "__code__", None)
+        self.rules = TaskRules(
+            name=name,
+            message_type=local_type(consumer.name, name),
+            sensitive=options.get("sensitive", False),
+            retry=options.get("retry"),
+            errors=options.get("errors", {}),
+            module=None if "name" in options else _module_of(function),
+            source_file=getattr(code, "co_filename", None),
+        )
+        # An empty function stands for the task of another code base, whose module is unknown.
+        is_stub = code is not None and set(code.co_names + code.co_freevars) <= _STUB_NAMES
+        if self.rules.module is not None and not is_stub:
+            self.rules.call_headers = {MODULE: self.rules.module}
+        self.arguments = Arguments(function, self.rules)
+        self.rules.decode = self._decode
+        self.rules.check = self.arguments.layout
+        if consumer.broker is not None:
+            raise SettingsError(
+                f"task {name}: declare its consumer {consumer.name!r} with broker=None"
+            )
+        if key is not None and key not in self.arguments.signature.parameters:
+            raise SettingsError(
+                f"task {name}: key={key!r} must name one of its parameters; for a value, write "
+                f"{name}.using(key=...)"
+            )
+        # A plain function without `context` cannot reach the transaction of an async engine.
+        can_join = not engine_is_async or is_async(function) or self.arguments.takes_context
+        self._transaction = options.get("transaction", can_join)
+        self._check_function(function, transaction=self._transaction)
+
+    def add(self) -> None:
+        """Make the consumer run the task."""
+        self._avoid_namesakes()
+        self._add_handler(self.rules, self._function, transaction=self._transaction)
+
+    def _avoid_namesakes(self) -> None:
+        """Put the module before the name of each task whose function's name is not unique.
+
+        All of them change, so that the names do not depend on the order of the imports.
+        """
+        rules, handlers = self.rules, self._consumer.handlers
+        namesakes = [task for task in handlers.tasks.values() if task.short_name == rules.name]
+        for other in namesakes:
+            # One file has both also if its module is imported under two names.
+            is_same_file = other.source_file is not None and other.source_file == rules.source_file
+            if other.module == rules.module or is_same_file:
+                raise SettingsError(
+                    f"two tasks are called {rules.name}: give one another name=, and declare each "
+                    "only once"
+                )
+        for task in (rules, *namesakes) if namesakes else ():
+            if task.module is not None:
+                name = _name_of(self._function, f"{task.module}.{task.short_name}")
+                task.call_headers = {MODULE: task.module}
+                handlers.rename_task(task, name, local_type(self._consumer.name, name))
+
+    def set_schedule(self, schedule: Schedule, missed: Missed) -> None:
+        """Make it a periodic task."""
+        name = self.rules.name
+        self._consumer.handlers.require_incomplete()
+        self._require_store("periodic")
+        if self.rules.schedule is not None:
+            raise SettingsError(
+                f"task {name} has a schedule already; for a second one, pass another name="
+            )
+        for parameter in self.arguments.signature.parameters.values():
+            if parameter.name != "at" and is_required(parameter):
+                raise SettingsError(
+                    f"periodic task {name} gets only `context` and the tick's time `at`: "
+                    f"rename or remove {parameter.name}, or give it a default"
+                )
+        self.rules.schedule, self.rules.missed = schedule, missed
+
+    def add_hook(self, hook: Callable[..., Any], *, transaction: bool | None) -> None:
+        """Make the consumer run the hook for each call that becomes a dead letter."""
+        rules = self.rules
+        if rules.hook_type is not None:
+            raise SettingsError(f"task {rules.name} has an on_failure hook already; combine them")
+        self._require_store("on_failure")
+        self._check_hook_signature(hook)
+        if transaction is None:
+            fits_engine = self._engine_is_async in (None, is_async(hook))
+            transaction = self._transaction or (fits_engine and asks_for_transaction(hook))
+            if self._engine_is_async and not fits_engine and context_parameter(hook) is None:
+                transaction = False
+        self._check_function(hook, transaction=transaction)
+        hook_rules = TaskRules(
+            name=rules.name + HOOK_SUFFIX,
+            message_type=rules.message_type + HOOK_SUFFIX,
+            sensitive=rules.sensitive,
+            retry=rules.retry,
+            module=rules.module,
+            decode=self._decode,
+        )
+        self._add_handler(hook_rules, hook, transaction=transaction)
+        rules.hook_type = hook_rules.message_type
+
+    def _check_hook_signature(self, hook: Callable[..., Any]) -> None:
+        parameters = self.arguments.signature.parameters.values()
+        leading = ["error"] if context_parameter(hook) is None else ["context", "error"]
+        named = [each for each in parameters if each.kind not in _VARIADIC]
+        args, kwargs = self.arguments.for_call({parameter.name: None for parameter in named})
+        signature = inspect.signature(hook, **UNEVALUATED)
+        variadic = {parameter.kind for parameter in parameters if parameter.kind in _VARIADIC}
+        try:
+            signature.bind(*leading, *args, **kwargs)
+            fits = variadic <= {parameter.kind for parameter in signature.parameters.values()}
+        except TypeError:
+            fits = False
+        if not fits:
+            names = [_VARIADIC.get(parameter.kind, "") + parameter.name for parameter in parameters]
+            raise SettingsError(
+                f"the on_failure hook of {self.rules.name} takes the error and the task's "
+                f"arguments: def hook({', '.join([*leading, *names])})"
+            )
+
+    def _require_store(self, feature: str) -> None:
+        store = self._consumer.store
+        if not isinstance(store, RunsTasks):
+            raise SettingsError(
+                f"task {self.rules.name}: {feature} needs a store that implements RunsTasks; "
+                f"upgrade the driver of {type(store).__name__}"
+            )
+
+    def _check_function(self, function: Callable[..., Any], *, transaction: bool) -> None:
+        name = self.rules.name
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise SettingsError(f"task {name} would never run as a generator; remove `yield`")
+        if not transaction:
+            return
+        about = f"task {name}" if function is self._function else f"the on_failure hook of {name}"
+        kinds = {is_async(other) for other in self._consumer.handlers.transactional()}
+        if self._engine_is_async is not None:
+            kinds = {self._engine_is_async}
+        if kinds - {is_async(function)}:
+            needed = "`def`, because its transaction is sync"
+            if not is_async(function):
+                needed = "`async def`, because its transaction is async"
+            raise SettingsError(f"{about} must be {needed}; or declare it with transaction=False")
+
+    def _add_handler(
+        self, rules: TaskRules, function: Callable[..., Any], *, transaction: bool
+    ) -> None:
+        """Add a handler that calls the function with a message's arguments."""
+        has_context = context_parameter(function) is not None
+        is_hook = rules is not self.rules
+        is_plain_call = self.arguments.are_by_name and not is_hook
+
+        def handler(stored: Message, context: object) -> Any:
+            leading: tuple[object, ...] = (context,) if has_context else ()
+            values = self._decode(stored)
+            if is_plain_call:
+                return function(*leading, **values)
+            if is_hook:
+                leading += (stored.headers.get(ERROR, ""),)
+            args, kwargs = self.arguments.for_call(values)
+            return function(*leading, *args, **kwargs)
+
+        async def async_handler(stored: Message, context: object) -> Any:
+            return await handler(stored, context)
+
+        chosen: Any = async_handler if is_async(function) else handler
+        chosen.__name__ = getattr(function, "__name__", rules.name)
+        self._consumer.on(
+            rules.message_type,
+            timeout=self._options.get("timeout"),
+            time_limit=self._options.get("time_limit"),
+            transaction=transaction,
+            inbox=self._options.get("inbox", True),
+        )(chosen)
+        self._consumer.handlers.tasks[rules.message_type] = rules
+
+    def _decode(self, stored: Message) -> dict[str, Any]:
+        if TICK not in stored.headers:
+            return self.arguments.decode(stored)
+        if "at" not in self.arguments.signature.parameters:
+            return {}
+        tick, schedule = datetime.fromisoformat(stored.headers[TICK]), self.rules.schedule
+        return {"at": tick if schedule is None else tick.astimezone(schedule.zone)}
+
+
+def _name_of(function: object, given: str | None) -> str:
+    if not callable(function) or isinstance(function, type):
+        raise SettingsError('a task is a function; to name it, write @app.task(name="...")')
+    name = getattr(function, "__name__", "") if given is None else given
+    is_valid = name.isprintable() and not {*name} & {*": <"}
+    if not is_valid or not 0 < len(name.encode()) <= _MAX_NAME_BYTES:
+        raise SettingsError(
+            f"{name!r} cannot name a task: pass name= with 1 to {_MAX_NAME_BYTES} bytes, and no "
+            "colon, space or <"
+        )
+    return name
+
+
+def _module_of(function: Callable[..., Any]) -> str | None:
+    """Return the name under which a worker would import the function's module, if it is known."""
+    name: str | None = getattr(function, "__module__", None)
+    if name not in {"__main__", "__mp_main__"}:
+        return name
+    script = sys.modules.get(str(name))
+    spec, path = getattr(script, "__spec__", None), getattr(script, "__file__", "")
+    if spec is not None:
+        return str(spec.name)
+    return PurePath(path).stem if path.endswith(".py") else None

@@ -1,0 +1,283 @@
+"""The parameters that real tasks have: each arrives, or is refused where it is declared."""
+
+import json
+import sys
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from datetime import date, datetime
+from decimal import Decimal
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Annotated, Any, Literal
+from uuid import UUID
+
+import pytest
+from pydantic import BaseModel, Field, HttpUrl, NaiveDatetime, SecretStr
+from pydantic_core import core_schema
+
+from postroom import Postroom
+from postroom.errors import InvalidMessage, SettingsError, Undecodable
+from postroom.testing.harness import Harness
+
+ID = UUID(int=7)
+NAIVE = datetime(2030, 1, 2, 3, 4)  # noqa: DTZ001
+
+
+class Cat(BaseModel):
+    name: str
+
+
+class Dog(BaseModel):
+    name: str
+
+
+class Card(BaseModel):
+    kind: Literal["card"] = "card"
+
+
+class Transfer(BaseModel):
+    kind: Literal["transfer"] = "transfer"
+
+
+@dataclass
+class Pickup:
+    store: int
+
+
+@dataclass
+class Courier:
+    tracking: HttpUrl
+
+
+class User:
+    """Stands for an ORM class."""
+
+
+class Lowercase:
+    """Like EmailStr, whose values are plain strings that its validator may change."""
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, _source, handler):
+        return core_schema.no_info_after_validator_function(str.lower, handler(str))
+
+
+@pytest.fixture(scope="module")
+def database(tmp_path_factory):
+    return f"sqlite:///{tmp_path_factory.mktemp('arguments')}/shop.db"
+
+
+@pytest.fixture
+def app(database):
+    return Postroom.from_url(database, broker="memory:")
+
+
+def run(app, task, /, *args, **kwargs):
+    with Harness(app) as outbox:
+        with app.begin() as session:
+            (message,) = task.defer(session, *args, **kwargs)
+        assert outbox.drain() == 1
+    return message
+
+
+def declare(app, annotation, received, **options):
+    def take(value):
+        received.append(value)
+
+    take.__annotations__["value"] = annotation
+    return app.task(**options)(take)
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (Path, Path("/srv/scans/1.pdf")),
+        (list[Path] | None, [Path("a")]),
+        (HttpUrl, HttpUrl("https://shop.example/a?b=1")),
+        (IPv4Address, IPv4Address("192.0.2.1")),
+        (NaiveDatetime, NAIVE),
+        (Cat | Dog, Dog(name="Rex")),
+        (Cat | Dog | None, None),
+        (list[Card | Transfer], [Transfer(), Card()]),
+        (Annotated[Card | Transfer, Field(discriminator="kind")], Transfer()),
+        (Pickup | Courier, Courier(HttpUrl("https://shop.example/"))),
+        (str | UUID, ID),
+        (str | UUID, str(ID)),
+        (str | Path, Path("a")),
+        (list[int] | set[int], {1, 2}),
+        (datetime, NAIVE),
+        (Any, ID),
+        (Any, {"at": NAIVE, 3: (Decimal("1.10"), b"\xff"), "days": {date(2030, 1, 1)}, "n": [1]}),
+        (dict[str, Any], {"ids": [ID, 1]}),
+        (list, [("a", 1)]),
+    ],
+)
+def test_a_value_arrives_with_its_type(app, annotation, value):
+    received = []
+
+    run(app, declare(app, annotation, received), value)
+
+    assert repr(received) == repr([value])
+
+
+def test_pydantic_validates_its_own_types_at_defer(app):
+    received = []
+    task = declare(app, Lowercase, received)
+
+    run(app, task, "ada@EXAMPLE.com")
+    with pytest.raises(InvalidMessage, match=r"take\['value'\]: Input should be a valid string"):
+        run(app, task, 7)
+
+    assert received == ["ada@example.com"]
+
+
+def test_values_are_stored_as_plain_json_beside_their_types(app):
+    @app.task
+    def take(pet: Cat | Dog, user, note): ...
+
+    message = run(app, take, Dog(name="Rex"), ID, {"a": [1]})
+
+    assert json.loads(message.payload) == {
+        "pet": {"name": "Rex"},
+        "user": str(ID),
+        "note": {"a": [1]},
+        "$types": {"pet": "Dog", "user": "UUID"},
+    }
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "value"),
+    [(Cat, Cat | Dog, Cat(name="Tom")), (Cat | Dog, Dog, Dog(name="Rex")), (Any, UUID, ID)],
+)
+def test_a_waiting_call_survives_a_wider_or_narrower_annotation(database, before, after, value):
+    old, new, received = Postroom.from_url(database), Postroom.from_url(database), []
+    message = run(old, declare(old, before, []), value)
+    declare(new, after, received)
+
+    handler, stored = new.consumers[0].handlers.of(message)
+    handler(stored, None)
+
+    assert received == [value]
+
+
+@pytest.mark.parametrize("shape", ["Nothing", ["tuple", []], ["dict", [1]], 5])
+def test_a_damaged_call_is_undecodable(app, shape):
+    message = run(app, declare(app, Any, []), (1,))
+    payload = json.dumps({"value": [1], "$types": {"value": shape}}).encode()
+
+    handler, stored = app.consumers[0].handlers.of(replace(message, payload=payload))
+
+    with pytest.raises(Undecodable, match="parameter value"):
+        handler(stored, None)
+
+
+def test_variadic_and_positional_only_parameters(app):
+    received = []
+
+    @app.task
+    def notify(context, first: int, /, second=2, *ids: UUID, urgent=False, **extra):
+        received.append((context.attempt, first, second, ids, urgent, extra))
+
+    run(app, notify, 1)
+    run(app, notify, 1, 3, ID, ID, urgent=True, delay=NAIVE, first="other")
+
+    assert received == [
+        (1, 1, 2, (), False, {}),
+        (1, 1, 3, (ID, ID), True, {"delay": NAIVE, "first": "other"}),
+    ]
+
+
+def test_none_is_accepted_where_it_is_the_default(app):
+    received = []
+
+    @app.task
+    def greet(name: str = None):  # noqa: RUF013
+        received.append(name)
+
+    run(app, greet, None)
+
+    assert received == [None]
+
+
+def test_a_context_that_is_annotated_as_data_is_an_argument(app):
+    received = []
+
+    @app.task
+    def first(context: dict, to: str):
+        received.append((context, to))
+
+    @app.task
+    def last(to: str, context: "dict[str, Any] | None"):
+        received.append((context, to))
+
+    run(app, first, {"a": 1}, "ada")
+    run(app, last, "ada", context={"a": 1})
+
+    assert received == [({"a": 1}, "ada")] * 2
+
+
+@pytest.mark.parametrize(
+    ("annotation", "text"),
+    [
+        (User, "JSON cannot represent User; pass an id"),
+        (list[User], "JSON cannot represent User"),
+        (int | User, "JSON cannot represent User"),
+        (Callable[[], None], "JSON cannot represent"),
+        (SecretStr, "SecretStr would be stored as asterisks.*sensitive=True"),
+        ("Missing", "name 'Missing' is not defined.*outside TYPE_CHECKING"),
+    ],
+)
+def test_a_type_that_cannot_work_is_refused_where_it_is_declared(app, annotation, text):
+    with pytest.raises(SettingsError, match=f"task take, parameter value: {text}"):
+        declare(app, annotation, [])
+
+
+def test_an_optional_parameter_that_cannot_be_passed_is_a_warning(app, caplog):
+    received = []
+
+    @app.task
+    def audit(actor: User | None = None):
+        received.append(actor)
+
+    run(app, audit)
+
+    assert received == [None]
+    assert "task audit, parameter actor: a call cannot pass a value for it" in caplog.text
+
+
+def test_a_class_may_be_defined_after_its_task_but_not_only_for_type_checkers(
+    tmp_path, monkeypatch
+):
+    source = """
+from __future__ import annotations
+import dataclasses, typing, postroom
+if typing.TYPE_CHECKING:
+    from decimal import Decimal
+app = postroom.Postroom.from_url("sqlite:///shop.db", broker="memory:")
+@app.task
+def ship(parcel: {}): ...
+@dataclasses.dataclass
+class Parcel:
+    weight: int
+"""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "defined_later.py").write_text(source.format("Parcel"))
+    (tmp_path / "only_checked.py").write_text(source.format("Decimal"))
+
+    module = __import__("defined_later")
+    message = run(module.app, module.ship, module.Parcel(3))
+    del sys.modules["defined_later"]
+
+    assert message.payload == b'{"parcel":{"weight":3}}'
+    with pytest.raises(SettingsError, match="task ship, parameter parcel: name 'Decimal'"):
+        __import__("only_checked")
+
+
+@pytest.mark.parametrize(("annotation", "value"), [(list[int], (1,)), (Cat | Dog, "hunter2")])
+def test_a_wrong_value_is_refused_by_name(app, annotation, value):
+    task = declare(app, annotation, [], sensitive=True)
+
+    with pytest.raises(InvalidMessage, match=r"take\['value'\]") as refusal:
+        run(app, task, value)
+
+    assert "hunter2" not in str(refusal.value)

@@ -1,0 +1,189 @@
+"""Functions with the same name, in one application and in two that share a database."""
+
+import asyncio
+import importlib
+import sys
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from postroom import Postroom, Query
+from postroom.errors import SettingsError, UnknownType
+from tests.support.waiting import until
+
+CLEANUP = """
+import names_support as support
+
+@support.app.task({options})
+def cleanup(number: int):
+    support.ran.append((__name__, number))
+
+@cleanup.on_failure
+def report(error, number):
+    support.ran.append((__name__, error))
+"""
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    """Writes modules, and imports them into a new application as a new process would."""
+    support = SimpleNamespace(ran=[])
+    monkeypatch.setitem(sys.modules, "names_support", support)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    packages = set()
+
+    def unload():
+        for name in [name for name in sys.modules if name.partition(".")[0] in packages]:
+            del sys.modules[name]
+        if lookup := sys.modules.get("postroom.consumer.task_lookup"):
+            lookup._has_moved.cache_clear()
+
+    def start(*modules, options="", source=CLEANUP):
+        unload()
+        support.app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker="memory:")
+        support.app.consumer("tasks", broker=None, poll="20ms", lease="300ms")
+        for module in modules:
+            packages.add(module.partition(".")[0])
+            path = tmp_path / f"{module.replace('.', '/')}.py"
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(source.format(options=options))
+        importlib.invalidate_caches()
+        return support.app, *(importlib.import_module(module).cleanup for module in modules)
+
+    yield SimpleNamespace(start=start, ran=support.ran, path=tmp_path)
+    unload()
+
+
+def call_of(app, task):
+    with app.begin() as session:
+        (message,) = task.defer(session, 1)
+        session.rollback()
+    return message
+
+
+def run(app, message):
+    handler, stored = app.consumers[0].handlers.of(message)
+    handler(stored, None)
+
+
+def test_tasks_with_one_function_name_are_named_after_their_modules(project):
+    app, billing, mail = project.start("billing.tasks", "mail.tasks")
+    calls = [call_of(app, billing), call_of(app, mail)]
+    worker, *_ = project.start("mail.tasks", "billing.tasks")
+
+    for call in calls:
+        run(worker, call)
+
+    assert (billing.name, mail.name) == ("billing.tasks.cleanup", "mail.tasks.cleanup")
+    assert project.ran == [("billing.tasks", 1), ("mail.tasks", 1)]
+
+
+@pytest.mark.parametrize("sender", [["mail.tasks"], ["mail.tasks", "billing.tasks"]])
+@pytest.mark.parametrize("worker", [["mail.tasks"], ["billing.tasks", "mail.tasks"]])
+def test_a_call_and_its_hook_find_their_module_whatever_each_process_imports(
+    project, sender, worker
+):
+    call = call_of(*project.start(*sender)[:2])
+    app, *_ = project.start(*worker)
+
+    run(app, call)
+    run(app, replace(call, type=f"{call.type}:failed"))
+
+    assert project.ran == [("mail.tasks", 1), ("mail.tasks", "")]
+
+
+@pytest.mark.parametrize(
+    ("sender", "worker", "is_deleted"),
+    [
+        ("billing.tasks", "mail.tasks", False),
+        ("billing.tasks", "mail.tasks", True),
+        ("shop.billing", "shop.mail", False),
+        ("billing_service", "mail_service", False),
+        ("billing_service", "mail_service", True),
+    ],
+)
+def test_a_call_never_runs_the_function_of_another_service(project, sender, worker, is_deleted):
+    call = call_of(*project.start(sender))
+    if is_deleted:
+        (project.path / f"{sender.replace('.', '/')}.py").unlink()
+    app, _ = project.start(worker)
+
+    with pytest.raises(UnknownType, match=f'call of cleanup in {sender}.*name="cleanup"'):
+        run(app, call)
+
+    run(project.start(worker, options='name="cleanup"')[0], call)
+    assert project.ran == [(worker, 1)]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "remains"),
+    [("shop.views", "shop.jobs", None), ("shop.views", "mail.jobs", ""), ("main", "jobs", "")],
+)
+def test_a_moved_function_takes_its_waiting_calls(project, before, after, remains):
+    call = call_of(*project.start(before))
+    old_file = project.path / f"{before.replace('.', '/')}.py"
+    old_file.unlink() if remains is None else old_file.write_text(remains)
+    app, _ = project.start(after)
+    importlib.import_module(before.partition(".")[0])
+
+    run(app, call)
+
+    assert project.ran == [(after, 1)]
+
+
+def test_an_empty_function_stands_for_the_task_of_another_code_base(project):
+    stub = "import names_support\n@names_support.app.task\ndef cleanup(number: int): ..."
+    call = call_of(*project.start("web", source=stub))
+
+    run(project.start("worker")[0], call)
+
+    assert project.ran == [("worker", 1)]
+
+
+def test_a_call_without_a_module_runs_only_if_one_task_has_its_name(project):
+    call = replace(call_of(*project.start("billing.tasks")), headers={})
+
+    run(project.start("mail.tasks")[0], call)
+    with pytest.raises(UnknownType, match=r"that name in billing.tasks and mail.tasks"):
+        run(project.start("billing.tasks", "mail.tasks")[0], call)
+
+    assert project.ran == [("mail.tasks", 1)]
+
+
+def test_two_tasks_cannot_be_given_one_name(project):
+    with pytest.raises(SettingsError, match="two tasks are called sweep"):
+        project.start("billing.tasks", "mail.tasks", options='name="sweep"')
+
+
+async def test_the_workers_of_two_services_each_get_their_own_calls(project):
+    services = [project.start(module) for module in ("billing_service", "mail_service")]
+    (billing, _), (mail, _) = services
+
+    async with billing, mail:
+        await billing.store.migrate()
+        async with (
+            billing.running_consumer(billing.consumers[0]),
+            mail.running_consumer(mail.consumers[0]),
+        ):
+
+            async def both_are_known():
+                return len(await billing.store.workers()) == 2
+
+            async def is_empty():
+                return not await billing.store.find(Query(), limit=1)
+
+            await until(both_are_known)
+            await asyncio.to_thread(defer_to_each, services)
+            await until(is_empty)
+
+    expected = [(name, n) for name in ("billing_service", "mail_service") for n in range(8)]
+    assert sorted(project.ran) == expected
+
+
+def defer_to_each(services):
+    for app, cleanup in services:
+        with app.begin() as session:
+            for number in range(8):
+                cleanup.defer(session, number)
