@@ -8,7 +8,9 @@ import pytest
 
 FILES = {
     "settings.py": """
-INSTALLED_APPS = ["postroom.integrations.django", "shop", "legacy"]
+INSTALLED_APPS = ["postroom.integrations.django", "shop", "legacy", "stock"]
+USE_TZ = False
+TIME_ZONE = "Europe/Berlin"
 DATABASES = {"default": {
     "ENGINE": "django.db.backends.sqlite3", "NAME": "site.db",
     "OPTIONS": {"transaction_mode": "IMMEDIATE"},
@@ -18,6 +20,7 @@ DATABASES = {"default": {
     "legacy/tasks.py": "import another_task_queue",
     "shop/__init__.py": "",
     "shop/tasks.py": """
+from datetime import datetime
 from postroom.integrations.django import periodic, task
 
 @task(transaction=False)
@@ -30,6 +33,22 @@ def place(number: int):
 
 @periodic("0 3 1 1 *")
 def close_year(): ...
+
+@task
+def cleanup(at: datetime):
+    print(f"sent shop {at.tzinfo}\\n", end="")
+""",
+    "stock/__init__.py": "",
+    "stock/tasks.py": """
+from postroom import RetryPolicy
+from postroom.integrations.django import DjangoConsumer, task
+
+DjangoConsumer("tasks", broker=None, retry=RetryPolicy(max_attempts=1))
+
+@task
+def cleanup():
+    print("sent stock\\n", end="")
+    raise OSError
 """,
 }
 DEFER = """
@@ -41,28 +60,75 @@ with transaction.atomic():
 with transaction.atomic():
     place.defer(3)
     transaction.set_rollback(True)
+
+from django.utils import timezone
+import shop.tasks, stock.tasks
+shop.tasks.cleanup.using(deliver_at=timezone.now()).defer(timezone.now())
+stock.tasks.cleanup.defer()
+"""
+TESTS = """
+from django.db import transaction
+from django.test import TestCase
+from postroom.integrations.django.testing import eager, outbox_events
+from shop.tasks import place, send
+
+class Tasks(TestCase):
+    def test_calls_are_listed_by_task(self):
+        place.defer(1)
+        assert (outbox_events(place), outbox_events(send)) == ([{"number": 1}], [])
+
+    @eager()
+    def test_calls_run_at_the_commit(self):
+        with transaction.atomic():
+            with transaction.atomic():
+                place.defer(5)
+            print("sent nothing yet")
+        send.defer(6)
 """
 
 
-@pytest.mark.slow
-def test_the_worker_finds_and_runs_the_tasks_of_installed_apps(tmp_path):
+@pytest.fixture
+def manage(tmp_path):
     for name, text in FILES.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
 
-    def manage(*words):
+    def manage(*words, exit_code=0):
         command = [sys.executable, "-m", "django", *words]
         variables = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings"}
         run = subprocess.run(
             command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False
         )
-        assert run.returncode == 0, run.stderr
+        assert run.returncode == exit_code, run.stderr
         return run
 
+    return manage
+
+
+def sent_by(run):
+    return [line.removeprefix("sent ") for line in run.stdout.splitlines() if line[:5] == "sent "]
+
+
+@pytest.mark.slow
+def test_the_worker_finds_and_runs_the_tasks_of_installed_apps(manage):
     manage("migrate")
     manage("shell", "-c", DEFER)
     worker = manage("postroom", "run", "--until-empty")
 
-    sent = [line for line in worker.stdout.splitlines() if line.startswith("sent ")]
-    assert sorted(sent) == ["sent 1", "sent 2"]
+    assert sorted(sent_by(worker)) == ["1", "2", "shop None", "stock"]
     assert "cannot import legacy.tasks" in worker.stderr
+
+
+@pytest.mark.slow
+def test_a_test_case_lists_calls_or_runs_them_eagerly(manage, tmp_path):
+    (tmp_path / "test_tasks.py").write_text(TESTS)
+
+    assert sent_by(manage("test", "test_tasks")) == ["nothing yet", "5", "6"]
+
+
+@pytest.mark.slow
+def test_check_reports_a_task_that_cannot_run(manage, tmp_path):
+    with (tmp_path / "stock/tasks.py").open("a") as module:
+        module.write("@task\nasync def count(): ...\n")
+
+    assert "E003) task count must be `def`" in manage("check", exit_code=1).stderr

@@ -20,7 +20,9 @@ from postroom.testing.recording import RecordingOutbox, SyncRecordingOutbox
 _isolated = ExitStack()
 
 
-def app_fixture(app: Postroom, *, engine: object = None, autouse: bool = False) -> Any:
+def app_fixture(
+    app: Postroom, *, engine: object = None, autouse: bool = False, eager: bool = False
+) -> Any:
     """Return a fixture with a new `Harness` for each test; assign it to a name in conftest.py.
 
     The application is isolated from now on, so that fixtures of a wider scope, and tests without
@@ -34,7 +36,7 @@ def app_fixture(app: Postroom, *, engine: object = None, autouse: bool = False) 
     Harness(app, engine=engine)._isolate(_isolated)
 
     def harness() -> Iterator[Harness]:
-        with Harness(app) as entered:
+        with Harness(app, eager=eager) as entered:
             yield entered
 
     return pytest.fixture(harness, autouse=autouse)

@@ -87,8 +87,11 @@ class Harness(PutAssertions):
         outbox.drain()
     """
 
-    def __init__(self, app: Postroom, *, engine: object = None) -> None:
-        """Change nothing yet. `engine` replaces the application's engine or session factory."""
+    def __init__(self, app: Postroom, *, engine: object = None, eager: bool = False) -> None:
+        """Change nothing yet. `engine` replaces the application's engine or session factory.
+
+        With `eager`, each commit of a SQLAlchemy session or connection is followed by a `drain`.
+        """
         if not isinstance(app, Postroom):
             raise SettingsError(
                 f"Harness takes your Postroom object, not a {type(app).__name__}; with Flask, that "
@@ -98,6 +101,8 @@ class Harness(PutAssertions):
         """Replaces the application's brokers; `drain` adds to its list `published`."""
         self._app = app
         self._engine = engine
+        self._is_eager = eager
+        self._is_draining = False
         self._puts = _Puts()
         self._done: set[tuple[str, str | None]] = set()
         """Message ids, each with a consumer that has handled it, or None once it is published."""
@@ -110,6 +115,10 @@ class Harness(PutAssertions):
             self._puts.recording = True
             self._isolate(undo)
             self._blocking(self._with_store(lambda store: store.migrate()))
+            if self._is_eager:
+                from postroom.testing.commits import after_commits  # noqa: PLC0415 - SQLAlchemy
+
+                undo.enter_context(after_commits(self._drain_after_commit))
             self._undo = undo.pop_all()
         return self
 
@@ -187,6 +196,17 @@ class Harness(PutAssertions):
         __tracebackhide__ = True
         return await self._on_app_loop(self._drain(scheduled=scheduled))
 
+    def _drain_after_commit(self, wait: Callable[[Awaitable[int]], int] | None) -> None:
+        """`wait` awaits from within an async session's commit."""
+        __tracebackhide__ = True
+        handled = {message_id for message_id, _ in self._done}
+        if self._is_draining or self._puts.routes.keys() <= handled:
+            return
+        if wait is None:
+            self._blocking(self._drain(scheduled=False))
+        else:
+            wait(self.drain_async())
+
     def check_handler(
         self,
         consumer: Consumer,
@@ -228,6 +248,11 @@ class Harness(PutAssertions):
         return consumer if self._joined is None else self._joined.adapt(consumer)
 
     async def _drain(self, *, scheduled: bool) -> int:
+        __tracebackhide__ = True
+        with patch.object(self, "_is_draining", True):  # noqa: FBT003
+            return await self._drain_in_rounds(scheduled=scheduled)
+
+    async def _drain_in_rounds(self, *, scheduled: bool) -> int:
         __tracebackhide__ = True
         count = 0
         for _ in range(_MAX_ROUNDS):

@@ -5,9 +5,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import fields, replace
 from datetime import UTC, datetime
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
+from unittest.mock import patch
 
 from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.transaction import Atomic
 
 from postroom.codecs import decode
 from postroom.connections.call_scope import with_call_scope
@@ -18,13 +20,16 @@ from postroom.events import DeadLettered, Event, HandlerFailed
 from postroom.integrations.django.consumer import DjangoConsumer
 from postroom.integrations.django.declared_tasks import declared_consumers
 from postroom.integrations.django.isolation import may_connect
-from postroom.integrations.django.outbox import get_postroom
+from postroom.integrations.django.outbox import get_postroom, open_blocks
 from postroom.integrations.django.tables import delete_entry, outbox_entries
 from postroom.integrations.django.task_consumers import backend_consumers
 from postroom.message import Message, message_type
+from postroom.outbox import put_count
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import inbox_route
+from postroom.tasks.task import BaseTask
 from postroom.testing import delivering, handler_check
+from postroom.testing.assertions import calls_of
 
 T = TypeVar("T")
 _MAX_ROUNDS = 100
@@ -37,8 +42,20 @@ def outbox_messages(*, using: str | None = None) -> list[Message]:
     return list({entry.message.id: entry.message for entry in entries}.values())
 
 
-def outbox_events(kind: type[T], *, using: str | None = None) -> list[T]:
-    """Return the events of one `@message` class in the outbox, decoded."""
+@overload
+def outbox_events(kind: type[T], *, using: str | None = None) -> list[T]: ...
+
+
+@overload
+def outbox_events(
+    kind: BaseTask[Any, Any], *, using: str | None = None
+) -> list[dict[str, Any]]: ...
+
+
+def outbox_events(kind: Any, *, using: str | None = None) -> list[Any]:
+    """Return the outbox's events of one `@message` class, or the arguments of a task's calls."""
+    if isinstance(kind, BaseTask):
+        return calls_of(kind, outbox_messages(using=using))
     declared = message_type(kind)
     if declared is None:
         raise TypeError(f"{kind.__name__} is not an event class; decorate it with @message")
@@ -99,6 +116,33 @@ def drain(*consumers: DjangoConsumer, scheduled: bool = False) -> int:
         if count == before:
             return count
     raise AssertionError(f"handlers still put messages after {_MAX_ROUNDS} rounds")
+
+
+@contextmanager
+def eager(*consumers: DjangoConsumer) -> Iterator[None]:
+    """Call `drain` whenever an outermost atomic block has put something and has committed.
+
+    The blocks in which a `TestCase` runs do not count. A task that is deferred outside any block
+    runs at once.
+    """
+    leave = Atomic.__exit__
+    drained_at, is_draining = put_count(None), False
+
+    def leave_and_drain(block: Atomic, kind: Any, error: Any, traceback: Any) -> None:
+        __tracebackhide__ = True
+        nonlocal drained_at, is_draining
+        leave(block, kind, error, traceback)
+        is_test_block = getattr(block, "_from_testcase", False)
+        if kind or is_test_block or is_draining or drained_at == put_count(None) or open_blocks():
+            return
+        is_draining = True
+        try:
+            drain(*consumers)
+        finally:
+            drained_at, is_draining = put_count(None), False
+
+    with patch.object(Atomic, "__exit__", leave_and_drain):
+        yield
 
 
 def check_handler(

@@ -1,0 +1,219 @@
+"""Error rules, expiry, transactions and schedules of single tasks, and testing them."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
+
+from postroom import Context, Message, Postroom, RetryPolicy, State
+from postroom.errors import PutRefused, SettingsError
+from postroom.testing.harness import Harness
+from tests.tasks.test_tasks import TWICE, app, effects, run_all, write  # noqa: F401 - a fixture
+
+# ruff: noqa: F811
+
+
+@pytest.mark.parametrize("transaction", [True, False])
+async def test_a_task_has_its_own_error_rules(app, transaction):
+    attempts = []
+    errors = {"timeout": TimeoutError, "gone": KeyError, "bug": ValueError}
+    rules = {OSError: "retry", LookupError: "ignore", Exception: "dead"}
+
+    def fail(kind: str):
+        attempts.append(kind)
+        raise errors[kind]
+
+    ruled = app.task(name="ruled", transaction=transaction, retry=TWICE, errors=rules)(fail)
+    other = app.task(name="other", transaction=transaction, retry=TWICE)(fail)
+    with app.begin() as session:
+        for kind in errors:
+            ruled.defer(session, kind)
+        other.defer(session, "gone")
+
+    rows = await run_all(app)
+
+    assert sorted(attempts) == ["bug", "gone", "gone", "gone", "timeout", "timeout"]
+    assert [(row.message.type.rpartition(":")[2], row.attempts) for row in rows] == [
+        ("ruled", 2),
+        ("ruled", 1),
+        ("other", 2),
+    ]
+
+
+async def test_a_call_expires_after_it_is_due(app):
+    done = []
+
+    @app.task(expires_in="1h")
+    def remind(number: int):
+        done.append(number)
+
+    with app.begin() as session:
+        (later,) = remind.using(delay="1d").defer(session, 1)
+        (lasting,) = remind.using(expires_in=None, delay=None).defer(session, 2)
+        remind.using(expires_in="1ms").defer(session, 3)
+        remind.using(expires_at=datetime.now(UTC) + timedelta(hours=2)).defer(session, 4)
+
+    rows = await run_all(app)
+
+    assert sorted(done) == [2, 4]
+    assert [row.state for row in rows] == [State.SCHEDULED, State.DEAD]
+    assert (later.expires_at - later.deliver_at, lasting.expires_at) == (timedelta(hours=1), None)
+
+
+async def test_the_hook_of_a_task_without_a_transaction_can_have_one(app):
+    once = {"transaction": False, "retry": RetryPolicy(max_attempts=1)}
+
+    def fail(*ids: int):
+        raise OSError(ids)
+
+    annotated, explicit = (app.task(name=name, **once)(fail) for name in ("annotated", "explicit"))
+
+    @annotated.on_failure
+    def cancel(context: Context[Session], _error: str, *ids: int):
+        write(context, f"annotated {ids}")
+
+    @explicit.on_failure(transaction=True)
+    def refund(context, _error, *ids):
+        write(context, f"explicit {ids}")
+
+    with app.begin() as session:
+        annotated.defer(session, 1, 2)
+        explicit.defer(session)
+    await run_all(app)
+
+    assert effects(app) == ["annotated (1, 2)", "explicit ()"]
+
+
+async def test_a_plain_function_runs_on_an_async_engine_unless_it_needs_the_transaction(tmp_path):
+    engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
+    app = Postroom.from_engine(engine, broker="memory:")
+    done = []
+
+    @app.task
+    def send(number: int):
+        done.append(number)
+
+    def ship(context): ...
+
+    with pytest.raises(SettingsError, match=r"task ship must be `async def`.*transaction=False"):
+        app.task(ship)
+    async with app:
+        await app.store.migrate()
+    async with app.begin() as session:
+        send.defer(session, 1)
+    await run_all(app)
+
+    assert done == [1]
+
+
+def test_a_coroutine_is_refused_in_the_transaction_of_a_sync_engine(app):
+    async def ship(): ...
+
+    with pytest.raises(SettingsError, match="task ship must be `def`"):
+        app.task(ship)
+
+
+@pytest.mark.parametrize("is_same_database", [True, False])
+def test_a_handler_can_defer_only_into_its_own_database(app, tmp_path, is_same_database):
+    other = Postroom.from_url(f"sqlite:///{tmp_path}/{'shop' if is_same_database else 'crm'}.db")
+    message = Message(type="signed-up", payload=b"{}")
+
+    @app.task
+    def welcome(): ...
+
+    with other.begin() as session:
+        context = Context(
+            consumer="crm", message=message, attempt=1, connection=session, outbox=other.sync_outbox
+        )
+        if is_same_database:
+            assert len(welcome.defer(context)) == 1
+        else:
+            with pytest.raises(PutRefused, match=r"task welcome is stored in .*shop.db.*crm.db"):
+                welcome.defer(context)
+
+
+async def test_a_schedule_can_be_added_to_a_task(app):
+    @app.task(retry=TWICE)
+    def sync(account: int | None = None): ...
+
+    assert app.periodic("0 3 * * *")(sync) is sync
+    with app.begin() as session:
+        (call,) = sync.defer(session, 7)
+    await run_all(app)
+
+    async with app:
+        (record,) = await app.store.schedules()
+    assert (record.name, record.expression, call.key) == ("sync", "0 3 * * *", None)
+    app.consumers[0].handlers.complete = False
+    with pytest.raises(SettingsError, match="has a schedule already"):
+        app.periodic("1h")(sync)
+
+
+def test_the_assertions_tell_tasks_apart(app):
+    @app.task
+    def welcome(user: int): ...
+
+    @app.task
+    def audit(user: int, at=None): ...
+
+    now = datetime.now(UTC)
+    with Harness(app) as outbox:
+        with app.begin() as session:
+            welcome.defer(session, 7)
+            audit.using(key="a").defer(session, 7, now)
+
+        outbox.assert_put(welcome, audit)
+        assert (outbox.of(welcome), outbox.one(audit)) == ([{"user": 7}], {"user": 7, "at": now})
+        with pytest.raises(
+            AssertionError, match=r"(?s)1. any call of audit.*1. welcome \{'user': 7"
+        ):
+            outbox.assert_put(audit, welcome)
+
+
+def test_an_eager_harness_runs_calls_at_the_commit(app):
+    done = []
+
+    @app.task(transaction=False)
+    def second(number: int):
+        if number == 5:
+            raise ZeroDivisionError
+        done.append(number)
+
+    @app.task
+    def first(context, number: int):
+        second.defer(context, number)
+
+    with Harness(app, eager=True):
+        with app.begin() as session:
+            engine = session.get_bind()
+            first.defer(session, 1)
+            with session.begin_nested():
+                first.defer(session, 2)
+            assert done == []
+        assert done == [1, 2]
+        with Session(engine) as session:
+            session.execute(sa.text("select 1"))
+            first.defer(session, 3)
+            session.rollback()
+        with engine.begin() as connection:
+            first.defer(connection, 4)
+        assert done == [1, 2, 4]
+        with pytest.raises(ZeroDivisionError), app.begin() as session:
+            second.defer(session, 5)
+
+
+async def test_an_eager_harness_awaits_calls_in_an_async_commit(tmp_path):
+    app = Postroom.from_url(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
+    done = []
+
+    @app.task
+    async def send(number: int):
+        done.append(number)
+
+    with Harness(app, eager=True):
+        async with app.begin() as session:
+            send.defer(session, 1)
+
+        assert done == [1]
