@@ -22,7 +22,8 @@ OUTBOX = "postroom-outbox"
 TraceHeaders = tuple[str, str]
 """A well-formed `traceparent`, and its `tracestate` or an empty string."""
 
-_LABELS = frozenset(
+_TASK_LABELS = frozenset({"task-tick", "task-error", "task-key"})
+_LABELS = _TASK_LABELS.union(
     {"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX, REPLAY, REPROCESS}
 )
 """Headers that Postroom adds to one message; they must not be copied to another."""

@@ -49,6 +49,7 @@ __all__ = [
 ]
 
 _INBOX = "inbox:"
+_PERIODIC = "periodic:"
 NO_KEYS: Mapping[str, str] = MappingProxyType({})
 KEPT_FAILURES = 20
 """How many failures of one message and route a `FailureLog` keeps."""
@@ -66,8 +67,21 @@ def consumer_of(route: str) -> str | None:
     return route.removeprefix(_INBOX) if route.startswith(_INBOX) else None
 
 
+def periodic_route(consumer: str, task: str) -> str:
+    """Return the name under which a periodic task is paused; it has no rows."""
+    return f"{_PERIODIC}{consumer}:{task}"
+
+
+def periodic_task_of(route: str) -> tuple[str, str] | None:
+    """Return the consumer and the task of a `periodic_route`; None for any other route."""
+    consumer, _, task = route.removeprefix(_PERIODIC).partition(":")
+    return (consumer, task) if route.startswith(_PERIODIC) and task else None
+
+
 def route_title(route: str) -> str:
-    """Return `route NAME` or, for an inbox route, `consumer NAME`."""
+    """Return `route NAME`, `consumer NAME` or `periodic task NAME`."""
+    if periodic := periodic_task_of(route):
+        return f"periodic task {periodic[1]}"
     return f"route {route}" if (name := consumer_of(route)) is None else f"consumer {name}"
 
 

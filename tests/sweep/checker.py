@@ -1,14 +1,17 @@
 """The guarantees, as rules over a journal. It imports nothing from Postroom."""
 
+import math
 from collections import Counter
-from itertools import groupby
+from itertools import groupby, zip_longest
 
+TASKS = "tasks"
 LEASE = 6
 MAX_ATTEMPTS = 4
 RETRY_AFTER = 4
 PATIENCE = 10
 TIME_LIMIT = 7.5
 LISTED_AFTER = 2
+MISSED_AFTER = 2
 _CANCELLED_WITHIN = 2.5
 _STOPPED_WITHIN = 4
 """Seconds after which a handler that ignores an interruption has its thread stopped."""
@@ -61,7 +64,7 @@ def _problems_of_tenant(plan, journal, all_runs):
     yield from _publishes(plan, journal)
     yield from _unique_puts(journal)
     if plan.tasks:
-        yield from _ticks(plan.tasks, journal)
+        yield from _TickRules(plan.tasks, journal).problems()
     for consumer in plan.consumers:
         rules = _ConsumerRules(plan, consumer, journal, all_runs)
         yield from () if left else rules.losses()
@@ -178,22 +181,113 @@ def _unique_puts(journal):
             window_ends[put.claim] = put.at + put.window
 
 
-def _ticks(tasks, journal):
-    """The rules of the consumers then show that each stored tick takes effect once, in order."""
+class _TickRules:
+    """The rules of the consumers then show that each other stored tick takes effect once."""
+
+    def __init__(self, tasks, journal):
+        self._tasks = tasks
+        self._journal = journal
+        self._is_calm = not (journal.faults or journal.crashes)
+        self._due = [tick for tick in tasks.ticks if tick > journal.schedule_began]
+        self._runs = {
+            tick: [run for run in journal.runs if (run.consumer, run.label) == _tick_pair(tick)]
+            for tick in self._due
+        }
+
+    def problems(self):
+        for rule in (self.puts, self.skips_at_start, self.starts, self.backlog):
+            yield from rule()
+
+    def puts(self):
+        """Each tick is stored, audited as skipped, or in a pause of its task."""
+        journal, stored = self._journal, self._journal.stored_ticks
+        if self._tasks.ticks and journal.schedule_began > 1 and self._is_calm:
+            yield f"late schedule: from {journal.schedule_began:.1f} s"
+        skipped = []
+        for first, last, count, at in journal.skips:
+            covered = [tick for tick in self._due if first <= tick <= last]
+            if first in stored:
+                continue
+            skipped += covered
+            if count != len(covered) or not all(self._may_skip(tick, at) for tick in covered):
+                yield f"wrong skip: {count} ticks from {first:.0f} s"
+            has_waited = any(last < time <= at for time in journal.ticks_unfinished_at)
+            if self._is_calm and not (has_waited or self._is_paused(at)):
+                yield f"wrong skip: {covered} without a fault or an unfinished tick"
+        expected = [
+            tick for tick in self._due if tick in stored + skipped or not self._is_paused(tick)
+        ]
+        if sorted(stored + skipped) != expected or stored != sorted(stored):
+            yield f"wrong ticks: {stored} stored and {skipped} skipped, of {self._due}"
+
+    def skips_at_start(self):
+        for tick, at in _skips_at_start(self._journal):
+            if not self._may_skip(tick, at):
+                yield f"wrong skip: the stored tick of {tick:.0f} s at {at:.1f} s"
+            if self._is_calm and self._runs[tick]:
+                yield f"wrong skip: the tick of {tick:.0f} s, which has started"
+
+    def starts(self):
+        """A tick that something has kept from starting until it was stale does not start."""
+        journal, missed = self._journal, self._tasks.missed
+        obstacles = [run.ended for runs in self._runs.values() for run in runs]
+        obstacles += [
+            pause.ended for pause in journal.pauses if pause.consumer == TASKS and pause.process
+        ]
+        for tick, following in zip_longest(self._due, self._due[1:], fillvalue=math.inf):
+            runs = self._runs[tick]
+            if not runs or _is_disturbed(journal, 0, runs[0].began) or journal.crashes:
+                continue
+            if any(began < tick < ended - 0.1 for began, ended in journal.task_pauses):
+                yield f"tick in a pause: {tick:.0f} s"
+            stale_from = max(tick + MISSED_AFTER, following if missed == "latest" else 0)
+            # After a skip, the latest tick runs even if its own successor is due.
+            is_excused = missed == "all" or (missed == "latest" and self._follows_skip(tick))
+            is_excused |= missed == "latest" and self._is_paused(following)
+            if not is_excused and any(stale_from + 0.1 < end <= runs[0].began for end in obstacles):
+                yield f"stale tick: that of {tick:.0f} s at {runs[0].began:.1f} s"
+
+    def backlog(self):
+        """Only the ticks that were put together wait, and those that an operator has replayed."""
+        for sample in self._journal.samples if self._tasks.missed != "all" else ():
+            waiting = [
+                tick
+                for tick, runs in self._runs.items()
+                if f"t{tick:g} in inbox:{TASKS}" in sample.unfinished
+                if not any(run.began <= sample.at for run in runs)
+            ]
+            if waiting and waiting[-1] - waiting[0] > MISSED_AFTER:
+                yield f"ticks pile up: {waiting} at {sample.at:.1f} s"
+
+    def _may_skip(self, tick, at):
+        if self._is_paused(at) or self._is_paused(tick):
+            return True
+        if self._tasks.missed == "all" or at - tick <= MISSED_AFTER:
+            return False
+        return self._tasks.missed == "skip" or any(tick < other <= at for other in self._due)
+
+    def _follows_skip(self, tick):
+        earlier = [other for other in self._journal.stored_ticks if other < tick]
+        return any(not self._runs[other] for other in earlier[-3:])
+
+    def _is_paused(self, at):
+        return any(began <= at <= ended for began, ended in self._journal.task_pauses)
+
+
+def _tick_pair(tick):
+    return TASKS, f"t{tick:g}"
+
+
+def _skips_at_start(journal):
+    """Return the stored ticks that the audit log lists as skipped, each with the time of that."""
     stored = journal.stored_ticks
-    if tasks.ticks and journal.schedule_began > 1 and not (journal.faults or journal.crashes):
-        yield f"late schedule: from {journal.schedule_began:.1f} s"
-    due = [tick for tick in tasks.ticks if tick > journal.schedule_began]
-    skipped = []
-    for first, last, count in journal.skips:
-        covered = [tick for tick in due if first <= tick <= last]
-        skipped += covered
-        if count != len(covered) or tasks.missed == "all":
-            yield f"wrong skip: {count} ticks from {first:.0f} s"
-    if skipped and not (journal.faults or journal.crashes):
-        yield f"wrong skip: {skipped} without a fault"
-    if sorted(stored + skipped) != due or stored != sorted(stored):
-        yield f"wrong ticks: {stored} stored and {skipped} skipped, of {due}"
+    return [
+        (tick, at)
+        for first, last, _, at in journal.skips
+        if first in stored
+        for tick in stored
+        if first <= tick <= last
+    ]
 
 
 class _ConsumerRules:
@@ -218,6 +312,8 @@ class _ConsumerRules:
         pair = self._name, put.label
         journal = self._journal
         if pair in journal.given_up or self._behaviour(put) == "ignored":
+            return True
+        if any(pair == _tick_pair(tick) for tick, _ in _skips_at_start(journal)):
             return True
         if put.expires_at < journal.samples[-1].at and pair in {*journal.dead, *journal.purged}:
             return True

@@ -19,6 +19,7 @@ from tests.sweep.application import may_time_out
 from tests.sweep.checker import LISTED_AFTER
 from tests.sweep.faults import process
 from tests.sweep.journal import Pause
+from tests.sweep.tasks import PERIODIC
 
 _ACTOR = "operator"
 _ORDER_WARNINGS = {"out_of_order", "overtakes_dead", "unordered_mode"}
@@ -45,7 +46,8 @@ class Operator:
             except (StoreError, BrokerError, DuplicateRisk, MessageNotFound) as error:
                 self._trace("REFUSED", repr(error))
             except InvalidOperation as error:
-                if "running" not in str(error):
+                # A failover may lose the record of the periodic task.
+                if "running" not in str(error) and "no worker has recorded" not in str(error):
                     raise
                 self._trace("REFUSED", repr(error))
             finally:
@@ -100,6 +102,22 @@ class Operator:
                 self._journal.pauses.append(Pause(consumer, None, tenant.clock.elapsed()))
         await asyncio.sleep(seconds)
         await self._resume(**target)
+
+    async def pause_task(self, seconds):
+        if await self._has_schedule():
+            async with self._command() as operations:
+                await operations.pause(task=PERIODIC, actor=_ACTOR)
+            await asyncio.sleep(seconds)
+            async with self._command() as operations:
+                await operations.resume(task=PERIODIC, actor=_ACTOR)
+
+    async def trigger(self):
+        if await self._has_schedule():
+            async with self._command() as operations:
+                await operations.trigger(PERIODIC, actor=_ACTOR)
+
+    async def _has_schedule(self):
+        return any(record.next_tick for record in await self._tenant.store.schedules())
 
     async def resume_all(self):
         for pause in await self._tenant.store.pauses():

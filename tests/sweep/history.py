@@ -10,6 +10,7 @@ from dataclasses import replace
 from tests.sweep.long_calls import with_long_calls
 from tests.sweep.plan import TASKS, ConsumerPlan, Plan, Step, TaskPlan, Trigger
 from tests.sweep.races import choose_races
+from tests.sweep.stuck_ticks import with_stuck_ticks
 
 CONSUMER_OPTIONS = {
     "mode": ("direct", "store-first", "broker"),
@@ -147,6 +148,7 @@ def generate(seed):
     shift = max(-steps[0].at, 0)
     steps = [step._replace(at=round(step.at + shift, 2)) for step in steps]
     steps += choose_races(random.Random(f"races {seed}"), plan)
+    plan, steps = with_stuck_ticks(random.Random(f"stuck ticks {seed}"), plan, steps)
     return with_long_calls(random.Random(f"long calls {seed}"), plan, steps)
 
 

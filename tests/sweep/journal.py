@@ -110,7 +110,11 @@ class Journal:
     stored_hooks: list = field(default_factory=list)
     """Likewise, the id of each dead call and the label of its hook."""
     skips: list = field(default_factory=list)
-    """From the audit log: the first and the last skipped tick, and their number."""
+    """From the audit log: the first and the last skipped tick, their number, and when."""
+    task_pauses: list = field(default_factory=list)
+    """From the audit log: when the periodic task was paused, and when it was resumed."""
+    ticks_unfinished_at: list = field(default_factory=list)
+    """The times at which a query returned an unfinished tick."""
     leaks: set = field(default_factory=set)
     """The places in which a secret was seen."""
     runs: list = field(default_factory=list)

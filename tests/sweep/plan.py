@@ -31,6 +31,8 @@ class TaskPlan:
     missed: str
     tick_behaviour: str
     """That of the second tick."""
+    tick_seconds: float = 0.01
+    """For how long the first two ticks run."""
 
 
 @dataclass(frozen=True)

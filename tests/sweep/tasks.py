@@ -1,12 +1,15 @@
 """Enter ticks and failure hooks into the journal as puts, so that all rules apply to them."""
 
 import asyncio
+import math
 import re
 from contextlib import nullcontext
 from datetime import datetime, timedelta
 from unittest.mock import patch
 
+from postroom.message import State, made_at
 from postroom.outcome import Dead
+from tests.sweep.checker import MISSED_AFTER
 from tests.sweep.journal import Put
 from tests.sweep.loop import LoopClock
 from tests.sweep.plan import TASKS
@@ -22,7 +25,7 @@ def missing_ticks_early(plan):
     """Count a tick as missed after seconds, so that the faults of a history are long enough."""
     if plan.tasks is None:
         return nullcontext()
-    return patch("postroom.schedule.MISSED_AFTER", timedelta(seconds=2))
+    return patch("postroom.schedule.MISSED_AFTER", timedelta(seconds=MISSED_AFTER))
 
 
 def _seconds(moment):
@@ -45,7 +48,9 @@ class TaskRecorder:
         self._tenant = tenant
         self._plan = tenant.plan.tasks
         self._journal = tenant.journal
+        self._triggered = set()
         tenant.database.after_call["advance_schedule"].append(self._note_ticks)
+        tenant.database.after_call["find"].append(self._note_unfinished_ticks)
         if self._plan.hook_behaviour:
             tenant.database.after_call["settle"].append(self._note_hooks)
             tenant.database.after_call["settle_handed_over"].append(self._note_own_hook)
@@ -59,11 +64,20 @@ class TaskRecorder:
             moment = datetime.fromisoformat(tick.message.headers["task-tick"])
             seconds, label = _seconds(moment), tick_label(moment)
             behaviour = self._plan.tick_behaviour if seconds == self._plan.ticks[1] else "works"
-            journal.puts[tick.message.id] = Put(label, TASKS, PERIODIC, TASKS, behaviour, 0.01)
+            duration = self._plan.tick_seconds if seconds in self._plan.ticks[:2] else 0.01
+            journal.puts[tick.message.id] = Put(label, TASKS, PERIODIC, TASKS, behaviour, duration)
+            if made_at(tick.message.id) is not None:
+                self._triggered.add(tick.message.id)
+                continue
             journal.stored_ticks.append(seconds)
             # A tick that a restore or failover has lost is put again.
             for excused in (journal.undone, journal.given_up, journal.unordered):
                 excused.discard((TASKS, label))
+
+    def _note_unfinished_ticks(self, rows, _query):
+        finished = State.SENT, State.DEAD
+        if any(row.message.key == PERIODIC and row.state not in finished for row in rows):
+            self._journal.ticks_unfinished_at.append(self._tenant.clock.elapsed())
 
     def _note_hooks(self, done, _lanes, settled):
         puts = self._journal.puts
@@ -111,6 +125,7 @@ class TaskRecorder:
             message_id
             for message_id, put in self._journal.puts.items()
             if (put.key == PERIODIC or _HOOK in put.label) and put.label not in stored
+            if message_id not in self._triggered
         }
 
     async def wait_for_last_tick(self):
@@ -125,7 +140,13 @@ class TaskRecorder:
         for record in await store.schedules():
             journal.schedule_began = _seconds(record.created_at)
         journal.skips = []
-        for entry in await store.audit(limit=10_000):
+        journal.task_pauses = []
+        for entry in reversed(await store.audit(limit=10_000)):
+            at = _seconds(entry.at)
+            if entry.action == "pause" and f"periodic:{TASKS}:" in entry.detail:
+                journal.task_pauses.append((at, math.inf))
+            if entry.action == "resume" and f"periodic:{TASKS}:" in entry.detail:
+                journal.task_pauses[-1] = journal.task_pauses[-1][0], at
             if span := re.fullmatch(f"missed ticks of {PERIODIC}, (.+) to (.+)", entry.detail):
                 first, last = (_seconds(datetime.fromisoformat(text)) for text in span.groups())
-                journal.skips.append((first, last, entry.count))
+                journal.skips.append((first, last, entry.count, at))

@@ -13,6 +13,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from postroom.message import Message, State
 from postroom.store import Query, consumer_of, inbox_route
+from tests.sweep import stuck_ticks
 from tests.sweep.application import LEDGER, create_app, second_type
 from tests.sweep.commands import Operator, from_position
 from tests.sweep.commits import CommitRecorder
@@ -94,7 +95,7 @@ class Tenant:
     def action(self, name):
         return (
             getattr(self._operator, name)
-            if name in (*COMMANDS, "cancel")
+            if name in (*COMMANDS, *stuck_ticks.COMMANDS, "cancel")
             else getattr(self, f"_{name}")
         )
 

@@ -13,7 +13,7 @@ import pytest
 
 from postroom.consumer import Consumer
 from postroom.operations import Operations
-from tests.sweep import application, checker, commands, history, journal
+from tests.sweep import application, checker, commands, history, journal, stuck_ticks
 from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
@@ -169,7 +169,7 @@ def test_the_generator_uses_every_action_and_value():
     steps = [step for steps in histories for step in steps]
     consumers = [consumer for plan in plans for consumer in plan.consumers]
 
-    actions = {"put", "stall", "cancel", *history.FAULTS, *history.COMMANDS}
+    actions = {"put", "stall", "cancel", *history.FAULTS, *history.COMMANDS, *stuck_ticks.COMMANDS}
     assert {step.action for step in steps} == actions
     for name, values in history.CONSUMER_OPTIONS.items():
         assert {consumer.options[name] for consumer in consumers} == set(values)

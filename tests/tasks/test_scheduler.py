@@ -134,7 +134,36 @@ async def test_the_record_follows_the_process_that_is_left(store, clock):
     assert (record.expression, record.next_tick.hour) == ("0 3 * * *", 3)
 
 
-async def test_a_removed_task_is_not_late_and_resumes_when_it_is_declared_again(store, clock):
+async def test_processes_that_disagree_on_a_schedule_warn_once(store):
+    events = []
+    first = Scheduler(application(store, "7 * * * *").consumers[0], Observers([events.append]))
+    second = process(store, "41 * * * *")
+
+    for scheduler in (first, second, first, first):
+        await catch_up(scheduler)
+
+    (warning,) = events
+    assert "7 * * * * (UTC) here, but 41 * * * * (UTC) in another process" in warning.problem
+
+
+@pytest.mark.parametrize("missed", ["latest", "all"])
+@pytest.mark.parametrize("when", ["@monthly", "0 0 2 * *"])
+async def test_a_task_that_is_declared_again_much_later_begins_anew(store, clock, when, missed):
+    await catch_up(process(store, "@monthly"))
+    clock.advance(timedelta(days=70))
+    await catch_up(process(store, None))
+
+    again = process(store, when, missed=missed)
+    await catch_up(again)
+    assert await ticks(store) == []
+    assert [(record.action, record.count) for record in await store.audit(limit=9)] == [("skip", 2)]
+
+    clock.advance(timedelta(days=25))
+    await catch_up(again)
+    assert len(await ticks(store)) == 1
+
+
+async def test_a_task_that_was_missing_briefly_is_not_late_and_resumes(store, clock):
     await catch_up(process(store, "1h"))
     without = process(store, None)
     await catch_up(without)

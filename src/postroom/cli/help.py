@@ -5,7 +5,7 @@ from typing import Any
 
 _TASKS = {
     "Set up": ("init", "schema", "topology", "debezium"),
-    "Run": ("run", "dev", "relay", "consume"),
+    "Run": ("run", "dev", "relay", "consume", "trigger"),
     "Inspect": ("status", "find", "show", "console", "monitor", "audit"),
     "Check": ("doctor", "reconcile", "rehearse", "lab"),
     "Handle failures": ("dead", "held", "retry", "discard", "cancel", "pause", "resume"),

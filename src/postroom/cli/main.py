@@ -30,6 +30,7 @@ from postroom.cli.commands import (
     show,
     status,
     topology,
+    trigger,
     waiting,
     workers,
 )
@@ -70,7 +71,7 @@ app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")
 for part in (pause.app, replay.app, waiting.app, cancel.app, prune.app, erase.app):
     app.add_typer(part)
-for part in (audit.app, debezium.app, lab.app):
+for part in (trigger.app, audit.app, debezium.app, lab.app):
     app.add_typer(part)
 
 

@@ -1,7 +1,8 @@
 """Put the ticks of a consumer's periodic tasks into its inbox.
 
 Every process tries, and there is no leader: a tick commits together with the next revision of the
-task's record, which only one process can write.
+task's record, which only one process can write. While a task's last tick is unfinished, its next
+ones are not put, unless all must run; so a stuck task does not fill the inbox.
 """
 
 import asyncio
@@ -9,20 +10,31 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
+from typing import Protocol, cast
 
 from postroom._internal.observers import Observers
-from postroom.abilities.tasks import RunsTasks, ScheduleRecord
+from postroom.abilities.tasks import RunsTasks, ScheduleRecord, unfinished_tick
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.task_rules import TaskRules
 from postroom.errors import SchemaMismatch, SettingsError, StoreError, StoreUnavailable
+from postroom.events import Warned
 from postroom.schedule import MISSED_AFTER, DueTicks, Schedule
-from postroom.store import Kept, Store
+from postroom.store import Kept, Pausable, Pause, Store, periodic_route
 
 _SHORTEST_WAIT = timedelta(milliseconds=10)
 _LONGEST_WAIT = timedelta(seconds=15)
 _ABANDONED_AFTER = MISSED_AFTER / 2
 """A record that is overdue by this much has no running process with its declaration."""
+_RECHECK_AFTER = timedelta(seconds=1)
+"""How often a due tick looks whether the previous one has finished."""
+_REMOVED_AFTER = timedelta(days=1)
+"""A task that no process has declared for less than this may only have been down or rolled back."""
+_NO_TICKS = DueTicks([], [])
+
+
+class TaskStore(Store, RunsTasks, Protocol):
+    """The store of a consumer with periodic tasks."""
 
 
 class Scheduler:
@@ -38,6 +50,9 @@ class Scheduler:
         }
         self._started: set[str] = set()
         """The tasks whose schedule this process has recorded; a peer may replace it later."""
+        self._rivals: set[tuple[str, str, str]] = set()
+        """The other schedules of its tasks that it has warned of."""
+        self._waits_for_runs = True
         self._problem: str | None = None
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -60,6 +75,7 @@ class Scheduler:
         store = self._options.store
         if not isinstance(store, Store):
             return
+        self._waits_for_runs = False  # there is no later chance to put them
         try:
             now = await store.now()
             while not await self.step(now):
@@ -71,8 +87,8 @@ class Scheduler:
 
     async def step(self, now: datetime | None = None) -> timedelta:
         """Put ticks that are due; return the time until the next step, zero after a change."""
-        store = self._options.store
-        if not (isinstance(store, RunsTasks) and isinstance(store, Store)):
+        store = cast("TaskStore", self._options.store)
+        if not all(isinstance(store, contract) for contract in (RunsTasks, Store)):
             return _LONGEST_WAIT
         records = {
             record.name: record
@@ -91,7 +107,7 @@ class Scheduler:
 
     async def _advance(
         self,
-        store: RunsTasks,
+        store: TaskStore,
         rules: TaskRules,
         schedule: Schedule,
         record: ScheduleRecord | None,
@@ -108,12 +124,29 @@ class Scheduler:
                 covered_until=now,
                 revision=0,
             )
+        elif undeclared := _ticks_while_removed(record, now):
+            record = replace(record, covered_until=now)
+            await self._write(store, rules, schedule, record, DueTicks(undeclared, []))
+            return timedelta(0)
         is_same = (record.expression, record.timezone) == (schedule.expression, schedule.timezone)
         if not is_same and rules.name not in self._started:
             await self._replace_schedule(store, rules, schedule, record, now)
             return timedelta(0)
         self._started.add(rules.name)
+        if not is_same:
+            self._warn_of_rival(record, schedule)
         due = schedule.due(record.covered_until, now, rules.missed)
+        if any(due) and (pause := await pause_of(store, record.consumer, record.name)):
+            earlier = schedule.due(record.covered_until, min(pause.since, now), "all").to_put
+            due = DueTicks([], earlier) if rules.missed == "all" else DueTicks(earlier, [])
+            if not earlier:  # the audit log has the pause, in place of its ticks
+                record = replace(record, covered_until=now)
+            await self._write(store, rules, schedule, record, due)
+            return timedelta(0)
+        may_wait = self._waits_for_runs and rules.missed != "all"
+        if any(due) and may_wait and await unfinished_tick(store, record):
+            await _keep_declared(store, schedule, record, now)
+            return _RECHECK_AFTER
         next_tick = schedule.next_after(record.covered_until)
         is_unserved = record.next_tick is None or _is_abandoned(record, now)
         if any(due) or (is_unserved and record.next_tick != next_tick):
@@ -132,13 +165,13 @@ class Scheduler:
         """Finish the due ticks of the recorded schedule; the new one then starts now."""
         # This process may not know the recorded time zone.
         with suppress(SettingsError):
-            previous = Schedule.parse(record.expression, record.timezone)
+            previous = Schedule.stored(record.expression, record.timezone)
             due = previous.due(record.covered_until, now, rules.missed)
             if any(due):
                 await self._write(store, rules, previous, record, due)
                 return
         record = replace(record, covered_until=max(record.covered_until, now))
-        await self._write(store, rules, schedule, record, DueTicks([], []))
+        await self._write(store, rules, schedule, record, _NO_TICKS)
 
     async def _write(
         self,
@@ -161,14 +194,21 @@ class Scheduler:
         )
         ticks = [Kept(consumer, rules.tick_message(record, tick)) for tick in due.to_put]
         if await store.advance_schedule(changed, ticks, due.skipped) and due.skipped:
-            self._report_skipped(rules, due.skipped)
+            self._observers.emit(skip_warning(consumer, rules.name, due.skipped))
 
-    def _report_skipped(self, rules: TaskRules, skipped: Sequence[datetime]) -> None:
+    def _warn_of_rival(self, record: ScheduleRecord, schedule: Schedule) -> None:
+        rival = record.name, record.expression, record.timezone
+        if rival in self._rivals:
+            return
+        self._rivals.add(rival)
         problem = (
-            f"{rules.name} skips {len(skipped)} of its ticks, up to {skipped[-1].isoformat()}, "
-            "because no process put them in time"
+            f"{record.name} has the schedule {schedule.expression} ({schedule.timezone}) here, but "
+            f"{record.expression} ({record.timezone}) in another process, and both tick"
         )
-        fix = 'declare it with missed="all" if every tick must run'
+        fix = (
+            "unless a deploy is under way, declare the same schedule in every process, or give "
+            "each service a consumer of its own"
+        )
         self._observers.emit(warning(self._options.name, problem, fix))
 
     def _warn(self, error: StoreError) -> None:
@@ -181,6 +221,43 @@ class Scheduler:
             fix += "; its role needs select, insert and update on postroom_schedule"
             fix += ", and insert on postroom_outbox"
         self._observers.emit(warning(self._options.name, problem, fix))
+
+
+def skip_warning(consumer: str, task: str, skipped: Sequence[datetime]) -> Warned:
+    """Return the event for ticks that were skipped."""
+    problem = (
+        f"{task} skips {len(skipped)} of its ticks, up to {skipped[-1].isoformat()}, "
+        "because they could not start in time"
+    )
+    return warning(consumer, problem, 'declare it with missed="all" if every tick must run')
+
+
+async def pause_of(store: Store, consumer: str, task: str) -> Pause | None:
+    """Return an operator's pause of a periodic task."""
+    pauses = await store.pauses() if isinstance(store, Pausable) else ()
+    route = periodic_route(consumer, task)
+    return next((pause for pause in pauses if pause.route == route), None)
+
+
+async def _keep_declared(
+    store: RunsTasks, schedule: Schedule, record: ScheduleRecord, now: datetime
+) -> None:
+    """Move `next_tick` on while ticks wait, or a process without the task would retire it."""
+    if record.next_tick is None or record.next_tick <= now:
+        changed = replace(record, next_tick=schedule.next_after(now), revision=record.revision + 1)
+        await store.advance_schedule(changed, (), ())
+
+
+def _ticks_while_removed(record: ScheduleRecord, now: datetime) -> list[datetime]:
+    """Return the first batch of a task's ticks since its removal, if it must begin anew."""
+    if record.next_tick is not None:
+        return []
+    try:
+        schedule = Schedule.stored(record.expression, record.timezone)
+    except SettingsError:
+        return []
+    ticks = schedule.due(record.covered_until, now, "all").to_put
+    return ticks if ticks and now - ticks[0] > _REMOVED_AFTER else []
 
 
 def _is_abandoned(record: ScheduleRecord, now: datetime) -> bool:

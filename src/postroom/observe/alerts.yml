@@ -208,12 +208,12 @@ groups:
           runbook: guides/runbook.md#postroomreplicationlag
 
       - alert: PostroomOperatorPaused
-        expr: max by (outbox, route, consumer) (postroom_problems{code="operator_paused"})
+        expr: max by (outbox, route, consumer, task) (postroom_problems{code="operator_paused"})
         for: 30m
         labels:
           severity: warning
         annotations:
-          summary: "The pause of {{ with $labels.route }}route {{ . }}{{ else }}consumer {{ $labels.consumer }}{{ end }} has lasted for over 30 minutes"
+          summary: "The pause of {{ if $labels.task }}periodic task {{ $labels.task }}{{ else if $labels.route }}route {{ $labels.route }}{{ else }}consumer {{ $labels.consumer }}{{ end }} has lasted for over 30 minutes"
           command: postroom status
           runbook: guides/runbook.md#postroomoperatorpaused
 

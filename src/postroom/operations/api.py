@@ -11,7 +11,7 @@ from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, StoreUnavailable
-from postroom.message import Entry
+from postroom.message import Entry, Message
 from postroom.operations.changes import exact, track
 from postroom.operations.changes.archived import plan_archived
 from postroom.operations.changes.cancel import TIMEOUT, CancelResult, cancel
@@ -23,6 +23,7 @@ from postroom.operations.changes.model import MAX_PREVIEWED, Action, Applied, Ou
 from postroom.operations.changes.pacing import ReplayControl
 from postroom.operations.changes.pause import PauseResult, change_pause
 from postroom.operations.changes.prune import Prune
+from postroom.operations.changes.schedules import trigger
 from postroom.operations.changes.sent import plan_sent
 from postroom.operations.changes.token import decode
 from postroom.operations.changes.unsent import plan_unsent
@@ -51,10 +52,10 @@ T = TypeVar("T")
 class Operations:
     """Operator queries and guarded changes on an open `Postroom`.
 
-    The async methods other than `apply`, `cancel`, `pause` and `resume` are queries, which change
-    no message and take no write lock. The others return a change to `preview` and `apply`; its
-    `limit` takes the oldest matches, and None takes all. `consumers` add their own databases; one
-    that is down is a warning.
+    The async methods other than `apply`, `cancel`, `pause`, `resume` and `trigger` are queries,
+    which change no message and take no write lock. The others return a change to `preview` and
+    `apply`; its `limit` takes the oldest matches, and None takes all. `consumers` add their own
+    databases; one that is down is a warning.
 
         async with Postroom.from_settings() as postroom:
             change = Operations(postroom).replay_dead(Selection(consumer="billing"))
@@ -362,25 +363,27 @@ class Operations:
         sources = await Sources(self._postroom, consumers, passive=True, groups=self._groups).open()
         return await cancel(sources, message_id, consumer=consumer, actor=actor, timeout=timeout)
 
-    # Pauses
+    # Pauses and periodic tasks
 
     async def pause(
         self,
         consumer: str | None = None,
         *,
         route: str | None = None,
+        task: str | None = None,
         actor: str,
         reason: str = "",
         consumers: Sequence[Consumer] = (),
     ) -> PauseResult:
-        """Pause a consumer or a route in all its processes, until `resume`.
+        """Pause a consumer, a route or a periodic task in all its processes, until `resume`.
 
         Returns once that is recorded; processes notice it within seconds, and finish running work.
-        Raises ConsumerNotFound, or InvalidOperation for a route that no relay publishes.
+        A paused task's ticks are skipped; `consumer` chooses if several have a task of that name.
+        Raises ConsumerNotFound, or InvalidOperation for an unknown task or a route without a relay.
         """
         sources = await self._sources(consumers)
         return await change_pause(
-            sources, "pause", consumer=consumer, route=route, actor=actor, reason=reason
+            sources, "pause", consumer=consumer, route=route, task=task, actor=actor, reason=reason
         )
 
     async def resume(
@@ -388,6 +391,7 @@ class Operations:
         consumer: str | None = None,
         *,
         route: str | None = None,
+        task: str | None = None,
         actor: str,
         reason: str = "",
         consumers: Sequence[Consumer] = (),
@@ -395,8 +399,22 @@ class Operations:
         """End a `pause`, whose arguments these are."""
         sources = await self._sources(consumers)
         return await change_pause(
-            sources, "resume", consumer=consumer, route=route, actor=actor, reason=reason
+            sources, "resume", consumer=consumer, route=route, task=task, actor=actor, reason=reason
         )
+
+    async def trigger(
+        self,
+        task: str,
+        *,
+        actor: str,
+        consumer: str | None = None,
+        consumers: Sequence[Consumer] = (),
+    ) -> Message:
+        """Queue one run of a periodic task, even of a paused one, and return its message.
+
+        Its `at` is the current time, and it is never skipped. The arguments are as for `pause`.
+        """
+        return await trigger(await self._sources(consumers), task, consumer=consumer, actor=actor)
 
     # Changes
 

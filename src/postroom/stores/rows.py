@@ -12,8 +12,9 @@ from postroom._internal.clock import from_micros, nearest_moment, to_micros
 from postroom._internal.derived_ids import REPROCESS
 from postroom._internal.external import MARK
 from postroom._internal.fast_init import draft_of
+from postroom.abilities.tasks import TICK
 from postroom.lane import Lane, lane_of
-from postroom.message import NO_HEADERS, Entry, Message, State
+from postroom.message import NO_HEADERS, REPLAY, Entry, Message, State
 from postroom.statement import Scalar
 from postroom.store import Addressed, AuditRecord, InboxStatus, RelayStatus, inbox_route
 
@@ -221,17 +222,26 @@ def _cleaned(row: Sequence[Any]) -> Sequence[Any]:
     return [*values, payload if isinstance(payload, bytes) else str(payload).encode(), row[20]]
 
 
-def reprocessed(headers: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the headers of a handled message that is to be reprocessed once more."""
+def replayed(headers: Mapping[str, str], *, was_handled: bool) -> Mapping[str, str]:
+    """Return the headers of a stored message that an operator replays, retries or reprocesses."""
+    if TICK in headers:
+        headers = {**headers, REPLAY: "true"}  # so that it runs, however late it is
+    if not was_handled:
+        return headers
     earlier = headers.get(REPROCESS, "")
     # A sender may have set the header to any text.
     count = int(earlier[-18:]) if earlier.isdecimal() else 0
     return {**headers, REPROCESS: str(count + 1)}
 
 
-def reprocessed_column(stored: str | bytes) -> str:
-    """Like `reprocessed`, for the `headers` column."""
-    return _headers_text(reprocessed(_headers(text_of(stored))))
+def replayed_column(stored: str | bytes, *, was_handled: bool) -> str | None:
+    """Like `replayed`, for the `headers` column; None if it stays as it is."""
+    try:
+        headers = _headers(text_of(stored))
+    except (ValueError, TypeError):
+        return None  # a dead row may be unreadable
+    changed = replayed(headers, was_handled=was_handled)
+    return None if changed == headers else _headers_text(changed)
 
 
 def _headers_text(headers: Mapping[str, str]) -> str:

@@ -96,6 +96,7 @@ class Console:
             "message": partial(message.message, redact),
             "pause": actions.pause_or_resume,
             "resume": actions.pause_or_resume,
+            "trigger": actions.trigger,
             "preview": actions.preview,
             "apply": partial(actions.apply, self._jobs),
             "progress": partial(actions.progress, self._jobs),

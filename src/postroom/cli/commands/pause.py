@@ -23,11 +23,15 @@ Name = Annotated[str | None, typer.Argument(metavar="CONSUMER", help="The consum
 RouteName = Annotated[
     str | None, typer.Option("--route", metavar="NAME", help="A route, instead of a consumer.")
 ]
+TaskName = Annotated[
+    str | None,
+    typer.Option("--task", metavar="NAME", help="A periodic task, instead of a whole consumer."),
+]
 Reason = Annotated[str, typer.Option("--reason", help="Why; recorded in the audit log.")]
 
 _NOT_FOUND = (
     "add --consumer MODULE:CONSUMER if it is new or has its own database; "
-    "for a route, use --route NAME"
+    "for a route, use --route NAME, and for a periodic task --task NAME"
 )
 
 
@@ -35,6 +39,7 @@ _NOT_FOUND = (
     epilog=examples(
         "postroom pause billing --reason 'the ledger is being migrated'",
         "postroom pause --route default",
+        "postroom pause --task close_day",
         "postroom pause billing --consumer shop.billing:consumer --json",
     )
 )
@@ -43,15 +48,19 @@ def pause(
     name: Name = None,
     *,
     route: RouteName = None,
+    task: TaskName = None,
     reason: Reason = "",
     paths: NamedConsumers = None,
     as_json: Json = False,
 ) -> None:
-    """Pause a consumer or a route in all its processes, until `resume`.
+    """Pause a consumer, a route or a periodic task in all its processes, until `resume`.
 
-    Processes notice it within seconds, and finish running work. Messages wait, in order.
+    Processes notice it within seconds, and finish running work. Messages wait, in order. The ticks
+    of a paused task are skipped.
     """
-    _run(context, "pause", name, route=route, reason=reason, paths=paths, as_json=as_json)
+    _run(
+        context, "pause", name, route=route, task=task, reason=reason, paths=paths, as_json=as_json
+    )
 
 
 @app.command(epilog=examples("postroom resume billing", "postroom resume --route default --json"))
@@ -60,12 +69,15 @@ def resume(
     name: Name = None,
     *,
     route: RouteName = None,
+    task: TaskName = None,
     reason: Reason = "",
     paths: NamedConsumers = None,
     as_json: Json = False,
 ) -> None:
-    """Let a paused consumer or route continue."""
-    _run(context, "resume", name, route=route, reason=reason, paths=paths, as_json=as_json)
+    """Let a paused consumer, route or periodic task continue."""
+    _run(
+        context, "resume", name, route=route, task=task, reason=reason, paths=paths, as_json=as_json
+    )
 
 
 def _run(
@@ -74,20 +86,21 @@ def _run(
     name: str | None,
     *,
     route: str | None,
+    task: str | None,
     reason: str,
     paths: list[str] | None,
     as_json: bool,
 ) -> None:
-    if (name is None) == (route is None):
-        fix = f"run `postroom {action} CONSUMER` or `postroom {action} --route NAME`"
-        raise InvalidUsage("name either a consumer or a route", fix=fix)
+    if (name is None and task is None) == (route is None):
+        fix = f"run `postroom {action} CONSUMER`, or with `--route NAME` or `--task NAME`"
+        raise InvalidUsage("name either a consumer or a route, or a periodic task", fix=fix)
     tried: set[str] = set()
 
     async def change(target: Target) -> PauseResult:
         tried.add(target.postroom.name or "")
         method = target.operations.pause if action == "pause" else target.operations.resume
         return await method(
-            name, route=route, actor=actor(), reason=reason, consumers=target.consumers
+            name, route=route, task=task, actor=actor(), reason=reason, consumers=target.consumers
         )
 
     async def command(targets: Targets) -> None:

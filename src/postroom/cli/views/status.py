@@ -8,6 +8,7 @@ from typing import Any
 from rich.console import Group, RenderableType
 from rich.text import Text
 
+from postroom.abilities.tasks import ScheduleRecord
 from postroom.checks.finding import Program
 from postroom.cli.output import age, build_table, format_time, printable, reworded
 from postroom.lane import LANES
@@ -63,23 +64,29 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
             }
             for consumer in status.consumers
         },
-        "periodic": [
-            {
-                "name": schedule.name,
-                "consumer": schedule.consumer,
-                "schedule": schedule.expression,
-                "timezone": schedule.timezone,
-                "last_tick": schedule.last_tick,
-                "next_tick": schedule.next_tick,
-                "late": status.is_late(schedule),
-            }
-            for schedule in status.schedules
-        ],
+        "periodic": [_schedule_document(status, schedule) for schedule in status.schedules],
         "broker": _broker_document(status.brokers[0]),
         "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
         "problems": [finding.sentence(outbox) for finding in status.findings],
         "warnings": _notices(status, "warning"),
         "notes": _notices(status, "note"),
+    }
+
+
+def _schedule_document(status: Status, schedule: ScheduleRecord) -> dict[str, Any]:
+    runs = status.runs_of(schedule)
+    return {
+        "name": schedule.name,
+        "consumer": schedule.consumer,
+        "schedule": schedule.expression,
+        "timezone": schedule.timezone,
+        "state": status.state_of(schedule),
+        "last_run_at": runs.last_run_at,
+        "last_result": runs.last_result,
+        "last_tick": schedule.last_tick,
+        "next_tick": schedule.next_tick,
+        "late": status.is_late(schedule),
+        "operator_pause": pause_document(runs.operator_pause),
     }
 
 
@@ -224,13 +231,20 @@ def _schedule_table(status: Status) -> RenderableType:
         (
             schedule.name,
             f"{schedule.expression} ({schedule.timezone})",
-            format_time(schedule.last_tick) or "none yet",
-            format_time(schedule.next_tick) or "no longer declared",
-            "late" if status.is_late(schedule) else "",
+            _last_run(status, schedule),
+            format_time(schedule.next_tick),
+            status.state_of(schedule),
         )
         for schedule in status.schedules
     ]
-    return build_table(("periodic task", "schedule", "last tick", "next tick", ""), rows)
+    return build_table(("periodic task", "schedule", "last run", "next tick", "state"), rows)
+
+
+def _last_run(status: Status, schedule: ScheduleRecord) -> str:
+    runs = status.runs_of(schedule)
+    if runs.last_run_at is None:
+        return "none yet" if schedule.last_tick is None else "none recorded"
+    return f"{format_time(runs.last_run_at)} {runs.last_result}"
 
 
 def _queue_table(brokers: Sequence[BrokerStatus], now: datetime) -> RenderableType:

@@ -125,6 +125,10 @@ class ReadAhead:
         self.queued -= len(taken)
         return taken
 
+    def queued_behind(self, row: Row) -> Iterable[Row]:
+        """Return the queued rows of a running row's key, in order."""
+        return self._queues.get(row.key, ())
+
     def finish(self, row: Row, outcome: Outcome) -> None:
         """Record the outcome of a key's first running row, or of one that has expired."""
         key = row.key

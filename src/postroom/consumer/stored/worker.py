@@ -22,6 +22,7 @@ from postroom import events
 from postroom._internal.load import LOAD_AWARE_DRIVERS, Load
 from postroom._internal.observers import Observers
 from postroom.abilities.failover import CommitsLostError, OtherServerError
+from postroom.abilities.tasks import TICK
 from postroom.abilities.workers import running_in
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
@@ -36,6 +37,7 @@ from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
 from postroom.consumer.stored.peers import Peers
 from postroom.consumer.stored.read_ahead import ReadAhead, Row, rows_of
 from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
+from postroom.consumer.stored.ticks import StaleTicks
 from postroom.consumer.transactions.commit_check import Backlog
 from postroom.consumer.transactions.locks import LOCKED
 from postroom.errors import StoreError
@@ -98,6 +100,7 @@ class InboxWorker(RouteWorker):
         self._takeovers = Takeovers(consumer, self._reads.max_rows)
         self._peers = Peers(parts)
         self._outcomes = RowOutcomes(parts, store, gaps, self._takeovers, self._peers)
+        self._stale_ticks = StaleTicks(parts, self._ahead)
         self.handovers = Handovers(parts, leases, self._ahead)
 
         self._store_lock = asyncio.Lock()
@@ -393,6 +396,8 @@ class InboxWorker(RouteWorker):
         expiry = row.entry.message.expires_at
         if expiry and expiry <= self.sweeper.now() and self._may_expire_with_hook(row):
             return await self._outcomes.of_expired(row)
+        if TICK in row.entry.message.headers and await self._stale_ticks.skip(row, admission):
+            return HANDLED
         attempt = self._new_attempt(row, admission, backlog)
         result = await self._attempts.run(attempt)
         outcome = await self._outcomes.of(row, attempt, result)
@@ -443,7 +448,7 @@ class InboxWorker(RouteWorker):
         entry = row.entry
         if entry.attempts or entry.error is not None or entry.message.id in self._active.stored:
             return False
-        if self._may_expire_with_hook(row):
+        if self._may_expire_with_hook(row) or TICK in entry.message.headers:
             return False
         return self._attempts.batches.may_include(entry.message)
 

@@ -1,4 +1,4 @@
-"""Pause and resume a consumer or a route."""
+"""Pause and resume a consumer, a route or a periodic task."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -9,11 +9,22 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
 from postroom.operations.changes.execute import announce, checked_actor, one_line
+from postroom.operations.changes.schedules import cover_pause, find_schedule
 from postroom.operations.notices import Notice, pause_ignored
 from postroom.operations.selection import ignoring_pauses, live_relays
 from postroom.operations.sources import Database, Sources
 from postroom.settings import suggestion
-from postroom.store import MAX_PAUSE_REASON, Pausable, Pause, consumer_of, inbox_route, route_title
+from postroom.store import (
+    MAX_PAUSE_REASON,
+    Pausable,
+    Pause,
+    RelayStatus,
+    consumer_of,
+    inbox_route,
+    periodic_route,
+    periodic_task_of,
+    route_title,
+)
 
 PauseAction = Literal["pause", "resume"]
 
@@ -23,7 +34,7 @@ class PauseResult:
     """The result of `Operations.pause` or `resume`."""
 
     route: str
-    """`inbox:NAME` for a consumer."""
+    """`inbox:NAME` for a consumer, and `periodic:CONSUMER:NAME` for a periodic task."""
     changed: bool
     """False if it was in that state already."""
     pause: Pause | None
@@ -37,25 +48,35 @@ async def change_pause(
     *,
     consumer: str | None,
     route: str | None,
+    task: str | None,
     actor: str,
     reason: str,
 ) -> PauseResult:
     """Record the change in the database that the processes of the consumer or route read."""
     check_arguments(change_pause, InvalidOperation, consumer=consumer, route=route, reason=reason)
-    if (consumer is None) == (route is None):
-        raise InvalidOperation(f"{action} needs either a consumer or a route")
+    check_arguments(change_pause, InvalidOperation, task=task)
+    if (consumer is None and task is None) == (route is None):
+        raise InvalidOperation(f"{action} needs either a consumer or a route, or a periodic task")
     actor, reason = one_line("actor", checked_actor(actor)), redacted(one_line("reason", reason))
     if len(reason.encode()) > MAX_PAUSE_REASON:
         raise InvalidOperation(f"the reason is too long: at most {MAX_PAUSE_REASON} bytes")
     route = inbox_route(consumer or "") if route is None else route
     database = sources.main
-    if (consumer := consumer_of(route)) is not None:
+    consumer, task = periodic_task_of(route) or (consumer, task)
+    if task is not None:
+        database, record = await find_schedule(sources, task, consumer)
+        route = periodic_route(record.consumer, record.name)
+    elif (consumer := consumer_of(route)) is not None:
         database = await _home_of(sources, consumer)
     elif route not in await optional.pauses(database.store):
         await _check_route(sources, route)
     if not isinstance(store := database.store, Pausable):
         raise _unsupported(route)
-    warnings = await _warnings(sources, database, route) if action == "pause" else []
+    warnings = []
+    if action == "pause":
+        warnings = await _warnings(sources, database, route)
+    elif task is not None and (current := (await optional.pauses(store)).get(route)):
+        warnings = await cover_pause(sources, task, consumer, current)
     change = store.pause if action == "pause" else store.resume
     if changed := await change(route, actor=actor, reason=reason):
         announce(sources, action, 1)
@@ -113,6 +134,8 @@ async def _check_route(sources: Sources, name: str) -> None:
 
 async def _warnings(sources: Sources, database: Database, route: str) -> list[Notice]:
     relays = (await optional.quick_stats(database.store)).relays
+    if periodic := periodic_task_of(route):
+        return await _task_warnings(database, live_relays(relays, inbox_route(periodic[0])))
     warnings = [
         Notice(code="pause_ignored", message=pause_ignored(process))
         for process in ignoring_pauses(relays, route)
@@ -129,3 +152,11 @@ async def _warnings(sources: Sources, database: Database, route: str) -> list[No
         text = f"{database.title} belongs to no outbox, so the pause covers the messages of all"
         warnings.append(Notice(code="shared_inbox", message=text))
     return warnings
+
+
+async def _task_warnings(database: Database, processes: Sequence[RelayStatus]) -> list[Notice]:
+    """Releases that record no workers do not know the pause of a task either."""
+    recorded = {worker.name for worker in await optional.workers(database.store)}
+    names = ", ".join(process.name for process in processes if process.name not in recorded)
+    text = f"if they run release 0.4 or older, these processes ignore the pause: {names}"
+    return [Notice(code="pause_ignored", message=text)] if names else []

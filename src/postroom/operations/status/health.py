@@ -34,7 +34,11 @@ from postroom.operations.status.model import (
     Status,
 )
 from postroom.operations.status.problems import ProblemCode, StatusFinding, StatusNotice, with_code
-from postroom.operations.status.schedules import late_ticks, periodic_tasks, unrecorded_schedules
+from postroom.operations.status.schedules import (
+    periodic_tasks,
+    schedule_findings,
+    unrecorded_schedules,
+)
 from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
@@ -57,7 +61,7 @@ def find_problems(
             about = ": ".join(filter(None, (f"the database of {name}", finding.about)))
             yield replace(finding, about=about, consumer=name, store=outbox.store)
     yield from status.findings
-    yield from late_ticks(status)
+    yield from schedule_findings(status)
     if (connector := replication(status.replication)) and connector.severity == "problem":
         yield with_code(ProblemCode.CONNECTOR_DOWN, connector)
     local = [inbox for inbox in status.consumers if sources.inbox(inbox.name) is sources.main]

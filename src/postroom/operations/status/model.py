@@ -127,6 +127,21 @@ class BrokerStatus:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class PeriodicStatus:
+    """What has become of the ticks of one periodic task."""
+
+    last_run_at: datetime | None = None
+    """When its last attempt ended; None if no worker has recorded one."""
+    last_result: Literal["succeeded", "failed", "cancelled"] | None = None
+    activity: Literal["running", "failing", "waiting"] | None = None
+    """That of its oldest unfinished call; None if its last tick is finished."""
+    due_since: datetime | None = None
+    """The time of the oldest tick that has not started, while one is unfinished."""
+    operator_pause: Pause | None = None
+    """Set from `postroom pause --task` until `resume`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Status:
     """A snapshot of the outbox, the relays, the consumers and the brokers."""
 
@@ -156,10 +171,38 @@ class Status:
     """By consumer, the routes and relays of its own database, where its handlers put messages."""
     schedules: Sequence[ScheduleRecord] = ()
     """The periodic tasks that a process has started, by consumer and name."""
+    periodic: Mapping[tuple[str, str], PeriodicStatus] = field(default_factory=dict)
+    """The runs of the `schedules`, by consumer and name."""
+
+    def runs_of(self, schedule: ScheduleRecord) -> PeriodicStatus:
+        """Return what has become of the task's ticks."""
+        return self.periodic.get((schedule.consumer, schedule.name), PeriodicStatus())
+
+    def lateness(self, schedule: ScheduleRecord) -> timedelta:
+        """Return for how long the task's oldest tick that has not started has been due."""
+        runs = self.runs_of(schedule)
+        if schedule.next_tick is None or runs.operator_pause is not None:
+            return timedelta(0)
+        return self.at - min(schedule.next_tick, runs.due_since or self.at, self.at)
 
     def is_late(self, schedule: ScheduleRecord) -> bool:
-        """Return whether no process has put the task's next tick in time."""
-        return schedule.next_tick is not None and self.at - schedule.next_tick > MISSED_AFTER
+        """Return whether one of the task's ticks has not started in time."""
+        return self.lateness(schedule) > MISSED_AFTER
+
+    def state_of(self, schedule: ScheduleRecord) -> str:
+        """Return the task's state in a few words; `on time` only if its ticks run and succeed."""
+        runs = self.runs_of(schedule)
+        if schedule.next_tick is None:
+            return "no longer declared"
+        if runs.operator_pause is not None:
+            return "paused"
+        if self.is_late(schedule):
+            return "late"
+        if any(inbox.operator_pause for inbox in self.consumers if inbox.name == schedule.consumer):
+            return "consumer paused"
+        if runs.activity is not None:
+            return runs.activity
+        return "on time" if runs.last_result in {None, "succeeded"} else f"{runs.last_result}"
 
     @property
     def health(self) -> HealthStatus:

@@ -57,11 +57,20 @@ from postroom.operations.status.model import (
 from postroom.operations.status.problems import ProblemCode, StatusFinding, with_code
 from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
-from postroom.operations.status.schedules import read_schedules
+from postroom.operations.status.schedules import read_runs, read_schedules
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member, unnamed_member
 from postroom.settings import HealthOptions
-from postroom.store import Pause, Query, Stats, Store, consumer_of, driver_of, inbox_route
+from postroom.store import (
+    Pause,
+    Query,
+    Stats,
+    Store,
+    consumer_of,
+    driver_of,
+    inbox_route,
+    periodic_task_of,
+)
 
 _BROKER_TIMEOUT = 3.0
 """Seconds for a broker to answer a monitor."""
@@ -299,7 +308,10 @@ class StatusReader:
             async for finding in server_findings(store, "store" if is_main else database.title)
             if finding.severity == "problem"
         ]
-        routes = [route for route in sorted({*stats.counts, *pauses}) if consumer_of(route) is None]
+        paused_routes = [route for route in pauses if periodic_task_of(route) is None]
+        routes = [
+            route for route in sorted({*stats.counts, *paused_routes}) if consumer_of(route) is None
+        ]
         connector = await replication_status(store, postroom.routes) if is_main else None
         failovers = await failover_notices(store, database.owner)
         local = [given for given in sources.consumers if sources.inbox(given.name) is database]
@@ -308,6 +320,7 @@ class StatusReader:
             await _consumer_status(store, stats, pauses, name, stall=stalls[name], workers=workers)
             for name in names
         ]
+        periodic = await read_runs(store, schedules, inboxes, pauses, workers)
         running_keys = sum(
             stats.blocked_by_route.get(inbox_route(inbox.name), 0) - inbox.blocked_keys
             for inbox in inboxes
@@ -331,6 +344,7 @@ class StatusReader:
             replication=connector,
             findings=tuple(filter(None, [*probes, *unsafe, *unscheduled])),
             schedules=schedules,
+            periodic=periodic,
         )
 
     async def _probe(self, postroom: Postroom, given: AnyConsumer) -> StatusFinding | None:
@@ -451,6 +465,7 @@ def _with_databases(
         findings=[finding for part in parts for finding in part.findings],
         # Another URL may lead to the same database.
         schedules=tuple(dict.fromkeys(schedule for part in parts for schedule in part.schedules)),
+        periodic={task: runs for part in parts for task, runs in part.periodic.items()},
         warnings=tuple(notice for part in parts for notice in part.warnings),
         consumer_outboxes={
             database.owner: reading

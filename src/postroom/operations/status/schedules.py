@@ -1,15 +1,31 @@
 """Read the records of periodic tasks, and report those that do not run."""
 
-from collections.abc import Iterable, Iterator, Sequence
+import shlex
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+from functools import partial
+from typing import Literal
 
 from postroom._internal import optional
 from postroom._internal.clock import span
-from postroom.abilities.tasks import ScheduleRecord
+from postroom.abilities.tasks import ScheduleRecord, is_replayed, tick_time, unfinished_tick
+from postroom.abilities.workers import Worker, running_in
 from postroom.consumer import Consumer
-from postroom.errors import SchemaMismatch
-from postroom.operations.status.model import Status
+from postroom.errors import SchemaMismatch, SettingsError
+from postroom.message import Entry, State
+from postroom.operations.notices import paused_by
+from postroom.operations.status.model import ConsumerStatus, PeriodicStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding, StatusNotice
-from postroom.store import Store
+from postroom.route import local_type
+from postroom.schedule import Schedule
+from postroom.store import Pause, Query, Store, inbox_route, periodic_route
+
+_CAUSES = {
+    "running": "because an earlier run has not ended",
+    "failing": "because an earlier run keeps failing",
+    "waiting": "although it is stored: its consumer is paused, stopped or behind",
+}
 
 
 async def read_schedules(
@@ -32,6 +48,84 @@ async def read_schedules(
         ]
 
 
+async def read_runs(
+    store: Store,
+    records: Iterable[ScheduleRecord],
+    inboxes: Iterable[ConsumerStatus],
+    pauses: Mapping[str, Pause],
+    workers: Sequence[Worker],
+) -> dict[tuple[str, str], PeriodicStatus]:
+    """Return what has become of each task's ticks, by consumer and name."""
+    by_name = {inbox.name: inbox for inbox in inboxes}
+    statuses = {}
+    for record in records:
+        pause = pauses.get(periodic_route(record.consumer, record.name))
+        runs = replace(_last_run(record, workers), operator_pause=pause)
+        last_row = await unfinished_tick(store, record)
+        if last_row is not None:
+            head = await _oldest_call(store, record, last_row)
+            activity = _activity(head, by_name.get(record.consumer))
+            # A replayed tick is as old as its first put, but was not due in the meantime.
+            is_due = activity == "waiting" and not is_replayed(head.message)
+            due_since = head.created_at if is_due else _tick_after(record, head)
+            runs = replace(runs, activity=activity, due_since=due_since)
+        statuses[record.consumer, record.name] = runs
+    return statuses
+
+
+def _last_run(record: ScheduleRecord, workers: Sequence[Worker]) -> PeriodicStatus:
+    kind = local_type(record.consumer, record.name)
+    endings: list[tuple[datetime, Literal["succeeded", "failed", "cancelled"]]] = []
+    for worker in workers:
+        for stats in worker.handlers:
+            if stats.type == kind and stats.last_success_at is not None:
+                endings.append((stats.last_success_at, "succeeded"))
+            if stats.type == kind and stats.last_failure_at is not None:
+                endings.append((stats.last_failure_at, "failed"))
+        endings += [
+            (attempt.finished_at, "cancelled")
+            for attempt in worker.finished
+            if attempt.type == kind and attempt.outcome == "cancelled"
+        ]
+    if not endings:
+        return PeriodicStatus()
+    ended_at, result = max(endings)
+    return PeriodicStatus(last_run_at=ended_at, last_result=result)
+
+
+async def _oldest_call(store: Store, record: ScheduleRecord, last_row: Entry) -> Entry:
+    """Return the first unfinished row of the task's key."""
+    rows = [last_row]
+    # One query for all states would read the sent rows too.
+    for state in (State.READY, State.WAITING, State.HELD):
+        query = Query(states=(state,), route=inbox_route(record.consumer), key=record.name)
+        rows += await store.find(query, limit=1)
+    return min(rows, key=lambda row: row.seq)
+
+
+def _activity(
+    head: Entry, inbox: ConsumerStatus | None
+) -> Literal["running", "failing", "waiting"]:
+    attempts = () if inbox is None else inbox.attempts
+    if running_in(head) or any(attempt.message_id == head.message.id for attempt in attempts):
+        return "running"
+    if head.attempts:
+        return "failing"
+    # Without the table of workers, a slow handler is reported, but not its message.
+    may_be_running = inbox is not None and inbox.unlisted_since is not None
+    return "running" if may_be_running and head.state is State.READY else "waiting"
+
+
+def _tick_after(record: ScheduleRecord, head: Entry) -> datetime | None:
+    """Return the first tick that the row keeps from starting."""
+    since = tick_time(head.message) or head.created_at
+    try:
+        schedule = Schedule.stored(record.expression, record.timezone)
+    except SettingsError:  # this process lacks the time zone
+        return None
+    return since and schedule.next_after(since)
+
+
 def periodic_tasks(consumer: Consumer) -> set[str]:
     """Return the names of the periodic tasks that the consumer declares."""
     return {task.name for task in consumer.handlers.tasks.values() if task.schedule}
@@ -52,16 +146,32 @@ def unrecorded_schedules(status: Status, running: Iterable[Consumer]) -> Iterato
             yield StatusNotice(code=code, message=message, consumer=consumer.name)
 
 
-def late_ticks(status: Status) -> Iterator[StatusFinding]:
-    """Yield a problem for each periodic task whose next tick is late."""
+def schedule_findings(status: Status) -> Iterator[StatusFinding]:
+    """Yield a problem for each periodic task that is late, and a warning for each paused one."""
     for schedule in status.schedules:
-        if schedule.next_tick is not None and status.is_late(schedule):
-            yield StatusFinding(
+        finding = partial(
+            StatusFinding,
+            about=f"periodic task {schedule.name}",
+            consumer=schedule.consumer,
+            task=schedule.name,
+        )
+        runs = status.runs_of(schedule)
+        if runs.operator_pause is not None and schedule.next_tick is not None:
+            yield finding(
+                code=ProblemCode.OPERATOR_PAUSED,
+                problem=paused_by(runs.operator_pause),
+                command=("resume", schedule.consumer, "--task", shlex.quote(schedule.name)),
+                severity="warning",
+            )
+        if not status.is_late(schedule):
+            continue
+        problem = f"its tick is {span(status.lateness(schedule))} late"
+        if runs.activity is None:
+            fix = f"run its consumer {schedule.consumer}"
+            yield finding(code=ProblemCode.TICK_LATE, problem=problem, fix=fix, command=("run",))
+        else:
+            yield finding(
                 code=ProblemCode.TICK_LATE,
-                about=f"periodic task {schedule.name}",
-                problem=f"its tick is {span(status.at - schedule.next_tick)} late",
-                fix=f"run its consumer {schedule.consumer}",
-                command=("run",),
-                consumer=schedule.consumer,
-                task=schedule.name,
+                problem=f"{problem}, {_CAUSES[runs.activity]}",
+                command=("find", "--key", shlex.quote(schedule.name)),
             )

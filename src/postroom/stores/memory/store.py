@@ -58,7 +58,7 @@ from postroom.stores.memory.tables import (
     lane_id_of,
 )
 from postroom.stores.memory.transaction import MemoryTransaction
-from postroom.stores.rows import reprocessed
+from postroom.stores.rows import replayed
 from postroom.stores.token_bucket import reserve
 
 _FEATURES = StoreFeatures(wakes=True, durable=False, many_processes=False)
@@ -394,8 +394,9 @@ class MemoryStore(MemoryWriter):
         for row in rows:
             was_published = row.state is State.SENT and consumer_of(row.route) is None
             message = row.message
-            if row.state is State.SENT and not was_published:
-                message = message.with_headers(reprocessed(message.headers))
+            if consumer_of(row.route) is not None:
+                headers = replayed(message.headers, was_handled=row.state is State.SENT)
+                message = message.with_headers(headers)
             again = replace(
                 row,
                 message=message,

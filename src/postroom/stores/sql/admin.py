@@ -17,7 +17,7 @@ from postroom.stores.rows import (
     inbox_status,
     micros,
     record_of,
-    reprocessed_column,
+    replayed_column,
     unmarked_error,
 )
 from postroom.stores.sql import positions
@@ -191,19 +191,23 @@ async def _replay(
     seqs = [seq for seq in order or by_seq if seq in by_seq]
     original = await positions.before_move(tx, seqs)
     await dialect.reset_versions(tx, sorted(seqs))
-    await _count_reprocessing(tx, matches)
+    await _mark_replayed(tx, matches)
     count = await dialect.replay(tx, [by_seq[seq] for seq in seqs])
     return count, await positions.keep(tx, original)
 
 
-async def _count_reprocessing(tx: Transaction, matches: Sequence[Match]) -> None:
-    """Mark the handled messages among these, so that their follow-ups get new derived ids."""
-    seqs = [row.seq for row in matches if row.state == State.SENT and consumer_of(row.route)]
-    if not seqs:
+async def _mark_replayed(tx: Transaction, matches: Sequence[Match]) -> None:
+    """Mark ticks, and handled messages, whose follow-ups then get new derived ids."""
+    states = {row.seq: row.state for row in matches if consumer_of(row.route)}
+    if not states:
         return
-    rows = await tx.rows("headers-among", seqs=seqs)
-    changes = [{"seq": seq, "headers": reprocessed_column(headers)} for seq, headers in rows]
-    await tx.change_many("set-headers", changes)
+    changes = []
+    for seq, stored in await tx.rows("headers-among", seqs=list(states)):
+        headers = replayed_column(stored, was_handled=states[seq] == State.SENT)
+        if headers is not None:
+            changes.append({"seq": seq, "headers": headers})
+    if changes:
+        await tx.change_many("set-headers", changes)
 
 
 async def record(tx: Transaction, action: str, actor: str, detail: str, count: int) -> int:

@@ -14,7 +14,7 @@ from starlette.responses import Response
 from postroom.errors import InvalidOperation, PostroomError
 from postroom.operations import Operations, ReplayControl
 from postroom.operations.changes.model import Action, Applied
-from postroom.store import consumer_of, route_title
+from postroom.store import consumer_of, periodic_task_of, route_title
 from postroom.web.context import Context
 from postroom.web.errors import PageError
 from postroom.web.jobs import Job, Jobs
@@ -165,7 +165,24 @@ async def pause_or_resume(context: Context) -> Response:
             reason=context.form.get("reason", ""),
             consumers=target.consumers,
         )
-    return context.render("pause.html", route=route, subject=route_title(route), result=result)
+    is_task = periodic_task_of(route) is not None
+    return context.render("pause.html", subject=route_title(route), is_task=is_task, result=result)
+
+
+async def trigger(context: Context) -> Response:
+    """Ask for a confirmation, then run a periodic task now."""
+    context.require_operator()
+    if (task := context.text("task")) is None:
+        raise InvalidOperation("task is missing")
+    target, message = await context.target(), None
+    if context.posted:
+        message = await context.operations(target).trigger(
+            task,
+            consumer=context.text("consumer"),
+            actor=f"web:{context.user.name}",
+            consumers=target.consumers,
+        )
+    return context.render("trigger.html", task=task, message=message)
 
 
 def _canary(form: Mapping[str, str]) -> int:

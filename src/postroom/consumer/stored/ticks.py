@@ -1,0 +1,172 @@
+"""Decide, when a stored tick is about to start, whether it still runs.
+
+Invariant: a tick is audited before it is skipped, and one that has been attempted or replayed is
+never skipped. Like a discarded message, a skipped tick gets an inbox row, so it cannot run later.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import cast
+
+from postroom.abilities.tasks import is_replayed, skip_detail, tick_time
+from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.failures import reason_of, warning
+from postroom.consumer.scheduler import TaskStore, pause_of, skip_warning
+from postroom.consumer.stored.read_ahead import ReadAhead, Row
+from postroom.consumer.task_rules import TaskRules
+from postroom.consumer.transactions.executor import Work, statement_work
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.lane import Lane, Pause
+from postroom.message import SENSITIVE
+from postroom.schedule import Missed, Schedule, is_skipped
+
+_GRANTS = "its role needs select on postroom_schedule, and insert on postroom_audit"
+
+
+@dataclass(slots=True)
+class _Task:
+    """What this process remembers of one periodic task."""
+
+    audited: set[Row] = field(default_factory=set)
+    """The queued ticks that the last audit record covers."""
+    awaits_successor: bool = False
+    """Whether its last tick was skipped for one that had not been put yet."""
+    recovered_in: Lane | None = None
+    """The lane, with its epoch, in which a dead owner's call was last repeated."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Policy:
+    """Which of a task's ticks are skipped at one moment."""
+
+    missed: Missed
+    now: datetime
+    pause: Pause | None
+    latest: datetime | None
+    """The tick that `missed="latest"` keeps; None if that is still to be put."""
+
+    def skips(self, tick: datetime) -> bool:
+        if self.pause is not None:
+            return self.missed != "all" or tick >= self.pause.since
+        is_latest = self.latest is not None and tick >= self.latest
+        return is_skipped(tick, self.now, self.missed, is_latest=is_latest)
+
+
+class StaleTicks:
+    """Applies `missed`, and the pause of a task, to stored ticks."""
+
+    def __init__(self, parts: SharedParts, ahead: ReadAhead) -> None:
+        self._consumer = parts.options.name
+        self._handlers = parts.options.handlers
+        self._store = cast("TaskStore", parts.options.store)
+        self._database = parts.database
+        self._stats = parts.attempts.running.stats
+        self._emit = parts.observers.emit
+        self._ahead = ahead
+        self._tasks: dict[str, _Task] = {}
+        self._has_warned = False
+
+    async def skip(self, row: Row, admission: Admission) -> bool:
+        """Skip the tick if it must not run; return whether it was skipped."""
+        message = row.entry.message
+        rules = self._handlers.tasks.get(message.type)
+        if rules is None or rules.schedule is None:
+            return False
+        if rules.sensitive and SENSITIVE not in message.headers:
+            # An operator who triggers a task may not have its declaration.
+            message = message.with_headers({**message.headers, SENSITIVE: "true"})
+            row.entry = replace(row.entry, message=message)
+        task = self._tasks.setdefault(rules.name, _Task())
+        tick = _unattempted_tick(row)
+        if tick is None:
+            return False
+        if row not in task.audited and not await self._audit_if_stale(row, rules, tick, admission):
+            task.awaits_successor = False
+            return False
+        await self._database.run(self._mark(row))
+        self._stats.note(message, f"{rules.name} skipped this tick, and did not run")
+        return True
+
+    async def _audit_if_stale(
+        self, row: Row, rules: TaskRules, tick: datetime, admission: Admission
+    ) -> bool:
+        """Return whether the tick is to be skipped; one record covers the stale ones behind it."""
+        task = self._tasks[rules.name]
+        try:
+            policy = await self._policy(rules, tick)
+            if not policy.skips(tick) or await self._may_have_run(row, task):
+                return False
+            if not admission.is_open():
+                return False  # its attempt is refused too
+            stale = _stale_run([row, *self._ahead.queued_behind(row)], policy)
+            times = sorted(stale.values())
+            detail = skip_detail(rules.name, times)
+            await self._store.record("skip", actor=self._consumer, detail=detail, count=len(times))
+        except StoreError as error:
+            self._warn(error)
+            return False
+        task.audited = set(stale)
+        task.awaits_successor = policy.latest is None
+        if policy.pause is None:
+            self._emit(skip_warning(self._consumer, rules.name, times))
+        return True
+
+    async def _may_have_run(self, row: Row, task: _Task) -> bool:
+        """Return whether it has committed without its settle, or a dead process was calling it."""
+        if not await self._database.executor.dry_run(self._mark(row)):
+            return True
+        registration = self._handlers.find(row.entry.message)
+        is_call = registration is not None and not registration.transaction
+        if is_call and row.is_recovered and task.recovered_in != row.lane:
+            task.recovered_in = row.lane
+            return True
+        return False
+
+    def _mark(self, row: Row) -> Work[int]:
+        return statement_work(self._store.mark(self._consumer, row.entry.message.id))
+
+    async def _policy(self, rules: TaskRules, tick: datetime) -> _Policy:
+        pause = await pause_of(self._store, self._consumer, rules.name)
+        now = await self._store.now()
+        policy = _Policy(missed=rules.missed, now=now, pause=pause, latest=None)
+        if rules.missed != "latest" or pause is not None or not policy.skips(tick):
+            return policy
+        for record in await self._store.schedules():
+            if (record.consumer, record.name) == (self._consumer, rules.name):
+                following = cast("Schedule", rules.schedule).next_after(record.covered_until)
+                is_due = following is not None and following <= now
+                # Behind a lasting backlog, each tick has a due successor when its turn comes.
+                has_waited = self._tasks[rules.name].awaits_successor
+                may_wait = self._handlers.puts_ticks and not has_waited
+                latest = None if is_due and may_wait else record.last_tick or tick
+                return replace(policy, latest=latest)
+        return replace(policy, latest=tick)
+
+    def _warn(self, error: StoreError) -> None:
+        """Raise an outage; after any other error the tick runs, so that no other task waits."""
+        if isinstance(error, StoreUnavailable):
+            raise error
+        if not self._has_warned:
+            self._has_warned = True
+            problem = f"it runs ticks that it may have to skip: {reason_of(error)}"
+            self._emit(warning(self._consumer, problem, _GRANTS))
+
+
+def _unattempted_tick(row: Row) -> datetime | None:
+    entry = row.entry
+    if entry.attempts or entry.error is not None or is_replayed(entry.message):
+        return None
+    return tick_time(entry.message)
+
+
+def _stale_run(rows: Iterable[Row], policy: _Policy) -> dict[Row, datetime]:
+    """Return the first rows that are ticks to skip, with their times."""
+    stale: dict[Row, datetime] = {}
+    for row in rows:
+        tick = _unattempted_tick(row)
+        if tick is None or not policy.skips(tick):
+            break
+        stale[row] = tick
+    return stale
