@@ -55,6 +55,7 @@ nav:
   - Tasks:
       - guides/tasks.md
       - guides/periodic.md
+      - guides/from-celery.md
   - Frameworks:
       - guides/fastapi.md
       - guides/flask.md
