@@ -174,7 +174,7 @@ def test_variadic_and_positional_only_parameters(app):
     received = []
 
     @app.task
-    def notify(context, first: int, /, second=2, *ids: UUID, urgent=False, **extra):
+    def notify(context, first: int, /, second=2, *ids: UUID, urgent=False, **extra: dict):
         received.append((context.attempt, first, second, ids, urgent, extra))
 
     run(app, notify, 1)

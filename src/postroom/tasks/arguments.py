@@ -151,6 +151,8 @@ class Arguments:
             )
         if parameter.kind in _VARIADIC and get_origin(annotation) is Unpack:
             return get_args(annotation)[0]
+        if parameter.kind in _VARIADIC and (annotation is tuple or _is_untyped(annotation)):
+            annotation = Any  # `**kwargs: dict` mostly means the whole, not each value
         if parameter.kind is Parameter.VAR_POSITIONAL:
             return list[annotation]  # type: ignore[valid-type]
         if parameter.kind is Parameter.VAR_KEYWORD:
