@@ -31,7 +31,7 @@ from postroom.connections.detect import unwrapped
 from postroom.connections.tenants import tenant_check
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsError
-from postroom.message import Limits, Message
+from postroom.message import SENSITIVE, Limits, Message
 from postroom.route import Routes
 from postroom.statement import Statement
 from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, consumer_of, driver_of
@@ -512,8 +512,13 @@ class _Encoder:
         """Return the statement that writes the rows."""
         _puts[None if self.tenant is None else self.tenant.name] += 1
         if self._replicating is not None and any(row.route in self._external for row in rows):
-            return self._replicating.insert_external(rows, self._external)
-        return self.store.insert(rows)
+            statement = self._replicating.insert_external(rows, self._external)
+        else:
+            statement = self.store.insert(rows)
+        for row in rows:
+            if SENSITIVE in row.message.headers:
+                return replace(statement, sensitive=True)
+        return statement
 
     def messages(
         self, events: tuple[object, ...], options: PutOptions, unique: Unique | None = None

@@ -42,3 +42,10 @@ class Statement:
     It awaits only the executor. With more than one of `rows`, it must run in a savepoint. Only the
     MySQL and SQL Server stores set it.
     """
+    sensitive: bool = field(default=False, kw_only=True)
+    """Whether `rows` has a sensitive payload, which errors and query logs must not show."""
+
+    def __repr__(self) -> str:
+        """Show the fields, except for sensitive rows."""
+        rows = "<hidden>" if self.sensitive else repr(self.rows)
+        return f"Statement(sql={self.sql!r}, rows={rows}, name={self.name!r}, place={self.place!r})"

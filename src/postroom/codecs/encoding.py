@@ -1,5 +1,6 @@
 """Encode events as messages."""
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import datetime
@@ -75,12 +76,16 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
         version = _field(event, declared.version)
     message = _draft()
     message.type = declared.name
-    message.payload = payload_of(event, cls)
+    headers = options.get("headers")
+    if declared.sensitive or (headers and isinstance(headers, Mapping) and SENSITIVE in headers):
+        message.payload = _sensitive_payload_of(event, cls)
+    else:
+        message.payload = payload_of(event, cls)
     message.id = new_id_text()
     message.content_type = "application/json"
     message.key = key if type(key) is str else _key(key)
     message.version = version
-    message.headers = _headers(options.get("headers"), declared)
+    message.headers = _headers(headers, declared)
     message.topic = options.get("topic") or declared.topic or topic_of(declared.name)
     message.deliver_at = options.get("deliver_at")
     message.expires_at = options.get("expires_at")
@@ -90,6 +95,20 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
 
 
 _draft = draft_of(Message)
+
+
+def _sensitive_payload_of(event: object, cls: Any) -> bytes:
+    """Like `payload_of`, but its error names only fields: a validator's text may quote values."""
+    try:
+        return payload_of(event, cls)
+    except InvalidMessage as error:
+        names = {*getattr(cls, "__annotations__", ())} & {*re.findall(r"\w+", str(error))}
+    fields = ", ".join(sorted(names))  # outside `except`, so that the error has no context
+    raise InvalidMessage(
+        f"{type(event).__qualname__} would not survive a JSON round trip; check that "
+        f"{fields or 'each field'} holds what its annotation says, and that times have a zone. "
+        "The details are not shown, because the message is sensitive"
+    )
 
 
 def _no_topic(_name: str) -> str:

@@ -144,7 +144,7 @@ def run(connection: SyncConnection, statement: Statement) -> int:
     client = sync_client(type(connection))
     try:
         return client.run(connection, statement)
-    except Exception as error:
+    except BaseException as error:
         explain(error, statement)
         raise
 
@@ -159,7 +159,7 @@ async def run_async(connection: AsyncConnection, statement: Statement) -> int:
     client = async_client(type(connection))
     try:
         return await client.run(connection, statement)
-    except Exception as error:
+    except BaseException as error:
         explain(error, statement)
         raise
 
@@ -184,8 +184,12 @@ def require_transaction_async(connection: AsyncConnection, store: str = "") -> A
     return client.require(connection)
 
 
-def explain(error: Exception, statement: Statement) -> None:
-    """Call `outages.explain`, whose error codes of all databases only a failed statement needs."""
+def explain(error: BaseException, statement: Statement) -> None:
+    """Call `outages.explain`, and remove a sensitive payload; only a failure needs their code."""
     from postroom.connections.outages import explain as explain_error
+    from postroom.connections.redaction import remove_values
 
-    explain_error(error, statement)
+    if statement.sensitive:
+        remove_values(error)
+    if isinstance(error, Exception):
+        explain_error(error, statement)

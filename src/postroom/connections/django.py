@@ -65,12 +65,15 @@ _PSYCOPG2_LOST = 2
 
 def run(connection: Any, statement: Statement) -> int:
     """Run the statement on a Django cursor, where query logs and execute wrappers see it."""
+    open_cursor = (
+        partial(_unlogged_cursor, connection) if statement.sensitive else connection.cursor
+    )
     if connection.vendor == "mysql":
-        return at_once(Steps(partial(_execute, connection), mysql.SAVEPOINTS).run(statement))
+        return at_once(Steps(partial(_execute, open_cursor), mysql.SAVEPOINTS).run(statement))
     if not statement.rows:
         return 0
     sql, rows = bind(statement, "pyformat")
-    with connection.cursor() as cursor:
+    with open_cursor() as cursor:
         if len(rows) == 1:
             cursor.execute(sql, rows[0])
         else:
@@ -79,8 +82,14 @@ def run(connection: Any, statement: Statement) -> int:
         return int(cursor.rowcount)
 
 
-async def _execute(connection: Any, sql: str, values: Row) -> Result:
-    with connection.cursor() as cursor:
+def _unlogged_cursor(connection: Any) -> Any:
+    """Return a cursor that the query log of `DEBUG = True` does not see."""
+    cursor = connection.cursor()
+    return connection.make_cursor(cursor.cursor) if connection.queries_logged else cursor
+
+
+async def _execute(open_cursor: Callable[[], Any], sql: str, values: Row) -> Result:
+    with open_cursor() as cursor:
         cursor.execute(*positional(sql, values, "format"))
         if not cursor.description:
             return Result(cursor.rowcount)
@@ -140,7 +149,7 @@ def require(connection: Any) -> None:
 
 
 async def _require_mysql(connection: Any, driver: Any) -> None:
-    execute = partial(_execute, connection)
+    execute = partial(_execute, connection.cursor)
     try:
         # mysqlclient forgets the last error when Django closes the cursor, but the server has it.
         if connection.errors_occurred and mysql.is_open(driver):

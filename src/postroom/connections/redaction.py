@@ -6,15 +6,17 @@ message itself, and SQL Server does so in many forms.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any
 
+from postroom._internal.frames import clear_locals
 from postroom.connections import mssql_errors, mysql_errors
 from postroom.connections.sqlstates import django_cause, sqlstate
 
 _HIDDEN = "(not shown)"
 _HIDDEN_TEXT = "(not shown, because the message is sensitive)"
 _HAS_HIDDEN_TEXT = "__postroom_hidden__"
+_MYSQL_SIGNAL = 1644
 _QUOTED = re.compile(r"'.*'(?= for (?:key|column|function) )|['\"].*", re.DOTALL)
 """From the first quote to the name that ends a MySQL message, or else to its end."""
 
@@ -25,14 +27,62 @@ def hide_text(error: BaseException, *, keep: tuple[type[BaseException], ...] = (
     The errors are only marked, so that retry rules still see their classes and codes. Those of
     the classes in `keep` stay readable.
     """
+    for current in _linked(error):
+        if not isinstance(current, keep):
+            vars(current)[_HAS_HIDDEN_TEXT] = True  # not `setattr`: its class may be frozen
+
+
+def remove_values(error: BaseException) -> None:
+    """Remove row values from a failed statement's error, its causes and their frames' variables.
+
+    It changes the errors themselves, because the caller needs their classes and codes.
+    """
+    errors = list(_linked(error))
+    values = [value for current in errors for value in _values(current)]
+    texts = [text for current in errors for text in _quoting_texts(current)]
+    for current in errors:
+        arguments = tuple(_without(argument, values, texts) for argument in current.args)
+        object.__setattr__(current, "args", arguments)  # its class may be frozen
+        attributes = vars(current)
+        if "params" in attributes:  # SQLAlchemy
+            attributes["params"] = None
+        for name in ("detail", "context", "message", "msg"):  # asyncpg and asyncmy print these
+            if isinstance(attributes.get(name), str):
+                attributes[name] = _without(attributes[name], values, texts)
+    clear_locals(error)
+
+
+def _quoting_texts(error: BaseException) -> Iterator[tuple[str, str]]:
+    """Yield a driver's message that may quote a value, with its replacement."""
+    text = error.args[-1] if error.args else None
+    if not isinstance(text, str) or hasattr(error, "orig"):
+        return
+    number = mysql_errors.number(error)
+    if number == _MYSQL_SIGNAL or (sqlstate(error) or "").startswith("P0"):  # a trigger's text
+        yield text, _HIDDEN_TEXT
+    elif number and mysql_errors.may_quote_values(number):
+        yield text, _QUOTED.sub(_HIDDEN, text, count=1)
+
+
+def _without(argument: object, values: Sequence[str], texts: Sequence[tuple[str, str]]) -> object:
+    if isinstance(argument, str):
+        for text, replacement in texts:
+            # SQLAlchemy prints a MySQL error as a tuple, with the text's `repr`.
+            argument = argument.replace(repr(text), repr(replacement)).replace(text, replacement)
+        for value in values:
+            argument = argument.replace(value, _HIDDEN)
+    return argument
+
+
+def _linked(error: BaseException) -> Iterator[BaseException]:
+    """Yield the error and all those behind it."""
     pending, seen = [error], set()
     while pending:
         current = pending.pop()
         if id(current) in seen:
             continue
         seen.add(id(current))
-        if not isinstance(current, keep):
-            vars(current)[_HAS_HIDDEN_TEXT] = True  # not `setattr`: its class may be frozen
+        yield current
         pending += [link for link in (current.__cause__, current.__context__) if link is not None]
         if isinstance(current, BaseExceptionGroup):
             pending += current.exceptions

@@ -62,6 +62,8 @@ def run(caller: Caller, statement: Statement) -> int:
     connection = _connection(caller)
     if statement.name in _AFTER_QUEUED and (write := sessions.queued_writes.get(connection)):
         write()
+    if statement.sensitive and getattr(connection, "_echo", False):
+        return _run_unlogged(connection, statement)
     if connection.dialect.name in sqlalchemy_steps.DRIVERS:
         return sqlalchemy_steps.run(connection, statement)
     if len(statement.rows) == 1:
@@ -70,6 +72,15 @@ def run(caller: Caller, statement: Statement) -> int:
         connection.exec_driver_sql("BEGIN")
     with connection.begin_nested():
         return _execute(connection, statement)
+
+
+def _run_unlogged(connection: Connection, statement: Statement) -> int:
+    """Keep the statement out of the engine's log, which shows parameters."""
+    vars(connection)["_echo"] = False
+    try:
+        return run(connection, statement)
+    finally:
+        vars(connection)["_echo"] = True
 
 
 def autoflush(caller: Caller) -> None:

@@ -33,7 +33,7 @@ class JoinedTransaction(NamedTuple):
             if isinstance(self.client, SyncClient):
                 return self.client.run(self.connection, statement)
             return await self.client.run(self.connection, statement)
-        except Exception as error:
+        except BaseException as error:
             explain(error, statement)
             raise
 

@@ -1,6 +1,7 @@
 """Build the statements that an SQL store runs in a caller's transaction."""
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import cast
 
@@ -8,7 +9,7 @@ from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.reserved_rows import retention_key
 from postroom.abilities.workers import HandOver
 from postroom.lane import Lane
-from postroom.message import Message
+from postroom.message import SENSITIVE, Message
 from postroom.outcome import Dead, Retry
 from postroom.statement import Scalar, Statement
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route
@@ -83,7 +84,11 @@ class SqlWriter:
 
     def keep(self, kept: Sequence[Kept]) -> Statement:
         """Return the statement that stores messages in this order; 1 row for each newly stored."""
-        return self._statement("keep", [_kept_row(one) for one in kept])
+        statement = self._statement("keep", [_kept_row(one) for one in kept])
+        for item in kept:
+            if SENSITIVE in item.message.headers:
+                return replace(statement, sensitive=True)
+        return statement
 
     def start(self, consumer: str, message_id: str, attempt: int, *, most: int) -> Statement:
         """Return the statement that counts a handler start; 0 rows if there were `most` already."""
