@@ -45,6 +45,7 @@ from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import BrokerError, DeliveryLost, NoTransaction, StoreUnavailable, printable
 from postroom.outcome import Dead, Retry
+from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
 from postroom.store import Kept
 
@@ -139,7 +140,15 @@ class DeliveryProcessor:
             cancellation = await self._cancellations.take(message)
             if cancellation is not None:
                 return await self._failed(delivery, cancellation, attempt)
+        if message.expires_at is not None and message.expires_at <= self._options.clock.now():
+            return await self._expire(delivery, attempt)
         return await self._attempt(delivery, attempt, backlog, may_wait=may_wait)
+
+    async def _expire(self, delivery: Delivery, attempt: int) -> Result:
+        """Make it a dead letter; in the inbox, the store's clock has the last word."""
+        if self._broker_retries:
+            return await self._dead_letter(delivery, EXPIRED.error, None)
+        return await self._leave_to_inbox(delivery, attempt)
 
     async def _attempt(
         self, delivery: Delivery, attempt: int, backlog: Backlog, *, may_wait: bool
@@ -206,7 +215,10 @@ class DeliveryProcessor:
         return True
 
     def _may_share_batch(self, delivery: Delivery) -> bool:
-        if id_error(delivery) is not None or self._is_copy(delivery.message):
+        message = delivery.message
+        if id_error(delivery) is not None or self._is_copy(message):
+            return False
+        if message.expires_at is not None and message.expires_at <= self._options.clock.now():
             return False
         return not delivery.redelivered or not (
             # It may have failed before, if the broker does the retries or once did.
@@ -312,7 +324,9 @@ class DeliveryProcessor:
         await self._acks.send(delivery, delivery.retry(outcome.delay, outcome.error))
         return Result.FAILED
 
-    async def _dead_letter(self, delivery: Delivery, reason: str, cause: BaseException) -> Result:
+    async def _dead_letter(
+        self, delivery: Delivery, reason: str, cause: BaseException | None
+    ) -> Result:
         """Dead-letter the message; if that fails, it stays unacknowledged and is redelivered."""
         consumer = self._consumer
         message = delivery.message

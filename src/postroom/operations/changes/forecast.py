@@ -133,7 +133,7 @@ class _Forecaster:
     ) -> _Verdict:
         message, named = one.message, self._named.get(name)
         published = consumer_of(one.route) is None
-        if published and message.expires_at is not None and message.expires_at <= self._now:
+        if message.expires_at is not None and message.expires_at <= self._now:
             return "expired"
         if handled:
             return "duplicate"

@@ -156,7 +156,7 @@ class Changes:
         if self._marked((kept.consumer, message.id)) or self._has((route, message.id)):
             return 0
         now = self.clock.now()
-        entry = _new(route, replace(message, expires_at=None), now)
+        entry = _new(route, message, now)
         if kept.outcome is not None:
             entry = applied(entry, kept.outcome, now)
         self._add(replace(entry, attempts=kept.attempts))

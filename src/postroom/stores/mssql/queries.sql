@@ -184,10 +184,12 @@ where {one-message};
 {unless-duplicate};
 declare @moment bigint = {now}, @kept varchar(9) = cast(:state as varchar(9));
 insert into postroom_outbox
-    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, created_at,
+    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
      settled_at, [key], type, topic, content_type, error, headers, payload)
 select
-    :id, :route, :lane, @kept, :blocks, :attempts, :version, @moment + :delay, :deliver_at, @moment,
+    :id, :route, :lane, @kept, :blocks, :attempts, :version,
+    iif(:expires_at < @moment + :delay, :expires_at, @moment + :delay),
+    :deliver_at, :expires_at, @moment,
     iif(@kept = 'dead', @moment, null), :key, :type, :topic, :content_type, :error, :headers, :payload
 where not exists (select 1 from postroom_outbox with ({seek-id}, readcommittedlock) where {one-row});
 

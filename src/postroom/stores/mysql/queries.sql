@@ -183,11 +183,12 @@ select 1 from postroom_inbox force index (primary) where {one-message};
 
 -- name: keep
 insert into postroom_outbox
-    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, created_at,
+    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
      settled_at, `key`, type, topic, content_type, error, headers, payload)
 values
-    (unhex(:id), unhex(:route), :lane, unhex(:state), :blocks, :attempts, :version, {now} + :delay,
-     :deliver_at, {now}, if(unhex(:state) = 'dead', {now}, 0), unhex(:key), unhex(:type),
+    (unhex(:id), unhex(:route), :lane, unhex(:state), :blocks, :attempts, :version,
+     if(:expires_at < {now} + :delay, :expires_at, {now} + :delay), :deliver_at, :expires_at,
+     {now}, if(unhex(:state) = 'dead', {now}, 0), unhex(:key), unhex(:type),
      unhex(:topic), unhex(:content_type), unhex(:error), unhex(:headers), unhex(:payload));
 
 -- name: early

@@ -244,10 +244,12 @@ on conflict (consumer, message_key) do nothing;
 
 -- name: keep
 insert into postroom_outbox
-    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, created_at,
+    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
      settled_at, key, type, topic, content_type, error, headers, payload)
 select new.id, new.route, new.lane, new.state, new.blocks, new.attempts, new.version,
-    clock.now + new.delay, new.deliver_at, clock.now,
+    case when new.expires_at < clock.now + new.delay then new.expires_at
+        else clock.now + new.delay end,
+    new.deliver_at, new.expires_at, clock.now,
     case when new.state = 'dead' then clock.now end,
     new.key, new.type, new.topic, new.content_type, new.error, new.headers, new.payload
 from (select {now} + {wake} as now) as clock,
@@ -255,13 +257,13 @@ from (select {now} + {wake} as now) as clock,
         cast(:consumer as text[]), cast(:message_key as bytea[]), cast(:id as text[]),
         cast(:route as text[]), cast(:lane as smallint[]), cast(:state as text[]),
         cast(:blocks as boolean[]), cast(:attempts as integer[]), cast(:version as bigint[]),
-        cast(:delay as bigint[]), cast(:deliver_at as bigint[]),
+        cast(:delay as bigint[]), cast(:deliver_at as bigint[]), cast(:expires_at as bigint[]),
         cast(:key as text[]), cast(:type as text[]), cast(:topic as text[]),
         cast(:content_type as text[]), cast(:error as text[]), cast(:headers as text[]),
         cast(:payload as bytea[])
     ) with ordinality as new
         (consumer, message_key, id, route, lane, state, blocks, attempts, version, delay,
-         deliver_at, key, type, topic, content_type, error, headers, payload, place)
+         deliver_at, expires_at, key, type, topic, content_type, error, headers, payload, place)
 where not postroom_seen(new.consumer, new.message_key, new.state <> 'ready')
 order by new.place
 on conflict (id, route) do nothing;

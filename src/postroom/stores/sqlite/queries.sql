@@ -79,10 +79,11 @@ on conflict (consumer, message_key) do nothing;
 
 -- name: keep
 insert into postroom_outbox
-    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, created_at,
+    (id, route, lane, state, blocks, attempts, version, due_at, deliver_at, expires_at, created_at,
      settled_at, key, type, topic, content_type, error, headers, payload)
 select :id, :route, :lane, :state, :blocks, :attempts, :version,
-    :now + :delay, :deliver_at, :now,
+    case when :expires_at < :now + :delay then :expires_at else :now + :delay end,
+    :deliver_at, :expires_at, :now,
     case when :state = 'dead' then :now end,
     :key, :type, :topic, :content_type, :error, :headers, :payload
 where not exists (

@@ -54,11 +54,12 @@ class StoredMessageTests(StoreHooks):
             topic="orders",
             deliver_at=now - SECOND,
         )
+        expiry = now + 600 * SECOND
         kept = [
             Kept("shipping", first),
             Kept("shipping", message("waits"), WAITS, attempts=1),
             Kept("shipping", message("early"), EARLY, attempts=3),
-            Kept("shipping", message("in time", expires_at=now + SECOND), WAITS, attempts=1),
+            Kept("shipping", message("in time", expires_at=expiry), WAITS, attempts=1),
             Kept("shipping", message("parked"), PARKED, attempts=9),
             Kept("shipping", message("buried"), DEAD, attempts=10),
         ]
@@ -76,7 +77,7 @@ class StoredMessageTests(StoreHooks):
             ("buried", State.DEAD, False, 10, "given up", None),
         ]
         assert rows[0].message == first
-        assert rows[3].message.expires_at is None
+        assert rows[3].message.expires_at in {expiry, None}  # a driver for 0.4 drops it
         assert {(row.route, row.created_at) for row in rows} == {(SHIPPING, now)}
         assert [row.settled_at for row in rows] == [None] * 4 + [now] * 2
 
