@@ -344,6 +344,27 @@ BUGS = {
         "wrong ticks",
         seed=44,
     ),
+    "stale-ticks-start": Bug(
+        "consumer/stored/ticks.py",
+        "if not policy.skips(tick) or await",
+        "if True or await",
+        "stale tick",
+        seed=1,
+    ),
+    "ticks-pile-up": Bug(
+        "consumer/scheduler.py",
+        "if any(due) and may_wait and",
+        "if False and",
+        "ticks pile up",
+        seed=1,
+    ),
+    "failed-ticks-are-skipped": Bug(
+        "consumer/stored/ticks.py",
+        "if entry.attempts or has_started or is_replayed(entry.message):",
+        "if False:",
+        "wrong skip",
+        seed=1,
+    ),
     # Failovers
     "memory-survives-a-failover": Bug(
         "consumer/transactions/server_fence.py", "self.on_change()", "pass", "reordered", seed=21

@@ -177,6 +177,37 @@ async def test_a_task_that_was_missing_briefly_is_not_late_and_resumes(store, cl
     assert await ticks(store) == ["01 13:00"]
 
 
+@pytest.mark.parametrize(
+    ("own_tasks", "is_shared"), [(("bill", "ship"), True), (("", "ship"), False)]
+)
+async def test_two_services_with_a_task_of_the_same_name_warn(store, own_tasks, is_shared):
+    async def count_workers():
+        return len(await store.workers())
+
+    async def both_report():
+        return await count_workers() == 2
+
+    events = []
+    apps = [
+        Postroom(Settings(broker="memory:"), store=store, observers=[events.append]) for _ in "ab"
+    ]
+    for app, name in zip(apps, own_tasks, strict=True):
+        app.consumer("tasks", broker=None, begin=store.begin, lease=1)
+        app.periodic("1h")(report)
+        if name:
+            app.task(name=name)(lambda: None)
+    first, second = apps
+
+    async with first, second, first.running_consumer(first.consumers[0]):
+        await until(count_workers)
+        async with second.running_consumer(second.consumers[0]):
+            await until(both_report)
+            status = await Operations(first).status()
+
+    assert any("another service" in getattr(event, "problem", "") for event in events) == is_shared
+    assert ("schedule_shared" in {notice.code for notice in status.warnings}) == is_shared
+
+
 async def test_consumers_and_databases_do_not_share_ticks(store, clock):
     other = MemoryStore(clock=clock)
     schedulers = [process(store, "1h"), process(store, "1h", consumer="mail")]

@@ -12,7 +12,7 @@ class _Field(NamedTuple):
     lowest: int = 0
     interval_suffix: str = ""
 
-    def index(self, text: str) -> int | None:
+    def position(self, text: str) -> int | None:
         """Return the position of a name or a number among the values."""
         if text in self.values:
             return self.values.index(text)
@@ -86,7 +86,7 @@ def _unwrapped(field: _Field, term: str) -> str:
     match = _RANGE.fullmatch(term)
     if match is None:
         return term
-    first, last = field.index(match[1]), field.index(match[2])
+    first, last = field.position(match[1]), field.position(match[2])
     if first is None or last is None or first <= last:
         return term
     before, after = field.values[first:], field.values[: last + 1]

@@ -4,18 +4,13 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Protocol, runtime_checkable
-from uuid import UUID, uuid5
 
-from postroom._internal.clock import to_micros
-from postroom.message import REPLAY, Entry, Message, State, made_at
+from postroom.message import REPLAY, Message, made_at
 from postroom.outcome import Dead, Settled
-from postroom.route import local_type
-from postroom.store import Kept, Query, Store, inbox_route
+from postroom.store import Kept
 
 TICK = "task-tick"
 """The header with the time of a periodic task's tick."""
-_TICK_IDS = UUID("5b0f1c0e-7a57-4c1b-9d53-0c6a1f4e8b21")
-"""The namespace of the ids of ticks. No release may change how they are computed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,16 +67,6 @@ def hooks_of(settled: Sequence[Settled], done: Collection[int]) -> list[Kept]:
     ]
 
 
-def tick_id(record: ScheduleRecord, tick: datetime) -> str:
-    """Return the id of a tick.
-
-    A tick that is put again after a failover has the same id, and so the same idempotency keys.
-    `created_at` keeps the ids of different databases apart.
-    """
-    message_type = local_type(record.consumer, record.name)
-    return str(uuid5(_TICK_IDS, f"{message_type}/{to_micros(record.created_at)}/{to_micros(tick)}"))
-
-
 def tick_time(message: Message) -> datetime | None:
     """Return the time of a tick; None for any other call, such as one that an operator triggers."""
     if TICK not in message.headers or message.key is None or made_at(message.id) is not None:
@@ -95,15 +80,6 @@ def tick_time(message: Message) -> datetime | None:
 def is_replayed(message: Message) -> bool:
     """Return whether an operator has replayed, retried or reprocessed the tick."""
     return REPLAY in message.headers
-
-
-async def unfinished_tick(store: Store, record: ScheduleRecord) -> Entry | None:
-    """Return the row of the last tick that was put, unless it is handled or dead."""
-    if record.last_tick is None:
-        return None
-    query = Query(route=inbox_route(record.consumer), ids=[tick_id(record, record.last_tick)])
-    rows = await store.find(query, limit=1)
-    return next((row for row in rows if row.state not in {State.SENT, State.DEAD}), None)
 
 
 def skip_detail(name: str, skipped: Sequence[datetime]) -> str:

@@ -12,15 +12,19 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Protocol, cast
 
+from postroom._internal import optional
 from postroom._internal.observers import Observers
-from postroom.abilities.tasks import RunsTasks, ScheduleRecord, unfinished_tick
+from postroom.abilities.tasks import RunsTasks, ScheduleRecord
+from postroom.abilities.workers import Worker
+from postroom.consumer import shared_schedules
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.task_rules import TaskRules
+from postroom.consumer.task_rules import TaskRules, tick_id
 from postroom.errors import SchemaMismatch, SettingsError, StoreError, StoreUnavailable
 from postroom.events import Warned
+from postroom.message import Entry, State
 from postroom.schedule import MISSED_AFTER, DueTicks, Schedule
-from postroom.store import Kept, Pausable, Pause, Store, periodic_route
+from postroom.store import Kept, Pausable, Pause, Query, Store, inbox_route, periodic_route
 
 _SHORTEST_WAIT = timedelta(milliseconds=10)
 _LONGEST_WAIT = timedelta(seconds=15)
@@ -30,6 +34,8 @@ _RECHECK_AFTER = timedelta(seconds=1)
 """How often a due tick looks whether the previous one has finished."""
 _REMOVED_AFTER = timedelta(days=1)
 """A task that no process has declared for less than this may only have been down or rolled back."""
+_COMPARE_EVERY = timedelta(minutes=10)
+"""How often the other workers are read, to find another service with the same task."""
 _NO_TICKS = DueTicks([], [])
 
 
@@ -52,6 +58,9 @@ class Scheduler:
         """The tasks whose schedule this process has recorded; a peer may replace it later."""
         self._rivals: set[tuple[str, str, str]] = set()
         """The other schedules of its tasks that it has warned of."""
+        self._shared: set[str] = set()
+        """The tasks that it has warned of, because another service has them too."""
+        self._compared_at: datetime | None = None
         self._waits_for_runs = True
         self._problem: str | None = None
 
@@ -103,6 +112,9 @@ class Scheduler:
             if record.name not in self._periodic and _is_abandoned(record, now):
                 retired = replace(record, next_tick=None, revision=record.revision + 1)
                 await store.advance_schedule(retired, (), ())
+        if self._periodic and (not self._compared_at or now - self._compared_at > _COMPARE_EVERY):
+            self._compared_at = now
+            self._warn_of_other_services(await optional.workers(store))
         return wait
 
     async def _advance(
@@ -196,6 +208,16 @@ class Scheduler:
         if await store.advance_schedule(changed, ticks, due.skipped) and due.skipped:
             self._observers.emit(skip_warning(consumer, rules.name, due.skipped))
 
+    def _warn_of_other_services(self, workers: Sequence[Worker]) -> None:
+        consumer, handlers = self._options.name, self._options.handlers
+        own = {kind: handlers.module_of(kind) for kind in handlers.names()}
+        for name, (rules, _) in self._periodic.items():
+            other = shared_schedules.other_service(rules.message_type, own, consumer, workers)
+            if other is not None and name not in self._shared:
+                self._shared.add(name)
+                problem = shared_schedules.describe(name, other)
+                self._observers.emit(warning(consumer, problem, shared_schedules.FIX))
+
     def _warn_of_rival(self, record: ScheduleRecord, schedule: Schedule) -> None:
         rival = record.name, record.expression, record.timezone
         if rival in self._rivals:
@@ -237,6 +259,15 @@ async def pause_of(store: Store, consumer: str, task: str) -> Pause | None:
     pauses = await store.pauses() if isinstance(store, Pausable) else ()
     route = periodic_route(consumer, task)
     return next((pause for pause in pauses if pause.route == route), None)
+
+
+async def unfinished_tick(store: Store, record: ScheduleRecord) -> Entry | None:
+    """Return the row of the last tick that was put, unless it is handled or dead."""
+    if record.last_tick is None:
+        return None
+    query = Query(route=inbox_route(record.consumer), ids=[tick_id(record, record.last_tick)])
+    rows = await store.find(query, limit=1)
+    return next((row for row in rows if row.state not in {State.SENT, State.DEAD}), None)
 
 
 async def _keep_declared(

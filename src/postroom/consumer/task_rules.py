@@ -8,16 +8,16 @@ from typing import Any
 from uuid import UUID, uuid5
 
 from postroom._internal.clock import to_micros
+from postroom.abilities.tasks import TICK as TICK  # noqa: PLC0414 - release 0.4.0 defined it here
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.consumer.result import Action
 from postroom.message import SENSITIVE, Message
 from postroom.retry import RetryPolicy
+from postroom.route import local_type
 from postroom.schedule import Missed, Schedule
 
 ERROR = "task-error"
 """The header with the last error, on the message for a failed task's hook."""
-TICK = "task-tick"
-"""The header with the time of a periodic task's tick."""
 MODULE = "task-module"
 """The header with the module of a task that is named after its function."""
 HOOK_SUFFIX = ":failed"
@@ -54,20 +54,25 @@ class TaskRules:
         return self.name if self.module is None else self.name.removeprefix(f"{self.module}.")
 
     def tick_message(self, record: ScheduleRecord, tick: datetime) -> Message:
-        """Return the message of a tick.
-
-        A tick that is put again after a failover has the same id, and so the same idempotency keys.
-        `created_at` keeps the ids of different databases apart.
-        """
-        identity = f"{self.message_type}/{to_micros(record.created_at)}/{to_micros(tick)}"
+        """Return the message of a tick."""
         headers = {TICK: tick.isoformat(), **self.call_headers}
         if self.sensitive:
             headers[SENSITIVE] = "true"
         return Message(
-            id=str(uuid5(_TICK_IDS, identity)),
+            id=tick_id(record, tick),
             type=self.message_type,
             topic=self.message_type,
             key=self.name,
             payload=b"{}",
             headers=MappingProxyType(headers),
         )
+
+
+def tick_id(record: ScheduleRecord, tick: datetime) -> str:
+    """Return the id of a tick.
+
+    A tick that is put again after a failover has the same id, and so the same idempotency keys.
+    `created_at` keeps the ids of different databases apart.
+    """
+    message_type = local_type(record.consumer, record.name)
+    return str(uuid5(_TICK_IDS, f"{message_type}/{to_micros(record.created_at)}/{to_micros(tick)}"))

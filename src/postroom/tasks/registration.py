@@ -222,7 +222,8 @@ class TaskRegistration:
         self._consumer.handlers.tasks[rules.message_type] = rules
 
     def _decode(self, stored: Message) -> dict[str, Any]:
-        if TICK not in stored.headers:
+        # A call with arguments has only copied the header.
+        if TICK not in stored.headers or stored.payload != b"{}":
             return self.arguments.decode(stored)
         if "at" not in self.arguments.signature.parameters:
             return {}

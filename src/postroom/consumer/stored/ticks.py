@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import cast
 
+from postroom._internal import optional
 from postroom.abilities.tasks import is_replayed, skip_detail, tick_time
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
@@ -71,7 +72,7 @@ class StaleTicks:
     async def skip(self, row: Row, admission: Admission) -> bool:
         """Skip the tick if it must not run; return whether it was skipped."""
         message = row.entry.message
-        rules = self._handlers.tasks.get(message.type)
+        rules = self._handlers.task_of(message)
         if rules is None or rules.schedule is None:
             return False
         if rules.sensitive and SENSITIVE not in message.headers:
@@ -103,7 +104,8 @@ class StaleTicks:
             stale = _stale_run([row, *self._ahead.queued_behind(row)], policy)
             times = sorted(stale.values())
             detail = skip_detail(rules.name, times)
-            await self._store.record("skip", actor=self._consumer, detail=detail, count=len(times))
+            audit = optional.audit_writer(self._store)
+            await audit.record("skip", actor=self._consumer, detail=detail, count=len(times))
         except StoreError as error:
             self._warn(error)
             return False
@@ -156,7 +158,9 @@ class StaleTicks:
 
 def _unattempted_tick(row: Row) -> datetime | None:
     entry = row.entry
-    if entry.attempts or entry.error is not None or is_replayed(entry.message):
+    # A worker without the task has left it to the others, and has not started it.
+    has_started = entry.error is not None and not entry.error.startswith("no handler takes")
+    if entry.attempts or has_started or is_replayed(entry.message):
         return None
     return tick_time(entry.message)
 

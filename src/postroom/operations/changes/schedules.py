@@ -8,9 +8,10 @@ from typing import cast
 from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom.abilities.tasks import TICK, RunsTasks, ScheduleRecord
+from postroom.desk import Desk
 from postroom.errors import InvalidOperation, SettingsError, StoreError, StoreUnavailable
 from postroom.message import Message
-from postroom.operations.changes.execute import announce, checked_actor
+from postroom.operations.changes.execute import checked_actor
 from postroom.operations.notices import Notice
 from postroom.operations.sources import Database, Sources
 from postroom.route import local_type
@@ -63,8 +64,8 @@ async def trigger(sources: Sources, task: str, *, consumer: str | None, actor: s
         if await _write(database, record, [Kept(record.consumer, message)]):
             break
     detail = audit_detail(Query(route=inbox_route(record.consumer), type=kind, ids=[message.id]))
-    await database.store.record("trigger", actor=actor, detail=detail, count=1)
-    announce(sources, "trigger", 1)
+    desk = Desk(database.store, actor=actor, observers=sources.postroom.observers)
+    await desk.record("trigger", detail=detail, count=1)
     return message
 
 

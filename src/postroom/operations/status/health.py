@@ -37,6 +37,7 @@ from postroom.operations.status.problems import ProblemCode, StatusFinding, Stat
 from postroom.operations.status.schedules import (
     periodic_tasks,
     schedule_findings,
+    shared_schedule_notices,
     unrecorded_schedules,
 )
 from postroom.outboxes.member import ABANDONED
@@ -281,7 +282,7 @@ def _queue_problems(
             yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem, consumer=name)
 
 
-def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[StatusNotice]:
+def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[Notice]:
     """Warn before any work is late. It is no problem, because cron may start the workers."""
     served = {inbox.name for inbox in status.consumers if inbox.has_worker}
     unreadable = {name for name, error in status.consumer_databases.items() if error}
@@ -296,6 +297,7 @@ def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[St
         yield StatusNotice(code=ProblemCode.NO_WORKER, message=message, consumer=name)
     running = [consumer for consumer in consumers if consumer.name in served]
     yield from unrecorded_schedules(status, running)
+    yield from shared_schedule_notices(status)
 
 
 def unjudged_notices(status: Status, outbox: str | None) -> Iterator[Notice]:

@@ -9,12 +9,14 @@ from typing import Literal
 
 from postroom._internal import optional
 from postroom._internal.clock import span
-from postroom.abilities.tasks import ScheduleRecord, is_replayed, tick_time, unfinished_tick
+from postroom.abilities.tasks import ScheduleRecord, is_replayed, tick_time
 from postroom.abilities.workers import Worker, running_in
 from postroom.consumer import Consumer
+from postroom.consumer.scheduler import unfinished_tick
+from postroom.consumer.shared_schedules import FIX, describe, modules_of, other_service
 from postroom.errors import SchemaMismatch, SettingsError
 from postroom.message import Entry, State
-from postroom.operations.notices import paused_by
+from postroom.operations.notices import Notice, paused_by
 from postroom.operations.status.model import ConsumerStatus, PeriodicStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding, StatusNotice
 from postroom.route import local_type
@@ -144,6 +146,18 @@ def unrecorded_schedules(status: Status, running: Iterable[Consumer]) -> Iterato
                 f"{', '.join(unrecorded)}; its workers have older code, or see their log"
             )
             yield StatusNotice(code=code, message=message, consumer=consumer.name)
+
+
+def shared_schedule_notices(status: Status) -> Iterator[Notice]:
+    """Warn of each periodic task that two services seem to declare."""
+    workers = [worker for inbox in status.consumers for worker in inbox.workers if worker.is_alive]
+    for record in status.schedules:
+        kind = local_type(record.consumer, record.name)
+        own = next((modules for modules in map(modules_of, workers) if kind in modules), None)
+        other = own and other_service(kind, own, record.consumer, workers)
+        if other and record.next_tick is not None:
+            message = f"consumer {record.consumer}: {describe(record.name, other)}; {FIX}"
+            yield Notice(code="schedule_shared", message=message)
 
 
 def schedule_findings(status: Status) -> Iterator[StatusFinding]:
