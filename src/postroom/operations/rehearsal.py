@@ -168,6 +168,8 @@ class Rehearser:
         limits = consumer.limits or self._sources.postroom.settings.limits
         try:
             consumer.handlers.of(message, limits.max_payload_bytes)
+            if task := consumer.handlers.task_of(message):
+                task.decode(message)
         except Exception as error:  # noqa: BLE001 - a validator or an upcast may raise anything
             hide_if_sensitive(error, [message])
             is_unknown = isinstance(error, UnknownType)
