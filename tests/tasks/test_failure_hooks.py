@@ -219,6 +219,17 @@ async def test_a_call_that_dies_again_runs_its_hook_again_with_another_key(app_o
     assert len({context.idempotency_key("refund") for context in shop.refunds}) == 3
 
 
+async def test_the_hooks_of_a_task_without_an_inbox_differ_in_their_keys_too(app):
+    shop = Shop(app, inbox=False)
+    shop.order()
+
+    for _ in range(2):
+        await run_all(app)
+        await replay(app, allow_duplicates=True)
+
+    assert len({context.idempotency_key("refund") for context in shop.refunds}) == 2
+
+
 async def test_a_hook_has_the_headers_of_its_call(app):
     shop = Shop(app)
     call = shop.order(headers={"tenant": "acme", "correlation-id": "request-1"})

@@ -81,7 +81,7 @@ class ConsumerArguments(TypedDict, total=False):
     handlers: Handlers
     confirm_commits: bool | None
     rate_limit: RateLimit | str | None
-    derive_ids: bool
+    derive_ids: bool | None
 
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
@@ -134,7 +134,8 @@ class ConsumerOptions:
     """The maximum number of handlers that run at once."""
     batch: int = 1
     """The maximum number of messages per transaction. A batch takes the messages that have arrived
-    and never waits for more."""
+    and never waits for more. Its handlers share the state of that transaction, such as a
+    `set local`, so set such a value for every message."""
     prefetch: int | None = None
     """The number of messages fetched ahead; by default eight per handler, or two batches."""
     starts: int = 3
@@ -169,9 +170,10 @@ class ConsumerOptions:
     default it is, unless `begin` comes from SQLAlchemy, Django, a database client or Postroom."""
     rate_limit: RateLimit | str | None = None
     """How many handlers all its processes together may start, such as `"50/s"`."""
-    derive_ids: bool = False
+    derive_ids: bool | None = None
     """Derive the ids of the messages that a handler puts from the handled message, so that their
-    receivers drop them if the handler runs again after a failover or restore."""
+    receivers drop them if the handler runs again after a failover or restore. By default, only a
+    consumer of tasks does."""
 
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""
@@ -277,9 +279,14 @@ class ConsumerOptions:
                 "that option out, or remove the consumer from the route's `consumers`"
             )
 
+    @property
+    def derives_ids(self) -> bool:
+        """Whether `derive_ids` applies, by its value or by default."""
+        return bool(self.handlers.tasks) if self.derive_ids is None else self.derive_ids
+
     def follow_up_ids(self, cause: Message, *, own_transaction: bool = False) -> DerivedIds | None:
         """Return the ids for the puts of one attempt; None without `derive_ids`."""
-        if not self.derive_ids:
+        if not self.derives_ids:
             return None
         by_content = own_transaction or not self.handlers.uses_inbox(cause)
         return DerivedIds(self.name, self.tenant, cause, by_content=by_content)

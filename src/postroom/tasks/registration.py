@@ -217,7 +217,8 @@ class TaskRegistration:
             timeout=self._options.get("timeout"),
             time_limit=self._options.get("time_limit"),
             transaction=transaction,
-            inbox=self._options.get("inbox", True),
+            # A hook's inbox row gives the hook of the next failure another id.
+            inbox=is_hook or self._options.get("inbox", True),
         )(chosen)
         self._consumer.handlers.tasks[rules.message_type] = rules
 

@@ -263,7 +263,7 @@ class Calls:
         options = self._options
         awaited = registration.is_async
         note = partial(self._note, asyncio.get_running_loop(), message)
-        scope = ContextScope(options.follow_up_ids if options.derive_ids else None)
+        scope = ContextScope(options.follow_up_ids if options.derives_ids else None)
         state = CallState(self._outbox, note, partial(self._in_thread, scope))
         scope.block = state
         context = (AsyncCallContext if awaited else CallContext)(
@@ -394,7 +394,7 @@ class Calls:
     def _running(self, message: Message, span: ProcessSpan, scope: ContextScope) -> Iterator[None]:
         # Only `context.put` commits with the inbox row; it takes its ids from the scope.
         options = self._options
-        ids = options.follow_up_ids(message, own_transaction=True) if options.derive_ids else None
+        ids = options.follow_up_ids(message, own_transaction=True) if options.derives_ids else None
         self.running.add(scope)
         try:
             with caused_by(message, ids), span.current(), scope.await_check:

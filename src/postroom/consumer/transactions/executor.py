@@ -144,11 +144,11 @@ class Executor:
     ) -> T:
         """Begin, work and commit, in the job's task or thread."""
         options = self.options
-        scope = ContextScope(options.follow_up_ids if options.derive_ids else None)
+        scope = ContextScope(options.follow_up_ids if options.derives_ids else None)
         as_cause: AbstractContextManager[None] = _NOTHING
         if cause is not None:
             as_cause = scope.caused_by(cause)
-        elif options.derive_ids:
+        elif options.derives_ids:
             as_cause = without_cause(options.name)
         scope.runner = running_task_or_thread()
         hook_check = HookAwaitCheck(scope.runner)
