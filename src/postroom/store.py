@@ -108,7 +108,7 @@ class Addressed(NamedTuple):
 class Kept:
     """A message that a consumer stores in its own database, with its outcome so far.
 
-    The message arrived before its expiry, so its row never expires.
+    Its row keeps the message's expiry, and a retry waits no longer than that.
 
     The caller guarantees these limits: no NUL in any text, an id of 1 to 255 bytes in UTF-8, a key
     of at most 1024 bytes, and an inbox route name of at most 255 bytes.

@@ -37,7 +37,6 @@ def with_hook(dead: Dead, consumer: str, call: Message, message_id: str) -> Dead
     headers = {**hook.headers, ERROR: dead.error.partition("\n")[0][:_MAX_ERROR]}
     if TICK in call.headers:
         headers[TICK] = call.headers[TICK]
-    headers.pop(CALL_KEY, None)
     if call.key is not None:
         headers[CALL_KEY] = call.key
     kept = Kept(consumer, hook.with_headers(headers))
