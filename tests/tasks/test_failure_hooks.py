@@ -302,3 +302,18 @@ async def test_an_erasure_asks_before_it_discards_a_waiting_hook(app):
         await erase(app)
     assert (await erase(app, unsent="discard")).complete
     assert await run_all(app) == []
+
+
+async def test_a_discard_names_the_hook_that_keeps_the_arguments(app):
+    shop = Shop(app)
+    shop.broken.add("refund")
+    call = shop.order()
+    _, hook = await run_all(app)
+
+    async with app:
+        operations = Operations(app)
+        (warning,) = (await operations.discard_dead(Selection(ids=[call.id])).preview()).warnings
+        both = await operations.preview("discard")
+
+    assert hook.message.id in warning.message
+    assert "hook_left" not in codes(both)

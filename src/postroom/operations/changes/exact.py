@@ -8,6 +8,7 @@ from postroom.errors import InvalidOperation
 from postroom.message import State
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.guard import enforce, replay_risk, replay_warnings
+from postroom.operations.changes.hooks import warn_of_remaining_hooks
 from postroom.operations.changes.model import Action, Applied, Preview, PreviewedMessage
 from postroom.operations.changes.order import in_action_order
 from postroom.operations.changes.pacing import ControlledReplay, ReplayControl
@@ -52,6 +53,8 @@ async def preview(sources: Sources, action: Action, scope: Scope, limit: int) ->
         sources.note("truncated", text)
     if action == "replay":
         sources.warnings += replay_warnings(refs, selected.other_causes)
+    elif action == "discard":
+        await warn_of_remaining_hooks(sources, refs)
     shown = cache(lambda error: first_line(error)[:_MAX_ERROR])  # redacting is slow
     return Preview(
         action=action,

@@ -30,13 +30,8 @@ _PAGE = 200
 
 async def with_hook_states(sources: Sources, refs: Sequence[MessageRef]) -> list[MessageRef]:
     """Set `hook_state` on calls and hooks, and leave out each hook whose call is among them."""
-    by_type: dict[tuple[Database, str, str], list[MessageRef]] = defaultdict(list)
-    for ref in refs:
-        is_row = isinstance(ref.source, StoreSource) and consumer_of(ref.route) is not None
-        if is_row and task_name(ref.type) is not None:
-            by_type[ref.source.server, ref.route, ref.type].append(ref)  # type: ignore[index]
     changed: dict[MessageRef, MessageRef] = {}
-    for (database, _, message_type), group in by_type.items():
+    for (database, _, message_type), group in _by_task(refs).items():
         if is_hook_type(message_type):
             changed |= await _of_hooks(database, group)
         else:
@@ -45,14 +40,46 @@ async def with_hook_states(sources: Sources, refs: Sequence[MessageRef]) -> list
     return [changed.get(ref, ref) for ref in refs if (ref.route, ref.id) not in dropped]
 
 
+async def warn_of_remaining_hooks(sources: Sources, refs: Sequence[MessageRef]) -> None:
+    """A discard leaves a call's hook, which has its arguments, and may still be needed."""
+    discarded = {ref.id for ref in refs}
+    hook_ids = [
+        row.message.id
+        for (database, _, message_type), calls in _by_task(refs).items()
+        if not is_hook_type(message_type)
+        async for row in _unsent_hooks(database, calls[0])
+        if call_id_of(row.message) in discarded and row.message.id not in discarded
+    ]
+    if hook_ids:
+        text = (
+            f"this leaves {counted(len(hook_ids), 'on_failure hook')} with the same arguments "
+            f"(first: {hook_ids[0][:100]}); to delete the data, discard those too"
+        )
+        sources.warn("hook_left", text)
+
+
+def _by_task(refs: Sequence[MessageRef]) -> dict[tuple[Database, str, str], list[MessageRef]]:
+    """Group the calls and hooks by their database, route and type."""
+    groups = defaultdict(list)
+    for ref in refs:
+        if isinstance(ref.source, StoreSource) and consumer_of(ref.route) and task_name(ref.type):
+            groups[ref.source.database, ref.route, ref.type].append(ref)
+    return groups
+
+
+def _unsent_hooks(database: Database, call: MessageRef) -> AsyncIterator[Entry]:
+    """Return the hooks of all calls of this task."""
+    query = Query(states=_UNSENT, route=call.route, type=hook_type_of(call.type))
+    return scan_rows(database.store, query)
+
+
 async def _of_calls(
     sources: Sources, database: Database, calls: Sequence[MessageRef]
 ) -> dict[MessageRef, MessageRef]:
     """Look up the hooks of one task's calls, with one scan for all of them."""
-    query = Query(states=_UNSENT, route=calls[0].route, type=hook_type_of(calls[0].type))
     dead: dict[str | None, list[str]] = defaultdict(list)
     unfinished = set()
-    async for row in scan_rows(database.store, query):
+    async for row in _unsent_hooks(database, calls[0]):
         if row.state is State.DEAD:
             dead[call_id_of(row.message)].append(row.message.id)
         else:

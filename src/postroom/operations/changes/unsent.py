@@ -10,7 +10,7 @@ from postroom.message import Message, State
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import replay_risk, replay_warnings
-from postroom.operations.changes.hooks import with_hook_states
+from postroom.operations.changes.hooks import warn_of_remaining_hooks, with_hook_states
 from postroom.operations.changes.model import Action, ReplayProgress
 from postroom.operations.changes.order import MAX_BATCH, in_action_order, in_key_order
 from postroom.operations.changes.pacing import ControlledReplay, ReplayControl
@@ -39,6 +39,8 @@ async def plan_unsent(
     refs, pacer = selected.refs[:limit], None
     if action == "replay":
         sources.warnings += replay_warnings(refs, selected.other_causes)
+    elif action == "discard":
+        await warn_of_remaining_hooks(sources, refs)
     elif action == "retry":
         query = query_of(with_spellings(scan.scope.selection), State.DEAD)
         if dead := sum((await sources.each(lambda home: count_rows(home.store, query))).values()):
