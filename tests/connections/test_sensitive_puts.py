@@ -123,3 +123,19 @@ def test_an_invalid_value_is_named_by_its_field():
         encode(Reset(SECRET))
 
     assert not has_secret(report(raised.value))
+
+
+@pytest.mark.parametrize("is_valid", [True, False])
+def test_the_frames_of_a_failed_defer_do_not_show_its_arguments(tmp_path, is_valid):
+    engine = sa.create_engine(f"sqlite:///{tmp_path}/without-tables.db")
+    app = Postroom.from_engine(engine)
+
+    @app.task(sensitive=True)
+    def reset(token: str, attempt: int) -> None:
+        pass
+
+    with engine.begin() as connection, pytest.raises(Exception, match=r"table|attempt") as raised:
+        reset.defer(connection, SECRET, attempt=1 if is_valid else SECRET)
+    engine.dispose()
+
+    assert not has_secret(report(raised.value))

@@ -298,7 +298,9 @@ class _Handler:
             (follow_up,) = await put(Effect("next service", run.label))
             run.follow_up_id = follow_up.id
         if self._world.plan.unique:
-            value = f"{run.consumer}/{context.message.key or run.label}"
+            key = context.message.key or ""
+            name = key if key and not key.startswith("debounce:") else run.label
+            value = f"{run.consumer}/{name}"
             await put(Effect(NOTICE, value), key=f"run-{number}", unique=value)
 
     async def _behave(self, tenant, run, put, secret):

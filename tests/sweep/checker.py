@@ -63,6 +63,7 @@ def _problems_of_tenant(plan, journal, all_runs):
     yield from _settles(journal)
     yield from _publishes(plan, journal)
     yield from _unique_puts(journal)
+    yield from () if left else _edits(journal)
     if plan.tasks:
         yield from _TickRules(plan.tasks, journal).problems()
     for consumer in plan.consumers:
@@ -179,6 +180,24 @@ def _unique_puts(journal):
             yield f"suppressed: {put.label}"
         if put.is_written:
             window_ends[put.claim] = put.at + put.window
+
+
+def _edits(journal):
+    """A run of the debounced call starts after each edit, unless an operator deleted its call."""
+    for edit in journal.edits:
+        if (TASKS, edit.call) not in journal.given_up and not _has_run_after(journal, edit):
+            yield f"edit not seen: {edit.label}"
+
+
+def _has_run_after(journal, edit):
+    """A later edit's call does not count, unless a replay may have put it first."""
+    is_replayed = (TASKS, edit.call) in journal.dead
+    edits = journal.edits if is_replayed else journal.edits[: journal.edits.index(edit) + 1]
+    calls = {other.call for other in edits}
+    return any(
+        run.label in calls and (run.has_committed_put or run.outcome == "ignored")
+        for run in journal.runs[edit.runs_before :]
+    )
 
 
 class _TickRules:
@@ -315,6 +334,8 @@ class _ConsumerRules:
             return True
         if any(pair == _tick_pair(tick) for tick, _ in _skips_at_start(journal)):
             return True
+        if any(put.label == edit.call for edit in journal.edits):
+            return True  # the run of another call may stand for it, as `_edits` checks
         if put.expires_at < journal.samples[-1].at and pair in {*journal.dead, *journal.purged}:
             return True
         if put.is_sensitive and pair in journal.purged and self._plan.routes[put.route] != "local":

@@ -7,6 +7,7 @@ Most faults wait for a call of a busy process, because at a random time they wou
 import random
 from dataclasses import replace
 
+from tests.sweep.debounces import with_debounces
 from tests.sweep.long_calls import with_long_calls
 from tests.sweep.plan import TASKS, ConsumerPlan, Plan, Step, TaskPlan, Trigger
 from tests.sweep.races import choose_races
@@ -149,7 +150,8 @@ def generate(seed):
     steps = [step._replace(at=round(step.at + shift, 2)) for step in steps]
     steps += choose_races(random.Random(f"races {seed}"), plan)
     plan, steps = with_stuck_ticks(random.Random(f"stuck ticks {seed}"), plan, steps)
-    return with_long_calls(random.Random(f"long calls {seed}"), plan, steps)
+    plan, steps = with_long_calls(random.Random(f"long calls {seed}"), plan, steps)
+    return plan, with_debounces(random.Random(f"debounces {seed}"), plan, steps)
 
 
 def _incident(rng, plan, kind, at):

@@ -37,6 +37,16 @@ class UniquePut(NamedTuple):
     is_written: bool
 
 
+class Edit(NamedTuple):
+    """A committed put with `until_start`; all have the same value."""
+
+    label: str
+    call: str | None
+    """The label of the call that it wrote or joined; None if that had no row."""
+    runs_before: int
+    """How many runs had started at its commit."""
+
+
 @dataclass
 class Run:
     """One start of a handler."""
@@ -103,6 +113,7 @@ class Journal:
     puts: dict = field(default_factory=dict)
     """By message id, in commit order; also each tick, and the hook that each dead task is owed."""
     unique_puts: list = field(default_factory=list)
+    edits: list = field(default_factory=list)
     schedule_began: float = math.inf
     """When the periodic task's record was created."""
     stored_ticks: list = field(default_factory=list)

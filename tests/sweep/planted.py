@@ -695,6 +695,16 @@ BUGS = {
         "settled without its lane",
         seed=28,
     ),
+    "duplicate-does-not-lock-its-call": Bug(
+        "stores/memory/changes.py",
+        "self.tables.locked |= changed.keys()",
+        "pass",
+        "edit not seen",
+        seed=95,
+    ),
+    "debounced-call-is-not-repeated-after-a-failover": Bug(
+        "consumer/stored/debounces.py", "self._failovers += 1", "pass", "edit not seen", seed=96
+    ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
         "self.claims[digest] = now + window",

@@ -18,8 +18,9 @@ from tests.sweep.application import LEDGER, create_app, second_type
 from tests.sweep.commands import Operator, from_position
 from tests.sweep.commits import CommitRecorder
 from tests.sweep.database import FaultyDatabase
+from tests.sweep.debounces import UNTIL_START
 from tests.sweep.history import COMMANDS
-from tests.sweep.journal import Journal, Put, Sample, UniquePut
+from tests.sweep.journal import Edit, Journal, Put, Sample, UniquePut
 from tests.sweep.lanes import LaneRecorder, lane_for
 from tests.sweep.leaks import SECRET, LeakSearch
 from tests.sweep.plan import TASKS
@@ -32,6 +33,7 @@ _PROMOTION = 0.11
 """Seconds in which no transaction runs; just above the time for which a connection is trusted."""
 _NOTICED_WITHIN = 20
 _DELAY = 5
+_SLOW_COMMIT = 1.5
 _TIMING = ("deliver_at", "expires_at")
 _UNSENT = Query(states=[state for state in State if state is not State.SENT])
 
@@ -162,14 +164,17 @@ class Tenant:
         async with self.database.transaction() as connection:
             versions = self._versions.copy()
             times, timing = self._timing(variant)
-            written, unique_puts = {}, []
+            written, unique_puts, edits = {}, [], []
             for call in [[pair] for pair in pairs] if is_task or window else [pairs]:
                 puts, (value, *_) = zip(*call, strict=True)
                 unique = {"unique": value, "unique_for": window} if window else {}
                 messages = await self._write(connection, puts, versions, timing | unique)
                 for message, put in zip(messages, puts, strict=False):
                     written[message.id] = put._replace(version=message.version)
-                if window:
+                if window == UNTIL_START:
+                    times = {"due_at": self.clock.elapsed()} | times
+                    edits.append((puts[0].label, await self._latest_call(written)))
+                elif window:
                     (put,) = puts
                     # The sensitive task is another message type.
                     claim = put.route, is_task and put.is_sensitive, value
@@ -177,11 +182,23 @@ class Tenant:
                     unique_puts.append(UniquePut(put.label, claim, now, window, bool(messages)))
             if variant == "rollback":
                 raise _RollBack
+            if variant == "slow" and self.world.in_memory:  # a due call must wait for the commit
+                self.world.note_fault("delay", _SLOW_COMMIT)
+                await asyncio.sleep(_SLOW_COMMIT)
             self._versions = versions
+            self.journal.edits += [Edit(*edit, len(self.journal.runs)) for edit in edits]
             self.journal.unique_puts += unique_puts
             for message_id, put in written.items():
                 self.journal.puts[message_id] = put._replace(at=self.clock.elapsed(), **times)
                 self.world.trace("PUT", put.label, put.key, put.behaviour)
+
+    async def _latest_call(self, written):
+        """Return the label of the debounced call that stands for an edit, if it has a row."""
+        if written:
+            return [*written.values()][-1].label
+        label = self.journal.edits[-1].call
+        (call_id,) = (i for i, put in self.journal.puts.items() if put.label == label)
+        return label if await self.database.has_row(inbox_route(TASKS), call_id) else None
 
     async def _write(self, connection, puts, versions, options):
         """Return the messages that were written, and count their versions."""
@@ -249,14 +266,14 @@ class Tenant:
         journal, restore_tables = self.journal, self._backend.back_up()
         # These mirror the database.
         lists = list(journal.unique_puts), list(journal.stored_ticks), list(journal.commits)
-        hooks = list(journal.stored_hooks)
+        hooks, edits = list(journal.stored_hooks), list(journal.edits)
         owners, pruned_before = dict(self.lanes.owners), self.inbox_pruned_before
 
         def restore():
             restore_tables()
             self.commits.expect_again()
             journal.unique_puts, journal.stored_ticks, journal.commits = lists
-            journal.stored_hooks = hooks
+            journal.stored_hooks, journal.edits = hooks, edits
             self.lanes.owners, self.inbox_pruned_before = owners, pruned_before
 
         return restore, journal.puts.keys() - (self._tasks.undone_ids() if self._tasks else ())

@@ -97,6 +97,42 @@ async def test_edits_join_the_waiting_call_and_an_edit_during_its_run_gets_anoth
     assert wiki.seen == [3, 4]
 
 
+async def test_one_run_covers_the_calls_that_were_queued_when_it_started(wiki):
+    wiki.edit()
+    wiki.may_finish.clear()
+
+    async with wiki.running():
+        await until(lambda: wiki.seen)
+        for _ in range(3):
+            assert await asyncio.to_thread(wiki.edit)
+            await until(lambda: "scheduled" not in wiki.calls())
+        wiki.may_finish.set()
+        await wiki.finish()
+
+    assert wiki.seen == [1, 4]
+
+
+@on_sqlite
+async def test_a_failed_run_covers_nothing_and_no_call_passes_another_message(wiki):
+    runs = []
+
+    @wiki.app.task(errors={LookupError: "dead"})
+    def step(name: str) -> None:
+        runs.append(name)
+        if name == "fails":
+            raise LookupError
+
+    for name in ("fails", "first", "covered", "other", "last"):
+        options = {} if name == "other" else DEBOUNCE
+        with wiki.app.begin() as session:
+            step.using(key="page-7", **options).defer(session, name)
+        wiki.sql("update postroom_outbox set state = 'ready', due_at = null")
+    async with wiki.running():
+        await wiki.finish()
+
+    assert runs == ["fails", "first", "other", "last"]
+
+
 async def test_a_call_waits_for_the_commit_of_a_duplicate(wiki):
     wiki.edit()
 

@@ -6,12 +6,21 @@ starts after the duplicate's transaction has ended, whichever release runs it. N
 a claim: it is void once its row is ready, dead or deleted.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, runtime_checkable
 
-from postroom.message import Message
+from postroom.message import Entry, Message, State
 from postroom.statement import Statement
+
+
+class QueuedRow(NamedTuple):
+    """A stored message that is ready, or holds back its key."""
+
+    seq: int
+    message_id: str
+    state: State
+    headers: Mapping[str, str]
 
 
 @runtime_checkable
@@ -32,4 +41,8 @@ class Debounces(Protocol):
 
     def schedule_call(self, route: str, message_id: str) -> Statement:
         """Return the statement that makes a new row scheduled and due, if it is ready."""
+        ...
+
+    async def queued_after(self, entry: Entry, *, limit: int) -> Sequence[QueuedRow]:
+        """Return the next rows of a stored message's key, in order."""
         ...

@@ -14,6 +14,9 @@ from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store
 
+_LOCKED_RETRY = timedelta(milliseconds=20)
+"""The wait for a due row that a caller's transaction has locked, as a debounced put does."""
+
 
 class Sweeper:
     """Sweeps when a row is due, and periodically to free held rows that nothing blocks."""
@@ -31,6 +34,7 @@ class Sweeper:
         self.store_clock = StoreClock(clock)
         self._next_at = 0.0
         self._orphans_at = 0.0
+        self._last_due: datetime | None = None
         self._immediately = False
         self._changed = False
         """Whether rows have changed since the last sweep began."""
@@ -103,7 +107,10 @@ class Sweeper:
         if swept.freed:  # there may be more than one sweep's limit
             self._next_at = self._orphans_at = now
         elif swept.next_due is not None:
-            self.within(swept.next_due - self.now())
+            delay = swept.next_due - self.now()
+            is_locked = delay <= timedelta(0) and not ready and swept.next_due == self._last_due
+            self._last_due = swept.next_due if delay <= timedelta(0) else None
+            self.within(_LOCKED_RETRY if is_locked else delay)
         return ready
 
     async def _read_clock(self, *, max_age: float) -> None:

@@ -12,6 +12,7 @@ from postroom._internal.clock import from_micros, nearest_moment, to_micros
 from postroom._internal.derived_ids import REPROCESS
 from postroom._internal.external import MARK
 from postroom._internal.fast_init import draft_of
+from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.tasks import TICK
 from postroom.lane import Lane, lane_of
 from postroom.message import NO_HEADERS, REPLAY, Entry, Message, State
@@ -194,6 +195,16 @@ def used_lanes(lanes: Iterable[Lane], entries: Iterable[Entry]) -> list[Lane]:
     """Return the lanes that contain any of these entries."""
     places = {(entry.route, entry.lane) for entry in entries}
     return [lane for lane in lanes if (lane.route, lane.number) in places]
+
+
+def queued_row(row: Sequence[Any]) -> QueuedRow:
+    """Convert a row of `queued-after`; headers that cannot be read count as none."""
+    seq, message_id, state, headers_text = map(text_of, row)
+    try:
+        headers = _headers(headers_text)
+    except (ValueError, TypeError, RecursionError):
+        headers = NO_HEADERS
+    return QueuedRow(seq, message_id, State(state), headers)
 
 
 def text_of(value: Any) -> Any:

@@ -58,6 +58,13 @@ class _Layout(NamedTuple):
     converters: Mapping[str, "Converter"]
 
 
+class _HiddenDict(dict[str, Any]):
+    """A sensitive call; an error tracker prints the variables of each frame."""
+
+    def __repr__(self) -> str:
+        return "<hidden>"
+
+
 class Arguments:
     """The payload is a JSON object with the arguments that the caller gave, by name.
 
@@ -132,7 +139,11 @@ class Arguments:
         return _Layout(
             message_type=rules.message_type,
             payload_class=message(rules.message_type, sensitive=rules.sensitive)(payload_class),
-            call_class=type(rules.name, (dict,), {"__postroom_naive_times__": True}),
+            call_class=type(
+                rules.name,
+                (_HiddenDict if rules.sensitive else dict,),
+                {"__postroom_naive_times__": True},
+            ),
             keys=frozenset(fields),
             untyped=frozenset(untyped),
             converters=converters,

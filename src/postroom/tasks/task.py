@@ -157,6 +157,13 @@ class BaseTask(Generic[P, R]):
             options["headers"] = {**headers, **rules.call_headers}
         return self._host._put_call(self, target, arguments.event_of(values), **options)
 
+    def _hide_arguments(self, error: BaseException) -> None:
+        """Keep sensitive arguments from error trackers; `defer` must delete its own variables."""
+        if self._registration.rules.sensitive:
+            from postroom._internal.frames import clear_locals  # noqa: PLC0415 - only for errors
+
+            clear_locals(error)
+
     def _bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, Any]:
         arguments = self._registration.arguments
         try:
@@ -205,7 +212,12 @@ class Task(BaseTask[P, R]):
         """
         if connection is None or isinstance(connection, int | str):
             raise TypeError(f"pass the session first: {self.name}.defer(session, ...)")
-        return self._defer(connection, args, kwargs)
+        try:
+            return self._defer(connection, args, kwargs)
+        except BaseException as error:
+            self._hide_arguments(error)
+            del args, kwargs
+            raise
 
 
 def rules_of(task: BaseTask[Any, Any]) -> "TaskRules":

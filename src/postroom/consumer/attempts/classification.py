@@ -12,7 +12,12 @@ from postroom._internal.clock import Clock
 from postroom.abilities.workers import RecordsWorkers, fingerprint
 from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
-from postroom.connections.outages import caused_by_data, caused_by_server, conflict
+from postroom.connections.outages import (
+    caused_by_data,
+    caused_by_server,
+    conflict,
+    failed_statement,
+)
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.calls import CallFailedError
 from postroom.consumer.attempts.deduplication import Deduplicator, NotBegunError, is_cancelled
@@ -29,7 +34,7 @@ from postroom.consumer.failures import (
 )
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Unavailable
-from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.transactions.database import CLAIM_STATEMENTS, ConsumerDatabase
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import HandlerTimeout, SettingsError, StoreError, printable
@@ -125,7 +130,8 @@ class FailureClassifier:
         reason = await self._check(self._deduplicator.unmark(message))
         if reason is not None:
             return Unavailable(reason)
-        return self._refused_retry(message, error) or await self._attribute(message, error)
+        failed = self._refused_retry(message, error) or _claim_timeout(attempt, error)
+        return failed or await self._attribute(message, error)
 
     async def take_delay(self, message: Message) -> Failed | Unavailable | None:
         """Return the outcome of the message's last run, which could not be recorded then."""
@@ -236,3 +242,11 @@ class FailureClassifier:
             return await self._database.with_timeout(check)
         except Exception as error:
             return reason_of(error)
+
+
+def _claim_timeout(attempt: Attempt, error: BaseException) -> Failed | None:
+    """Count no attempt while a finished call waits for a claim: another transaction holds it."""
+    awaits_claim = attempt.leased is not None and failed_statement(error) in CLAIM_STATEMENTS
+    if awaits_claim and (conflict(error) or caused_by_server(error)):
+        return Failed(AmbiguousError(reason_without_sql(error)))
+    return None

@@ -24,12 +24,14 @@ from postroom._internal.observers import Observers
 from postroom.abilities.failover import CommitsLostError, OtherServerError
 from postroom.abilities.tasks import TICK
 from postroom.abilities.workers import running_in
+from postroom.codecs.unique import DEBOUNCE
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import LeaseLostError, reason_of
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
 from postroom.consumer.result import Split, Unavailable
+from postroom.consumer.stored.debounces import DebouncedCalls
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.handovers import INTERRUPTED, Handovers
 from postroom.consumer.stored.lanes import OccupiedLanes, Takeovers
@@ -101,6 +103,7 @@ class InboxWorker(RouteWorker):
         self._peers = Peers(parts)
         self._outcomes = RowOutcomes(parts, store, gaps, self._takeovers, self._peers)
         self._stale_ticks = StaleTicks(parts, self._ahead)
+        self._debounced = DebouncedCalls(parts)
         self.handovers = Handovers(parts, leases, self._ahead)
 
         self._store_lock = asyncio.Lock()
@@ -240,6 +243,7 @@ class InboxWorker(RouteWorker):
         """Read everything again: the server may lack these rows, their commits and the lease."""
         self._ahead.forget()
         self.handovers.forget()
+        self._debounced.forget()
         self._is_read_outdated = True
         self.leases.invalidate()
         self.sweeper.restart()
@@ -398,8 +402,12 @@ class InboxWorker(RouteWorker):
             return await self._outcomes.of_expired(row)
         if TICK in row.entry.message.headers and await self._stale_ticks.skip(row, admission):
             return HANDLED
+        is_debounced = DEBOUNCE in row.entry.message.headers
+        if is_debounced and await self._debounced.skip(row):
+            return HANDLED
         attempt = self._new_attempt(row, admission, backlog)
-        result = await self._attempts.run(attempt)
+        running = self._debounced.run(row, attempt) if is_debounced else self._attempts.run(attempt)
+        result = await running
         outcome = await self._outcomes.of(row, attempt, result)
         if attempt.leased is not None and outcome is not HANDLED:
             outcome = await self._record_again(row, outcome, admission, backlog)
@@ -448,7 +456,8 @@ class InboxWorker(RouteWorker):
         entry = row.entry
         if entry.attempts or entry.error is not None or entry.message.id in self._active.stored:
             return False
-        if self._may_expire_with_hook(row) or TICK in entry.message.headers:
+        headers = entry.message.headers
+        if self._may_expire_with_hook(row) or TICK in headers or DEBOUNCE in headers:
             return False
         return self._attempts.batches.may_include(entry.message)
 

@@ -112,6 +112,8 @@ _PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
     ),
 }
 """By name: each statement with values that belong to no message."""
+CLAIM_STATEMENTS = frozenset({"claim", "join-call", "lock-debounce", "assign-call"})
+"""Those of a unique put that wait for other transactions."""
 _REPEAT_SECONDS = 60.0
 """How long probes repeat a failed statement; a user's constraint may reject every probe's row."""
 _GUARD_CHECKS = {"release", "is-marked"}
@@ -171,11 +173,11 @@ class ConsumerDatabase:
             raise StoreUnavailable("the consumer is stopping")
 
     def note_failure(self, error: BaseException) -> bool:
-        """Return whether one of Postroom's statements raised the error; probes then repeat it."""
+        """Return whether one of Postroom's statements raised the error; probes may repeat it."""
         name = failed_statement(error)
-        if name is None or name not in {*_PROBES, *_GUARD_CHECKS, "here", "commit"}:
+        if name is None:
             return False
-        if name == "claim" and not caused_by_server(error):
+        if name in CLAIM_STATEMENTS and not caused_by_server(error):
             return False  # its table is optional, so a missing grant fails only that handler
         self._failed[name] = time.monotonic()
         return True

@@ -37,7 +37,12 @@ class DjangoTask(BaseTask[P, R]):
 
     def defer(self, /, *args: P.args, **kwargs: P.kwargs) -> tuple[Message, ...]:
         """Put a call into the open atomic block, or else commit it now; see `Task.defer`."""
-        messages: tuple[Message, ...] = self._defer(self.consumer, args, kwargs)
+        try:
+            messages: tuple[Message, ...] = self._defer(self.consumer, args, kwargs)
+        except BaseException as error:
+            self._hide_arguments(error)
+            del args, kwargs
+            raise
         return messages
 
 

@@ -106,6 +106,13 @@ def delete_entry(alias: str, seq: int) -> None:
     _run(alias, f"delete from {_names(alias).quoted('outbox')} where seq = {seq:d}")  # noqa: S608
 
 
+def end_debounce(alias: str, seq: int) -> None:
+    """End the claim of a debounced call, whose row stays scheduled while a test runs it."""
+    debounce, outbox = map(_names(alias).quoted, ("debounce", "outbox"))
+    call = f"select id from {outbox} where seq = {seq:d}"  # noqa: S608
+    _run(alias, f"delete from {debounce} where message_id in ({call})")  # noqa: S608
+
+
 def _cell(index: int, value: Any) -> Any:
     if isinstance(value, memoryview):  # psycopg2's bytea
         return bytes(value)

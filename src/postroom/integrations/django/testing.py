@@ -12,6 +12,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import Atomic
 
 from postroom.codecs import decode
+from postroom.codecs.unique import debounce_name
 from postroom.connections.call_scope import with_call_scope
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
@@ -21,7 +22,7 @@ from postroom.integrations.django.consumer import DjangoConsumer
 from postroom.integrations.django.declared_tasks import declared_consumers
 from postroom.integrations.django.isolation import may_connect
 from postroom.integrations.django.outbox import get_postroom, open_blocks
-from postroom.integrations.django.tables import delete_entry, outbox_entries
+from postroom.integrations.django.tables import delete_entry, end_debounce, outbox_entries
 from postroom.integrations.django.task_consumers import backend_consumers
 from postroom.message import Message, message_type
 from postroom.outbox import put_count
@@ -110,6 +111,8 @@ def drain(*consumers: DjangoConsumer, scheduled: bool = False) -> int:
                 # A handler of this round may cancel a scheduled message.
                 is_due = (entry.due_at or now) <= now or (scheduled and count == before)
                 if consumer is not None and is_due:
+                    if debounce_name(entry.message.id, entry.message.headers):
+                        end_debounce(alias, entry.seq)
                     deliver(consumer, entry.message)
                     delete_entry(alias, entry.seq)
                     count += 1

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
 from postroom._internal.reserved_rows import bucket_key, retention_key
+from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
 from postroom.abilities.reconciling import SentRow
@@ -268,6 +269,15 @@ class MemoryStore(MemoryWriter):
             marks = self._tables.inbox.items()
             return {consumer: at for (consumer, marked), at in marks if marked == message_id}
 
+    async def queued_after(self, entry: Entry, *, limit: int) -> Sequence[QueuedRow]:
+        """Return the next rows of a stored message's key, in order."""
+        query = Query(route=entry.route, key=entry.message.key, after_seq=entry.seq)
+        return [
+            QueuedRow(row.seq, row.message.id, row.state, row.message.headers)
+            for row in await self.find(query, limit=limit)
+            if row.state is State.READY or row.blocks
+        ]
+
     async def count_marked(self, consumer: str, message_ids: Sequence[str]) -> int:
         """Return how many of the distinct ids the consumer's inbox has."""
         return len(set(message_ids) - await self.unmarked(consumer, message_ids))
@@ -500,6 +510,9 @@ class MemoryStore(MemoryWriter):
                 self._tables.prune_failures(sent_before)
                 now, claims = self._clock.now(), self._tables.claims
                 self._tables.claims = {digest: end for digest, end in claims.items() if end > now}
+                self._tables.debounces = {
+                    digest: call for digest, call in self._tables.debounces.items() if call[1] > now
+                }
                 if sent or marks or len(self._tables.versions) < versions:
                     self._audit("prune", actor, cutoffs.record.detail, len(sent) + len(marks))
         return len(sent), len(marks)

@@ -11,6 +11,7 @@ from typing import TypeVar
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.reserved_rows import bucket_key
+from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.reconciling import SentRow
 from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
@@ -43,7 +44,7 @@ from postroom.stores.actions import (
     replay_of,
 )
 from postroom.stores.intervals import Intervals
-from postroom.stores.rows import seen_key
+from postroom.stores.rows import queued_row, seen_key
 from postroom.stores.sql import (
     admin,
     archiving,
@@ -242,6 +243,12 @@ class SqlStore(SqlWriter):
     async def handled(self, message_id: str) -> Mapping[str, datetime]:
         """Return when each consumer marked the message."""
         return await self._dialect.read(lambda tx: history.handled(tx, message_id))
+
+    async def queued_after(self, entry: Entry, *, limit: int) -> Sequence[QueuedRow]:
+        """Return the next rows of a stored message's key, in order."""
+        values = {"route": entry.route, "key": entry.message.key, "seq": entry.seq, "limit": limit}
+        rows = await self._dialect.read(lambda tx: tx.rows("queued-after", **values))
+        return [queued_row(row) for row in rows]
 
     async def count_marked(self, consumer: str, message_ids: Sequence[str]) -> int:
         """Return how many of the distinct ids the consumer's inbox has."""
