@@ -124,13 +124,15 @@ class Dispatcher(RouteWorker):
         """Read a batch and hold blocked rows; return the round, or a Step if nothing was read."""
         await self._retry_settles()
         if self.outage.active:
+            self.sweeper.suspend()
             await self._in_flight.wait_idle()
             if not await self._probe():
                 return Step()
         lanes = self.leases.lanes(self.route.name)
         if not lanes:
+            self.sweeper.suspend()
             return Step()
-        done = Step(ready=await self.sweeper.sweep(lanes))
+        done = Step(ready=await self.sweeper.sweep(lanes, self._in_flight.lane_numbers))
         batch = await self._occupy(lanes, await self._read(lanes))
         if not batch.entries:
             if self.idle:

@@ -55,6 +55,10 @@ class InFlight:
         """Return a snapshot of the seqs that the next read must skip."""
         return frozenset(self._rows) if self._by_row else ()
 
+    def lane_numbers(self) -> Collection[int]:
+        """Return the lanes that have rows in a round."""
+        return self._lanes.keys()
+
     def free(self, lanes: Sequence[Lane]) -> Sequence[Lane]:
         """Return the lanes that may be read now."""
         if self._by_row:

@@ -1,12 +1,13 @@
 """Schedule and run the sweeps of a route's lanes."""
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import datetime, timedelta
 
 from postroom import events
 from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
+from postroom._internal.resumed_lanes import ResumedLanes
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom.errors import StoreError
 from postroom.lane import Lane
@@ -31,6 +32,8 @@ class Sweeper:
         self._clock = clock
         self._observers = observers
         self._lanes: Sequence[Lane] = ()
+        self._attended: Collection[Lane] = ()
+        """The lanes that have been swept without an interruption."""
         self.store_clock = StoreClock(clock)
         self._next_at = 0.0
         self._orphans_at = 0.0
@@ -69,14 +72,25 @@ class Sweeper:
         """Make the next sweep immediate and complete."""
         self._lanes = ()
 
-    async def sweep(self, lanes: Sequence[Lane]) -> int:
-        """If a sweep is due, make the due rows of these lanes ready; return their number."""
+    def suspend(self) -> None:
+        """Note that a pause or an outage keeps the lanes from being swept."""
+        self._lanes = self._attended = ()
+
+    async def sweep(
+        self, lanes: Sequence[Lane], busy: Callable[[], Collection[int]] | None = None
+    ) -> int:
+        """If a sweep is due, make the due rows of these lanes ready; return their number.
+
+        `busy` returns the numbers of the lanes with rows in memory. In the others, a row that
+        became due while they were not swept goes before the later rows of its key.
+        """
         # Rows are also read, and may expire, while the first sweep runs or after it failed.
         await self._read_clock(max_age=math.inf)
         now = self._clock.elapsed()
         if set(lanes) != set(self._lanes):
             self._lanes = lanes
             self._next_at = self._orphans_at = now
+            lanes = self._with_resumed(lanes, busy)
         if now < self._next_at and not self._immediately:
             return 0
         self._immediately = self._changed = False
@@ -112,6 +126,16 @@ class Sweeper:
             self._last_due = swept.next_due if delay <= timedelta(0) else None
             self.within(_LOCKED_RETRY if is_locked else delay)
         return ready
+
+    def _with_resumed(
+        self, lanes: Sequence[Lane], busy: Callable[[], Collection[int]] | None
+    ) -> Sequence[Lane]:
+        attended, self._attended = self._attended, set(lanes)
+        if busy is None or self.failing:  # the ordering itself may be what fails
+            return lanes
+        numbers = busy()
+        resumed = [lane for lane in lanes if lane not in attended and lane.number not in numbers]
+        return ResumedLanes(lanes, resumed=resumed)
 
     async def _read_clock(self, *, max_age: float) -> None:
         if self.store_clock.age >= max_age:

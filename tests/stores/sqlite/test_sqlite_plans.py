@@ -79,6 +79,7 @@ PLANS = {
     "hold": [THE_ROW],
     "ready": [THE_ROW],
     "renumber": [THE_ROW],
+    "place": [THE_ROW],
     "unblock": [THE_ROW],
     "blockers": [OF_KEY, OF_KEY],
     "follows-ready": ["INDEX postroom_outbox_ready (route=? AND lane=? AND seq<?)", OF_KEY],

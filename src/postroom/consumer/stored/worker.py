@@ -173,10 +173,11 @@ class InboxWorker(RouteWorker):
                 lanes = await self._hand_over(lanes)
             await self._report_load()
             if not lanes:
+                self.sweeper.suspend()
                 return Step()
             await self._database.fence.start()
             self._start_tasks()
-            ready = await self.sweeper.sweep(lanes)
+            ready = await self.sweeper.sweep(lanes, self._lanes_with_rows)
             await self._read(lanes)
             return Step(ready=ready)
 
@@ -205,7 +206,7 @@ class InboxWorker(RouteWorker):
             lanes = self.leases.lanes(self.route.name)
             if lanes:
                 self.sweeper.restart()
-                await self.sweeper.sweep(lanes)
+                await self.sweeper.sweep(lanes, self._lanes_with_rows)
 
     async def flush(self) -> None:
         """Wait briefly for the running handlers, and settle; the next owner finds the rest."""
@@ -220,6 +221,9 @@ class InboxWorker(RouteWorker):
         )
         self._lanes.keep_only(lanes)
         return lanes
+
+    def _lanes_with_rows(self) -> set[int]:
+        return {row.lane.number for row in self._ahead.rows.values()}
 
     async def _hand_over(self, kept: Sequence[Lane]) -> Sequence[Lane]:
         """Free the other lanes of their long attempts; return the lanes to work on."""

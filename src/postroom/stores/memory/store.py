@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
 from postroom._internal.reserved_rows import bucket_key, retention_key
+from postroom._internal.resumed_lanes import ResumedLanes
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change
@@ -228,6 +229,9 @@ class MemoryStore(MemoryWriter):
         now = self._clock.now()
         with self._mutex:
             lane_ids = self._tables.owned(lanes)
+            if isinstance(lanes, ResumedLanes):
+                resumed = self._tables.owned(lanes.resumed)
+                self._tables.place_overdue(self._due(State.SCHEDULED, resumed, now), now)
             due = self._due(State.WAITING, lane_ids, now)[:limit]
             for row in due:
                 self._tables.change(replace(row, state=State.READY, blocks=False, due_at=None))

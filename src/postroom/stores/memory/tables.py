@@ -3,9 +3,11 @@
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import partial
 from itertools import islice
 from typing import assert_never
 
+from postroom._internal.clock import to_micros
 from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.abilities.workers import HandOver
@@ -16,6 +18,7 @@ from postroom.store import AuditRecord, Failure, Query, consumer_of
 from postroom.stores.actions import set_back
 from postroom.stores.balancing import LaneId
 from postroom.stores.heartbeats import Heartbeat
+from postroom.stores.overdue import KeyedRow, moves_by_key
 
 Key = tuple[str, str]
 """Route and ordering key."""
@@ -111,6 +114,22 @@ class Tables:
         """Give a row a new seq, after all others."""
         self.remove(entry)
         self.append(entry)
+
+    def place_overdue(self, overdue: Collection[Entry], now: datetime) -> None:
+        """Order these scheduled rows among the later rows of their keys, as due retries."""
+        for route in sorted({row.route for row in overdue}):
+            queued = [row for row in self.outbox.values() if row.blocks or row.state is State.READY]
+            rows = [
+                KeyedRow(row.seq, row.message.key, row.state, to_micros(_due_since(row, now)))
+                for row in (*overdue, *queued)
+                if row.route == route and row.message.key is not None
+            ]
+            for moves in moves_by_key(rows):
+                if self.first_seqs.keys().isdisjoint(moves):
+                    waiting = partial(replace, state=State.WAITING, blocks=True)
+                    self.outbox |= {
+                        new: waiting(self.outbox[old], seq=new) for old, new in moves.items()
+                    }
 
     def replay_at_end(self, entry: Entry) -> None:
         """Give a row a new seq, and remember its first one."""
@@ -252,6 +271,11 @@ def lane_id_of(entry: Entry) -> LaneId:
 def key_of(entry: Entry) -> Key | None:
     """Return the row's route and ordering key, or None if it has no key."""
     return None if entry.message.key is None else (entry.route, entry.message.key)
+
+
+def _due_since(row: Entry, now: datetime) -> datetime:
+    created_at = row.created_at or now
+    return max(created_at, row.message.deliver_at or created_at)
 
 
 def applied(entry: Entry, outcome: Outcome, now: datetime) -> Entry:

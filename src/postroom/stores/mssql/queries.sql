@@ -415,6 +415,10 @@ state = 'ready', blocks = 0, due_at = null;
 -- name: ready
 update entry set {made-ready} from {chosen-to-change};
 
+-- name: place
+update entry set seq = chosen.new_seq, state = 'waiting', blocks = 1, due_at = {now}
+from {paired};
+
 -- name: renumber
 update entry set seq = chosen.new_seq, {made-ready} from {paired};
 

@@ -447,6 +447,10 @@ entry.state = 'ready', entry.blocks = 0, entry.due_at = null;
 -- name: ready
 update {chosen} set {made-ready};
 
+-- name: place
+update {paired}
+set entry.seq = chosen.new_seq, entry.state = 'waiting', entry.blocks = 1, entry.due_at = {now};
+
 -- name: renumber
 update {paired} set entry.seq = chosen.new_seq, {made-ready};
 

@@ -29,6 +29,7 @@ from postroom.stores.polling.server import Mode, Server, Timeouts
 from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import new_row, used_lanes
 from postroom.stores.sql import admin, dialect, migrations
+from postroom.stores.sql.overdue import place_overdue
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
@@ -208,6 +209,7 @@ class PollingStore(ServerStore):
         """Make the due rows of these lanes ready; writes nothing when nothing is due."""
         if not lanes:
             return Swept()
+        await place_overdue(self._dialect, lanes)
         look = partial(sweeping.look, lanes=lanes, progress=self._progress, limit=limit)
         found = await self._pool.run(None, partial(look, orphans=orphans))
         if not found.anything:

@@ -832,6 +832,23 @@ freed as (
 {nudge}
 select count(*) from freed;
 
+-- name: lock-due
+-- `coalesce` matches no index, which makes the planner look rows up by `seq`.
+select entry.due_at, entry.seq from postroom_outbox as entry
+where {where-seqs} and entry.state = cast(:state as text)
+    and coalesce(entry.due_at <= (select {now}), false)
+for update skip locked;
+
+-- name: place
+with given (seqs, new_seqs) as materialized (
+    select array(select unnest((cast(:pairs as bigint[]))[:][1:1])),
+        array(select unnest((cast(:pairs as bigint[]))[:][2:2]))
+)
+update postroom_outbox as entry
+set seq = (select new_seqs[array_position(seqs, entry.seq)] from given), state = 'waiting',
+    blocks = true, due_at = (select {now})
+where entry.seq = any (array(select unnest(seqs) from given));
+
 -- name: promote-scheduled
 with {due},
 placed as materialized (

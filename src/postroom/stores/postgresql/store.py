@@ -48,6 +48,7 @@ from postroom.stores.postgresql.watcher import Watch
 from postroom.stores.rows import digest, micros, used_lanes
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
+from postroom.stores.sql.overdue import place_overdue
 from postroom.stores.sql.queries import check_prefix
 from postroom.stores.sql.sequences import OUTBOX, Lag
 from postroom.stores.sql.servers import ServerStore
@@ -422,6 +423,7 @@ class PostgresqlStore(ServerStore):
             raise
 
     async def _sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
+        await place_overdue(self._dialect, lanes)
         found = await self._look(lanes, orphans=orphans)
         if found.incomplete:
             await self._database.read(

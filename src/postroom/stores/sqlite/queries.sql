@@ -236,6 +236,10 @@ where seq = :seq and state = 'ready' and key is not null;
 -- name: ready
 update postroom_outbox set state = 'ready', blocks = 0, due_at = null where seq = :seq;
 
+-- name: place
+update postroom_outbox set seq = :new_seq, state = 'waiting', blocks = 1, due_at = {now}
+where seq = :seq;
+
 -- name: renumber
 update postroom_outbox
 set seq = :new_seq, state = 'ready', blocks = 0, due_at = null

@@ -24,6 +24,7 @@ from postroom.stores.polling import settling, sweeping
 from postroom.stores.rows import new_row, used_lanes
 from postroom.stores.sql import leases, migrations
 from postroom.stores.sql.dialect import Procedure, Transaction
+from postroom.stores.sql.overdue import place_overdue
 from postroom.stores.sql.queries import check_prefix, load_migrations, load_queries
 from postroom.stores.sql.statements import Values
 from postroom.stores.sql.store import SqlStore
@@ -218,6 +219,7 @@ class SqliteStore(SqlStore):
                 swept = run(session, lambda tx: sweeping.sweep(tx, current, found, limit=limit))
             return replace(swept, next_due=run(session, partial(look, orphans=False)).next_due)
 
+        await place_overdue(self._dialect, lanes)
         return await self._file.run(sweep)
 
     async def wait(self, timeout: timedelta) -> None:
