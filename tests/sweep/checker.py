@@ -227,6 +227,9 @@ class _TickRules:
             covered = [tick for tick in self._due if first <= tick <= last]
             if first in stored:
                 continue
+            # A process that has not noticed a failover may audit a tick that was lost in it.
+            if self._is_repeated_after_failover(at, first):
+                continue
             skipped += covered
             if count != len(covered) or not all(self._may_skip(tick, at) for tick in covered):
                 yield f"wrong skip: {count} ticks from {first:.0f} s"
@@ -243,28 +246,51 @@ class _TickRules:
         for tick, at in _skips_at_start(self._journal):
             if not self._may_skip(tick, at):
                 yield f"wrong skip: the stored tick of {tick:.0f} s at {at:.1f} s"
-            if self._is_calm and self._runs[tick]:
+            began = min((run.began for run in self._runs[tick]), default=math.inf)
+            has_crashed = any(began <= crashed <= at for _, crashed in self._journal.crashes)
+            if began < at and not (has_crashed or _is_disturbed(self._journal, began, at)):
                 yield f"wrong skip: the tick of {tick:.0f} s, which has started"
 
     def starts(self):
-        """A tick that something has kept from starting until it was stale does not start."""
-        journal, missed = self._journal, self._tasks.missed
-        obstacles = [run.ended for runs in self._runs.values() for run in runs]
-        obstacles += [
-            pause.ended for pause in journal.pauses if pause.consumer == TASKS and pause.process
-        ]
+        """A tick does not start if it was stale when it was read, or when an earlier run ended."""
+        journal = self._journal
         for tick, following in zip_longest(self._due, self._due[1:], fillvalue=math.inf):
-            runs = self._runs[tick]
-            if not runs or _is_disturbed(journal, 0, runs[0].began) or journal.crashes:
-                continue
-            if any(began < tick < ended - 0.1 for began, ended in journal.task_pauses):
-                yield f"tick in a pause: {tick:.0f} s"
-            stale_from = max(tick + MISSED_AFTER, following if missed == "latest" else 0)
-            # After a skip, the latest tick runs even if its own successor is due.
-            is_excused = missed == "all" or (missed == "latest" and self._follows_skip(tick))
-            is_excused |= missed == "latest" and self._is_paused(following)
-            if not is_excused and any(stale_from + 0.1 < end <= runs[0].began for end in obstacles):
-                yield f"stale tick: that of {tick:.0f} s at {runs[0].began:.1f} s"
+            for run in self._runs[tick][:1]:
+                if not self._must_be_judged(run):
+                    continue
+                is_paused = any(began < tick < end - 0.1 for began, end in journal.task_pauses)
+                if is_paused and not _is_disturbed(journal, tick, run.began):
+                    yield f"tick in a pause: {tick:.0f} s"
+                if self._earliest_start(run) > self._stale_from(tick, following) + 0.1:
+                    yield f"stale tick: that of {tick:.0f} s at {run.began:.1f} s"
+
+    def _must_be_judged(self, run):
+        """A tick also runs after an attempt, an error of the store, or a call's takeover."""
+        read = self._last_read(run)
+        if read.was_attempted or _is_disturbed(self._journal, read.at, run.began, {"refusal"}):
+            return False
+        return not (run.is_call and _may_be_forgotten(self._journal, 0, run.began))
+
+    def _last_read(self, run):
+        return max(
+            read
+            for read in self._journal.tick_reads
+            if (read.label, read.process) == (run.label, run.process) and read.at <= run.began
+        )
+
+    def _earliest_start(self, run):
+        others = (other for runs in self._runs.values() for other in runs)
+        ends = [other.ended for other in others if other.process == run.process]
+        return max([self._last_read(run).at, *(end for end in ends if end < run.began)])
+
+    def _stale_from(self, tick, following):
+        missed = self._tasks.missed
+        if missed == "skip":
+            return tick + MISSED_AFTER
+        # After a skip, the latest tick runs even if its own successor is due.
+        if missed == "all" or self._follows_skip(tick) or self._is_paused(following):
+            return math.inf
+        return max(tick + MISSED_AFTER, following)
 
     def backlog(self):
         """Only the ticks that were put together wait, and those that an operator has replayed."""
@@ -284,6 +310,10 @@ class _TickRules:
         if self._tasks.missed == "all" or at - tick <= MISSED_AFTER:
             return False
         return self._tasks.missed == "skip" or any(tick < other <= at for other in self._due)
+
+    def _is_repeated_after_failover(self, at, tick):
+        times = [time for first, last, _, time in self._journal.skips if first <= tick <= last]
+        return at < max(times) and _is_disturbed(self._journal, at - LEASE, at, {"failover"})
 
     def _follows_skip(self, tick):
         earlier = [other for other in self._journal.stored_ticks if other < tick]

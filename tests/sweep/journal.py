@@ -47,6 +47,16 @@ class Edit(NamedTuple):
     """How many runs had started at its commit."""
 
 
+class TickRead(NamedTuple):
+    """A stored tick in the result of a worker's read."""
+
+    at: float
+    label: str
+    process: str
+    was_attempted: bool
+    """Also true after an operator's replay."""
+
+
 @dataclass
 class Run:
     """One start of a handler."""
@@ -124,6 +134,7 @@ class Journal:
     """From the audit log: the first and the last skipped tick, their number, and when."""
     task_pauses: list = field(default_factory=list)
     """From the audit log: when the periodic task was paused, and when it was resumed."""
+    tick_reads: list = field(default_factory=list)
     ticks_unfinished_at: list = field(default_factory=list)
     """The times at which a query returned an unfinished tick."""
     leaks: set = field(default_factory=set)

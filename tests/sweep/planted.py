@@ -349,21 +349,21 @@ BUGS = {
         "if not policy.skips(tick) or await",
         "if True or await",
         "stale tick",
-        seed=1,
+        seed=44,
     ),
     "ticks-pile-up": Bug(
         "consumer/scheduler.py",
         "if any(due) and may_wait and",
         "if False and",
         "ticks pile up",
-        seed=1,
+        seed=28,
     ),
     "failed-ticks-are-skipped": Bug(
         "consumer/stored/ticks.py",
         "if entry.attempts or has_started or is_replayed(entry.message):",
         "if False:",
         "wrong skip",
-        seed=1,
+        seed=159,
     ),
     # Failovers
     "memory-survives-a-failover": Bug(

@@ -7,10 +7,11 @@ from contextlib import nullcontext
 from datetime import datetime, timedelta
 from unittest.mock import patch
 
-from postroom.message import State, made_at
+from postroom.message import REPLAY, State, made_at
 from postroom.outcome import Dead
 from tests.sweep.checker import MISSED_AFTER
-from tests.sweep.journal import Put
+from tests.sweep.faults import process
+from tests.sweep.journal import Put, TickRead
 from tests.sweep.loop import LoopClock
 from tests.sweep.plan import TASKS
 
@@ -50,6 +51,7 @@ class TaskRecorder:
         self._journal = tenant.journal
         self._triggered = set()
         tenant.database.after_call["advance_schedule"].append(self._note_ticks)
+        tenant.database.after_call["read"].append(self._note_reads)
         tenant.database.after_call["find"].append(self._note_unfinished_ticks)
         if self._plan.hook_behaviour:
             tenant.database.after_call["settle"].append(self._note_hooks)
@@ -73,6 +75,14 @@ class TaskRecorder:
             # A tick that a restore or failover has lost is put again.
             for excused in (journal.undone, journal.given_up, journal.unordered):
                 excused.discard((TASKS, label))
+
+    def _note_reads(self, rows, _lanes):
+        for row in rows:
+            if row.message.key == PERIODIC and row.message.id in self._journal.puts:
+                label = self._journal.puts[row.message.id].label
+                was_attempted = row.error is not None or REPLAY in row.message.headers
+                read = TickRead(self._tenant.clock.elapsed(), label, process.get(), was_attempted)
+                self._journal.tick_reads.append(read)
 
     def _note_unfinished_ticks(self, rows, _query):
         finished = State.SENT, State.DEAD
