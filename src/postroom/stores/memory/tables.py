@@ -126,7 +126,7 @@ class Tables:
             ]
             for moves in moves_by_key(rows):
                 if self.first_seqs.keys().isdisjoint(moves):
-                    waiting = partial(replace, state=State.WAITING, blocks=True)
+                    waiting = partial(replace, state=State.WAITING, blocks=True, due_at=now)
                     self.outbox |= {
                         new: waiting(self.outbox[old], seq=new) for old, new in moves.items()
                     }
