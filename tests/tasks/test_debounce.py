@@ -4,7 +4,9 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from uuid import NAMESPACE_URL, uuid5
 
 import pytest
 import sqlalchemy as sa
@@ -12,6 +14,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from postroom import Message, Postroom, Query, Route, State
+from postroom.codecs import encode
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import InvalidMessage, PutRefused, SchemaMismatch
 from postroom.testing.harness import Harness
@@ -325,3 +328,28 @@ def test_the_default_window_covers_the_delay(wiki, delay, window):
     ((expires_at,),) = wiki.sql("select expires_at from postroom_unique")
     left = datetime.fromtimestamp(expires_at / 1e6, UTC) - datetime.now(UTC)
     assert round(left / timedelta(hours=1)) == window
+
+
+@on_sqlite
+async def test_an_id_from_the_value_outlasts_a_lost_claim(wiki):
+    """The guide's recipe; the inbox stands for a database that has not failed over."""
+    app = Postroom.from_engine(wiki.engine, routes=[Route(consumers=("billing",))])
+    payments = []
+    billing = app.consumer("billing", broker=None, poll="20ms")
+
+    @billing.on("paid", into=dict)
+    def book(event, _context):
+        payments.append(event)
+
+    for _ in range(2):
+        message_id = uuid5(NAMESPACE_URL, "https://shop.example/paid/7")
+        message = replace(encode({"order": 7}, type="paid"), id=str(message_id))
+        with app.begin() as session:
+            assert app.put(session, message, unique="paid:7")
+            assert app.put(session, message, unique="paid:7") == ()
+        async with app, app.running_consumer(billing):
+            await until(lambda: set(wiki.calls()) <= {"sent"})
+        wiki.sql("delete from postroom_unique")
+        wiki.sql("delete from postroom_outbox")
+
+    assert payments == [{"order": 7}]

@@ -69,7 +69,8 @@ stock.tasks.cleanup.defer()
 TESTS = """
 from django.db import transaction
 from django.test import TestCase
-from postroom.integrations.django.testing import eager, outbox_events
+from postroom.integrations.django import task
+from postroom.integrations.django.testing import drain, eager, outbox_events
 from shop.tasks import place, send
 
 class Tasks(TestCase):
@@ -84,6 +85,20 @@ class Tasks(TestCase):
                 place.defer(5)
             print("sent nothing yet")
         send.defer(6)
+
+    def test_a_debounced_call_can_defer_itself(self):
+        assert [len(debounced.defer()) for _ in range(2)] == [1, 0]
+        assert drain() == 2
+
+runs = []
+
+@task
+def sync():
+    runs.append(None)
+    if len(runs) == 1:
+        debounced.defer()
+
+debounced = sync.using(unique="sync", unique_for="until_start")
 """
 
 

@@ -7,6 +7,7 @@ from postroom._internal.reserved_rows import PruneRecord
 
 if TYPE_CHECKING:
     from postroom.abilities.archiving import Archivable
+    from postroom.abilities.debouncing import Debounces, QueuedRow
     from postroom.abilities.erasing import Erasable, KeyRow, Subject, Trace
     from postroom.abilities.failover import (
         PAUSE_ACTOR,
@@ -34,6 +35,7 @@ else:
             "Archivable": "archiving",
             "CommitsLostError": "failover",
             "DeadWithHook": "tasks",
+            "Debounces": "debouncing",
             "Erasable": "erasing",
             "FollowsFailovers": "failover",
             "HandledOn": "failover",
@@ -41,6 +43,7 @@ else:
             "OtherServerError": "failover",
             "PAUSE_ACTOR": "failover",
             "PAUSE_REASON": "failover",
+            "QueuedRow": "debouncing",
             "Reconcilable": "reconciling",
             "RunsTasks": "tasks",
             "ScheduleRecord": "tasks",
@@ -63,6 +66,7 @@ __all__ = [
     "Archivable",
     "CommitsLostError",
     "DeadWithHook",
+    "Debounces",
     "Erasable",
     "FinishedAttempt",
     "FollowsFailovers",
@@ -72,6 +76,7 @@ __all__ = [
     "KeyRow",
     "OtherServerError",
     "PruneRecord",
+    "QueuedRow",
     "Reconcilable",
     "RecordsWorkers",
     "RunningAttempt",

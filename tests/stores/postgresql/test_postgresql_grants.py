@@ -36,7 +36,13 @@ from tests.stores.postgresql.fixtures import (
 from tests.stores.test_search import DOWNGRADE
 
 PAGE = Path(__file__).parents[3] / "docs/drivers/postgresql.md"
-EXPIRED_CLAIM = "insert into postroom_unique values ('', 0) on conflict do nothing"
+EXPIRED_CLAIM = """
+with claim as (insert into postroom_unique values ('', 0) on conflict do nothing)
+insert into postroom_debounce values ('', '', 0) on conflict do nothing
+"""
+CLAIMS_LEFT = (
+    "select from postroom_unique union all select from postroom_debounce where expires_at = 0"
+)
 GRANT = re.compile(
     r"^grant ([a-z, ]+) on ((?:(?:schema|function) )?\S+) to shop_(\w+);(?: --.*)?$", re.MULTILINE
 )
@@ -133,7 +139,16 @@ async def plan(staff: RestrictedRole) -> None:
     async with connected(staff.address()) as connection, connection.transaction():
         assert await run(connection, store.cancel(ids[:1])) == 1
         assert await run(connection, store.move(ids, later)) == 1
+        await debounce(connection, store)
     await woken(staff)
+
+
+async def debounce(connection, store: PostgresqlStore) -> None:
+    """Run the statements of a debounced put, except for its insert."""
+    digest = uuid4().bytes
+    for statement in (*store.join_call(digest, "none"), store.schedule_call("none", "m")):
+        assert await run(connection, statement) == 0
+    assert await run(connection, store.assign_call(digest, message("m"), SECOND)) == 1
 
 
 async def consume(staff: RestrictedRole) -> None:
@@ -158,6 +173,7 @@ async def consume(staff: RestrictedRole) -> None:
             store.claim(uuid4().bytes, SECOND),
         ):
             assert await run(connection, statement) == 1, statement.name
+        await debounce(connection, store)
         assert await run(connection, store.mark("shipping", seen)) == 0
         assert await run(connection, store.owned(Lane("none", 0, 0))) == 0
     await woken(staff)
@@ -258,7 +274,7 @@ async def prune_automatically(sandbox: StoreFixture, store: PostgresqlStore) -> 
             sandbox.clock.advance(1)
     assert all(await Desk(store, actor="relay").prune_old(sent=SECOND, inbox=SECOND, limit=9))
     assert not await sandbox.sql("select from postroom_position")
-    assert not await sandbox.sql("select from postroom_unique")
+    assert not await sandbox.sql(CLAIMS_LEFT)
 
 
 async def attend(staff: RestrictedRole) -> None:
@@ -304,7 +320,7 @@ async def attend(staff: RestrictedRole) -> None:
     assert sent_rows
     assert inbox_rows
     assert not await desk.failures("m")
-    assert not await sandbox.sql("select from postroom_unique")
+    assert not await sandbox.sql(CLAIMS_LEFT)
     await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
     assert await desk.redeliver("shipping", [message(uuid4().hex)], actor="ada") == 1
     await woken(staff)
