@@ -582,10 +582,8 @@ class _ConsumerRules:
                     yield f"overlap: {other.label} and {run.label} in {self._name}"
 
     def _is_expired(self, put, run):
-        """A message that a consumer has received from a broker no longer expires."""
-        is_local = self._plan.routes[put.route] == "local"
         is_late = run.began > put.expires_at + _EXPIRY_GRACE and not run.continues_batch
-        return is_local and is_late and not _is_disturbed(self._journal, 0, run.began, {"freeze"})
+        return is_late and not _is_disturbed(self._journal, 0, run.began, {"freeze"})
 
     def _may_overlap(self, earlier, later):
         """Nothing stops a frozen process, and only an awaited call is stopped with its lease."""

@@ -337,6 +337,16 @@ BUGS = {
     "dead-task-has-no-hook": Bug(
         "consumer/stored/outcomes.py", "if self.has_hook(message):", "if False:", "lost", seed=52
     ),
+    "call-is-replayed-after-its-hook": Bug(
+        "operations/changes/guard.py", ", *hook_risks(refs)]", "]", "not refused", seed=36
+    ),
+    "hook-has-a-random-id": Bug(
+        "consumer/failure_hooks.py",
+        'str(uuid5(_HOOK_IDS, f"{call.id}/{number}"))',
+        'Message(type="", payload=b"").id',
+        "error",
+        seed=36,
+    ),
     "skipped-ticks-are-not-audited": Bug(
         "consumer/scheduler.py",
         "advance_schedule(changed, ticks, due.skipped)",

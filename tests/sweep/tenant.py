@@ -159,8 +159,6 @@ class Tenant:
     async def _commit(self, pairs, variant, window):
         """Put the messages in one transaction; each comes with its unique value, or None."""
         is_task = pairs[0][0].route == TASKS
-        if is_task and variant == "expiring":
-            variant = "plain"  # tasks cannot expire
         async with self.database.transaction() as connection:
             versions = self._versions.copy()
             times, timing = self._timing(variant)

@@ -3,6 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
 from itertools import islice
 from typing import assert_never
@@ -12,7 +13,7 @@ from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.connections import outage
 from postroom.consumer.attempts.active import ActiveTasks
-from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import (
@@ -44,6 +45,7 @@ from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import BrokerError, DeliveryLost, NoTransaction, StoreUnavailable, printable
+from postroom.message import Message
 from postroom.outcome import Dead, Retry
 from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
@@ -70,6 +72,7 @@ class DeliveryProcessor:
         self._active = parts.active
         self._admission = admission
         self._is_stepping = parts.is_stepping
+        self._now = parts.options.clock.now
         self._emit = acks.observers.emit
         self._cancellations = InheritedCancellations(parts.options)
         self._failed_attempts = BoundedCache[str, int]()
@@ -102,7 +105,10 @@ class DeliveryProcessor:
         with self._acks.subscription.ending_on_error():
             try:
                 outcome = await self._attempts.batches.run(
-                    messages, recovered, admission=self._admission, is_head=self._is_head
+                    messages,
+                    recovered,
+                    admission=self._admission_of(messages),
+                    is_head=self._is_head,
                 )
             except LockTimeoutError:
                 outcome = Result.DONE if await self._store_batch(deliveries) else Split(0)
@@ -140,9 +146,20 @@ class DeliveryProcessor:
             cancellation = await self._cancellations.take(message)
             if cancellation is not None:
                 return await self._failed(delivery, cancellation, attempt)
-        if message.expires_at is not None and message.expires_at <= self._options.clock.now():
+        if message.expires_at is not None and message.expires_at <= self._now():
             return await self._expire(delivery, attempt)
         return await self._attempt(delivery, attempt, backlog, may_wait=may_wait)
+
+    def _admission_of(self, messages: Sequence[Message | None]) -> Admission:
+        """Add the expiry to the last check, which follows the wait for a connection."""
+        latest_start = None
+        for message in messages:
+            if message is not None and message.expires_at is not None:
+                latest_start = min(message.expires_at, latest_start or message.expires_at)
+        if latest_start is None:
+            return self._admission
+        is_open = self._admission.is_open
+        return replace(self._admission, is_open=lambda: is_open() and self._now() < latest_start)
 
     async def _expire(self, delivery: Delivery, attempt: int) -> Result:
         """Make it a dead letter; in the inbox, the store's clock has the last word."""
@@ -158,13 +175,16 @@ class DeliveryProcessor:
             message,
             self._options.handlers.find(message),
             attempt,
-            admission=self._admission,
+            admission=self._admission_of([message]) if message.expires_at else self._admission,
             is_recovered=delivery.redelivered,
             name=stable_name(delivery) if delivery.redelivered else None,
             is_head=self._is_head,
             backlog=backlog,
         )
         outcome = await self._attempts.run(request)
+        is_late = message.expires_at is not None and message.expires_at <= self._now()
+        if is_late and outcome is NOT_ADMITTED and self._admission.is_open():
+            return await self._expire(delivery, attempt)
         result = await self._answer(delivery, outcome, attempt, may_wait=may_wait)
         if not self._is_stepping:  # a test raises the error, and may inspect its frames
             request.free_error()
@@ -218,7 +238,7 @@ class DeliveryProcessor:
         message = delivery.message
         if id_error(delivery) is not None or self._is_copy(message):
             return False
-        if message.expires_at is not None and message.expires_at <= self._options.clock.now():
+        if message.expires_at is not None and message.expires_at <= self._now():
             return False
         return not delivery.redelivered or not (
             # It may have failed before, if the broker does the retries or once did.
