@@ -356,8 +356,8 @@ BUGS = {
     ),
     "stale-ticks-start": Bug(
         "consumer/stored/ticks.py",
-        "if not policy.skips(tick) or await",
-        "if True or await",
+        "if not policy.skips(tick):",
+        "if True:",
         "stale tick",
         seed=44,
     ),

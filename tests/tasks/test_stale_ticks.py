@@ -14,6 +14,7 @@ from postroom._internal.observers import Observers
 from postroom.cli.views.status import status_document
 from postroom.consumer.scheduler import Scheduler
 from postroom.errors import InvalidOperation, StoreError
+from postroom.inbox import Inbox
 from postroom.operations import Operations, Selection
 from postroom.retry import Backoff
 from postroom.store import Kept
@@ -231,6 +232,19 @@ async def test_a_task_that_gets_the_headers_of_a_tick_has_its_own_arguments(cloc
             await until(lambda: languages)
 
     assert languages == ["de"]
+
+
+async def test_a_tick_that_was_skipped_just_before_a_crash_stays_skipped(open_reports, clock):
+    async with open_reports(missed="skip", inbox=False) as reports:
+        clock.advance(HOUR)
+        await reports.put_due_ticks()
+        clock.advance(HOUR / 2)
+        (row,) = await reports.store.find(UNFINISHED, limit=1)
+        with reports.store.begin() as transaction:
+            Inbox(reports.store, "tasks").first(transaction, row.message.id)
+        await reports.drain()
+
+        assert (reports.hours, await reports.skips()) == ([], [])
 
 
 async def test_a_tick_that_cannot_be_audited_runs(open_reports, clock, monkeypatch):

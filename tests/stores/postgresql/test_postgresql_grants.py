@@ -225,14 +225,7 @@ async def relay(staff: RestrictedRole) -> None:
     await store.record_server(name, server, previous=name, pause=False)
     assert await sandbox.sql("select from postroom_server where previous = $1", name)
     now = sandbox.clock.now()
-    schedule = ScheduleRecord(
-        name=name,
-        consumer="tasks",
-        expression="* * * * *",
-        timezone="UTC",
-        created_at=now,
-        covered_until=now,
-    )
+    schedule = new_schedule(name, now)
     assert await store.advance_schedule(schedule, [], [])
     assert await store.advance_schedule(replace(schedule, revision=2), [], [])
     await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
@@ -243,6 +236,24 @@ async def relay(staff: RestrictedRole) -> None:
     await store.give(lanes[:1])
     await store.leave(name)
     await prune_automatically(sandbox, store)
+
+
+def new_schedule(name: str, now: datetime) -> ScheduleRecord:
+    return ScheduleRecord(
+        name=name,
+        consumer="tasks",
+        expression="* * * * *",
+        timezone="UTC",
+        created_at=now,
+        covered_until=now,
+    )
+
+
+async def resume_task(owner: PostgresqlStore, desk: PostgresqlStore, now: datetime) -> None:
+    schedule = new_schedule(uuid4().hex, now)
+    assert await owner.advance_schedule(schedule, [], [])
+    assert await desk.schedules()
+    assert await desk.advance_schedule(replace(schedule, revision=2), [], [])
 
 
 async def beat(store: PostgresqlStore, name: str, now: datetime) -> None:
@@ -296,7 +307,7 @@ async def attend(staff: RestrictedRole) -> None:
     await desk.retention_of("shipping")
     await owner.record_server("shipping", await owner.server(max_age=0), previous=None, pause=False)
     assert await desk.server_records()
-    await desk.schedules()
+    await resume_task(owner, desk, sandbox.clock.now())
     await beat(owner, "shipping", sandbox.clock.now())
     assert await desk.workers()
     await desk.request_cancel("shipping", "m", actor="ada")

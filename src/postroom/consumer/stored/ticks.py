@@ -86,8 +86,8 @@ class StaleTicks:
         if row not in task.audited and not await self._audit_if_stale(row, rules, tick, admission):
             task.awaits_successor = False
             return False
-        await self._database.run(self._mark(row))
-        self._stats.note(message, f"{rules.name} skipped this tick, and did not run")
+        if await self._database.run(self._mark(row)):
+            self._stats.note(message, f"{rules.name} skipped this tick, and did not run")
         return True
 
     async def _audit_if_stale(
@@ -97,10 +97,13 @@ class StaleTicks:
         task = self._tasks[rules.name]
         try:
             policy = await self._policy(rules, tick)
-            if not policy.skips(tick) or await self._may_have_run(row, task):
+            if not policy.skips(tick):
                 return False
-            if not admission.is_open():
-                return False  # its attempt is refused too
+            if not await self._database.executor.dry_run(self._mark(row)):
+                return True  # it has run or was skipped, and only its settle is missing
+            # Without admission, its attempt is refused too.
+            if not admission.is_open() or self._is_interrupted_call(row, task):
+                return False
             stale = _stale_run([row, *self._ahead.queued_behind(row)], policy)
             times = sorted(stale.values())
             detail = skip_detail(rules.name, times)
@@ -115,10 +118,8 @@ class StaleTicks:
             self._emit(skip_warning(self._consumer, rules.name, times))
         return True
 
-    async def _may_have_run(self, row: Row, task: _Task) -> bool:
-        """Return whether it has committed without its settle, or a dead process was calling it."""
-        if not await self._database.executor.dry_run(self._mark(row)):
-            return True
+    def _is_interrupted_call(self, row: Row, task: _Task) -> bool:
+        """Return whether a dead process may have been calling it; true once for each takeover."""
         registration = self._handlers.find(row.entry.message)
         is_call = registration is not None and not registration.transaction
         if is_call and row.is_recovered and task.recovered_in != row.lane:
