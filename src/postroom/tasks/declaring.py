@@ -2,18 +2,19 @@
 
 import re
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from postroom._internal.captures import captures
 from postroom._internal.durations import Duration
-from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Consumer, Context
+from postroom.consumer import Consumer
 from postroom.consumer.handlers import store_of_context
 from postroom.errors import PutRefused, SettingsError
 from postroom.schedule import Missed, Schedule, check_missed
 from postroom.store import Writer
 from postroom.tasks.options import TaskOptions, check_task_options
-from postroom.tasks.task import BaseTask, Task, TaskHost, add_schedule
+from postroom.tasks.task import BaseTask, Put, Task, add_schedule
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -37,20 +38,24 @@ class _Decorator(Protocol):
     def __call__(self, function: Callable[P, R], /) -> Task[P, R]: ...
 
 
+@dataclass(frozen=True)
 class Declarer:
     """Creates the tasks of one application."""
 
-    def __init__(self, kind: type[BaseTask[Any, Any]], host: TaskHost) -> None:
-        """Create tasks of this class."""
-        self._kind = kind
-        self._host = host
+    kind: type[BaseTask[Any, Any]]
+    consumer_for: Callable[[Consumer | None], Consumer]
+    """Adds a given consumer to the application, or returns its default one."""
+    put: Put
+    engine_is_async: Callable[[Consumer], bool | None]
+    """Returns None if the consumer has a `begin` of its own."""
+    check_context: Callable[[str, Any], None] | None = None
 
     def task(
         self, function: Callable[..., Any] | None, key: str | None, options: TaskOptions
     ) -> Any:
         """Return the task, or without a function the decorator."""
         check_task_options(options, key)
-        declare = partial(self._kind, host=self._host, options=options, key=key)
+        declare = partial(self._declare, options, key=key)
         return declare if function is None else declare(function)
 
     def periodic(self, when: Duration, timezone: str, missed: Missed, options: TaskOptions) -> Any:
@@ -63,7 +68,7 @@ class Declarer:
 
         def declare(function: Callable[..., Any]) -> BaseTask[Any, Any]:
             if not isinstance(function, BaseTask) or options.keys() & {"name", "consumer"}:
-                return self._kind(function, self._host, options, schedule=schedule, missed=missed)
+                return self._declare(options, function, schedule=schedule, missed=missed)
             if options:
                 raise SettingsError(
                     f"task {function.name} has its own options: move {', '.join(options)} to its "
@@ -74,11 +79,25 @@ class Declarer:
 
         return declare
 
+    def _declare(
+        self, options: TaskOptions, function: Callable[..., Any], **rules: Any
+    ) -> BaseTask[Any, Any]:
+        consumer = self.consumer_for(options.get("consumer"))
+        return self.kind(
+            function,
+            consumer,
+            self.put,
+            options,
+            engine_is_async=self.engine_is_async(consumer),
+            check_context=self.check_context,
+            **rules,
+        )
+
 
 class DeclaresTasks:
-    """Adds `task` and `periodic` to an application, which is their `TaskHost`."""
+    """Adds `task` and `periodic` to an application; see `Declarer` for its private methods."""
 
-    put: Callable[..., Any]
+    put: Put
 
     def _task_consumer(self, given: Consumer | None) -> Consumer:
         raise NotImplementedError
@@ -89,15 +108,6 @@ class DeclaresTasks:
     def _task_store(self) -> Writer:
         """Return the store into which `put` writes."""
         raise NotImplementedError
-
-    def _put_call(
-        self, task: BaseTask[Any, Any], target: Any, call: object, /, **options: Any
-    ) -> Any:
-        if not isinstance(target, Context | CallContext | AsyncContext | AsyncCallContext):
-            return self.put(target, call, **options)
-        if target.consumer != task.consumer.name:
-            _require_same_database(task.name, target, self._task_store())
-        return target.put(call, **options)
 
     @overload
     def task(self, function: WithContext[P, R], /) -> Task[P, R]: ...
@@ -143,7 +153,12 @@ class DeclaresTasks:
         return decorator
 
     def _declarer(self) -> Declarer:
-        return Declarer(Task, self)
+        return Declarer(
+            Task, self._task_consumer, self.put, self._engine_is_async, self._check_context
+        )
+
+    def _check_context(self, name: str, context: Any) -> None:
+        _require_same_database(name, context, self._task_store())
 
 
 def _require_same_database(name: str, context: Any, own_store: Writer) -> None:

@@ -1,6 +1,6 @@
 """`Task`: a function whose calls can be deferred."""
 
-# ruff: noqa: SLF001 - users see neither the methods of a host nor the registration of a task
+# ruff: noqa: SLF001 - users do not see the registration of a task
 
 import copy
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -38,21 +38,8 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 H = TypeVar("H", bound=Callable[..., object])
-
-
-class TaskHost(Protocol):
-    """What a task needs from its application."""
-
-    def _task_consumer(self, given: Consumer | None) -> Consumer:
-        """Add a given consumer to the application, or return its default one."""
-
-    def _engine_is_async(self, consumer: Consumer) -> bool | None:
-        """Return None if the consumer has a `begin` of its own."""
-
-    def _put_call(
-        self, task: "BaseTask[Any, Any]", target: Any, call: object, /, **options: Any
-    ) -> Any:
-        """Put a call into the transaction of what was passed to `defer`."""
+Put = Callable[..., Any]
+"""Takes a connection, an event and the options of a put."""
 
 
 class _HookWithContext(Protocol[P]):
@@ -65,26 +52,30 @@ class BaseTask(Generic[P, R]):
     def __init__(
         self,
         function: Callable[..., R],
-        host: TaskHost,
+        consumer: Consumer,
+        put: Put,
         options: TaskOptions,
         *,
         key: str | None = None,
         schedule: Schedule | None = None,
         missed: Missed = "latest",
+        engine_is_async: bool | None = None,
+        check_context: Callable[[str, Any], None] | None = None,
     ) -> None:
-        """Register the function with its consumer; raises SettingsError if it cannot run there."""
+        """Register the function with the consumer; raises SettingsError if it cannot run there.
+
+        `check_context` takes the task's name, and raises if a context of another consumer cannot
+        defer it.
+        """
         from postroom.tasks.registration import TaskRegistration  # noqa: PLC0415 - slow to import
 
-        self.consumer = host._task_consumer(options.get("consumer"))
+        self.consumer = consumer
         self._registration = TaskRegistration(
-            function,
-            self.consumer,
-            options,
-            key=key,
-            engine_is_async=host._engine_is_async(self.consumer),
+            function, consumer, options, key=key, engine_is_async=engine_is_async
         )
         self._function = function
-        self._host = host
+        self._put = put
+        self._check_context = check_context
         self._key = key
         self._is_periodic = schedule is not None
         self._expires_in = options.get("expires_in")
@@ -155,7 +146,12 @@ class BaseTask(Generic[P, R]):
             # Headers that were copied from another call name that call's module.
             headers = {name: value for name, value in headers.items() if name != MODULE}
             options["headers"] = {**headers, **rules.call_headers}
-        return self._host._put_call(self, target, arguments.event_of(values), **options)
+        call = arguments.event_of(values)
+        if not isinstance(target, Context | CallContext | AsyncContext | AsyncCallContext):
+            return self._put(target, call, **options)
+        if self._check_context is not None and target.consumer != self.consumer.name:
+            self._check_context(rules.name, target)
+        return target.put(call, **options)
 
     def _hide_arguments(self, error: BaseException) -> None:
         """Keep sensitive arguments from error trackers; `defer` must delete its own variables."""

@@ -121,43 +121,34 @@ def loaded_consumers() -> list[Consumer]:
     for path in consumer_paths() if DEFAULT_CONSUMER in _consumers else ():
         with suppress(Exception):  # `run` reports it
             resolve_name(path)  # it may be the consumer `tasks`
-    return [_host.current(consumer) for consumer in _consumers.values()]
+    return [_current(consumer) for consumer in _consumers.values()]
 
 
-class _Project:
-    """The `TaskHost` of a Django project."""
-
-    def current(self, consumer: DjangoConsumer) -> DjangoConsumer:
-        """Return the consumer, or the project's own `tasks` consumer in place of the default."""
-        if consumer.name != DEFAULT_CONSUMER:
-            return consumer
-        default = default_task_consumer()
-        return default if default.handlers is consumer.handlers else consumer
-
-    def _task_consumer(self, given: Consumer | None) -> Consumer:
-        if given is None:
-            given = default_task_consumer()
-        if not isinstance(given, DjangoConsumer):
-            raise SettingsError(
-                'a task needs a DjangoConsumer: DjangoConsumer("mail", broker=None)'
-            )
-        if _consumers.setdefault(given.name, given).handlers is not given.handlers:
-            raise SettingsError(f"two consumers are called {given.name!r}: give each a unique name")
-        return given
-
-    def _engine_is_async(self, consumer: Consumer) -> bool:  # noqa: ARG002
-        return False
-
-    def _put_call(
-        self, _task: BaseTask[Any, Any], target: DjangoConsumer, call: object, /, **options: Any
-    ) -> tuple[Message, ...]:
-        for option in ("deliver_at", "expires_at"):
-            moment = options.get(option)
-            if not settings.USE_TZ and isinstance(moment, datetime) and moment.tzinfo is None:
-                options[option] = make_aware(moment, get_default_timezone())
-        fix = "give the task a consumer=DjangoConsumer(NAME, using=..., broker=None)"
-        return put_task(call, self.current(target).using, fix=fix, **options)
+def _current(consumer: DjangoConsumer) -> DjangoConsumer:
+    """Return the consumer, or the project's own consumer `tasks` in place of the default."""
+    if consumer.name != DEFAULT_CONSUMER:
+        return consumer
+    default = default_task_consumer()
+    return default if default.handlers is consumer.handlers else consumer
 
 
-_host = _Project()
-_declarer = Declarer(DjangoTask, _host)
+def _consumer_for(given: Consumer | None) -> Consumer:
+    if given is None:
+        given = default_task_consumer()
+    if not isinstance(given, DjangoConsumer):
+        raise SettingsError('a task needs a DjangoConsumer: DjangoConsumer("mail", broker=None)')
+    if _consumers.setdefault(given.name, given).handlers is not given.handlers:
+        raise SettingsError(f"two consumers are called {given.name!r}: give each a unique name")
+    return given
+
+
+def _put(consumer: DjangoConsumer, event: object, **options: Any) -> tuple[Message, ...]:
+    for option in ("deliver_at", "expires_at"):
+        moment = options.get(option)
+        if not settings.USE_TZ and isinstance(moment, datetime) and moment.tzinfo is None:
+            options[option] = make_aware(moment, get_default_timezone())
+    fix = "give the task a consumer=DjangoConsumer(NAME, using=..., broker=None)"
+    return put_task(event, _current(consumer).using, fix=fix, **options)
+
+
+_declarer = Declarer(DjangoTask, _consumer_for, _put, engine_is_async=lambda _: False)
