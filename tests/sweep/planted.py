@@ -713,7 +713,7 @@ BUGS = {
         seed=95,
     ),
     "debounced-call-is-not-repeated-after-a-failover": Bug(
-        "consumer/stored/debounces.py", "self._failovers += 1", "pass", "edit not seen", seed=96
+        "consumer/stored/debounces.py", "self._failovers += 1", "pass", "edit not seen", seed=796
     ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
