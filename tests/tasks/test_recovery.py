@@ -111,7 +111,7 @@ def test_the_guides_middleware_gives_each_message_of_a_batch_its_own_tenant(
     tmp_path,
     monkeypatch,
 ):
-    guide = (Path(__file__).parents[2] / "docs/guides/consumers.md").read_text()
+    guide = (Path(__file__).parents[2] / "docs/guides/middleware.md").read_text()
     (example,) = re.findall(
         r"```python\n(@billing.middleware\ndef set_tenant.*?)```", guide, re.DOTALL
     )
