@@ -6,14 +6,18 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import date, datetime
 from decimal import Decimal
+from functools import wraps
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Annotated, Any, Literal
 from uuid import UUID
 
 import pytest
+from django.utils.datastructures import MultiValueDict
+from django.utils.functional import lazystr
 from pydantic import BaseModel, Field, HttpUrl, NaiveDatetime, SecretStr
 from pydantic_core import core_schema
+from werkzeug.datastructures import MultiDict
 
 from postroom import Postroom
 from postroom.errors import InvalidMessage, SettingsError, Undecodable
@@ -186,6 +190,47 @@ def test_variadic_and_positional_only_parameters(app):
     ]
 
 
+def test_a_decorator_gets_the_arguments_as_they_were_deferred(app):
+    seen = []
+
+    def recording(function):
+        @wraps(function)
+        def wrapper(*args, **kwargs):
+            seen.append((args, kwargs))
+            return function(*args, **kwargs)
+
+        return wrapper
+
+    @app.task
+    @recording
+    def bill(order: int, currency="EUR", *, note=None, **extra): ...
+
+    run(app, bill, 1)
+    run(app, bill, 1, currency="CHF", note="a", other=2)
+    run(app, bill, order=1)
+
+    assert seen == [
+        ((1,), {}),
+        ((1,), {"currency": "CHF", "note": "a", "other": 2}),
+        ((), {"order": 1}),
+    ]
+
+
+@pytest.mark.parametrize("annotation", [str, Any])
+def test_a_lazy_text_of_django_arrives_as_text(app, annotation):
+    received = []
+
+    run(app, declare(app, annotation, received), lazystr("Yes"))
+
+    assert repr(received) == "['Yes']"
+
+
+@pytest.mark.parametrize("form", [MultiValueDict({"to": ["ada"]}), [MultiDict({"to": "ada"})]])
+def test_form_data_is_refused_because_it_would_arrive_with_lists(app, form):
+    with pytest.raises(InvalidMessage, match=r"take\['value'\]: .* pass a plain dict"):
+        run(app, declare(app, Any, []), form)
+
+
 def test_none_is_accepted_where_it_is_the_default(app):
     received = []
 
@@ -277,7 +322,7 @@ class Parcel:
 def test_a_wrong_value_is_refused_by_name(app, annotation, value):
     task = declare(app, annotation, [], sensitive=True)
 
-    with pytest.raises(InvalidMessage, match=r"take\['value'\]") as refusal:
+    with pytest.raises(InvalidMessage, match=r"take.*\bvalue\b") as refusal:
         run(app, task, value)
 
     assert "hunter2" not in str(refusal.value)

@@ -62,8 +62,10 @@ with transaction.atomic():
     transaction.set_rollback(True)
 
 from django.utils import timezone
-import shop.tasks, stock.tasks
-shop.tasks.cleanup.using(deliver_at=timezone.now()).defer(timezone.now())
+import shop.tasks
+(call,) = shop.tasks.cleanup.using(deliver_at=timezone.now()).defer(timezone.now())
+assert call.type == "postroom:tasks:shop.tasks.cleanup"
+import stock.tasks
 stock.tasks.cleanup.defer()
 """
 TESTS = """

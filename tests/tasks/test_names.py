@@ -133,6 +133,16 @@ def test_a_moved_function_takes_its_waiting_calls(project, before, after, remain
     assert project.ran == [(after, 1)]
 
 
+@pytest.mark.parametrize("options", ["", 'name="cleanup"'])
+def test_a_call_of_a_new_namesake_waits_for_a_worker_that_has_it(project, options):
+    call = call_of(*project.start("shop.exports", "shop.users")[:2])
+    (project.path / "shop/exports.py").write_text("")
+    previous_release, _ = project.start("shop.users", options=options)
+
+    with pytest.raises(UnknownType, match="import"):
+        run(previous_release, call)
+
+
 def test_an_empty_function_stands_for_the_task_of_another_code_base(project):
     stub = "import names_support\n@names_support.app.task\ndef cleanup(number: int): ..."
     call = call_of(*project.start("web", source=stub))

@@ -118,11 +118,17 @@ def _write_part(value: object) -> object:
     cls: Any = type(value)
     if (base := _builtin_base(cls)) is not None:
         return _COPIERS[base](base, value)
-    if isinstance(value, PurePath):
+    if isinstance(value, PurePath) or _is_lazy_text(cls):
         return str(value)
     if not _is_model(cls):
         raise TypeError(f"Encoding objects of type {cls.__qualname__} is unsupported")
     return msgspec.Raw(to_json(value))
+
+
+def _is_lazy_text(cls: type) -> bool:
+    """Django's `gettext_lazy` returns such an object, which equals its text."""
+    names = ((base.__module__, base.__name__) for base in cls.__mro__)
+    return ("django.utils.functional", "Promise") in names
 
 
 def _read_part(cls: Any, value: object) -> object:

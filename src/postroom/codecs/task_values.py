@@ -29,9 +29,15 @@ class Stored(NamedTuple):
 
 
 def store_untyped(value: object) -> Stored | None:
-    """Return the form of an unannotated argument; None if it needs no shape, or none helps."""
-    with suppress(*JSON_ERRORS):
+    """Return the form of an unannotated argument; None if it needs no shape, or none helps.
+
+    Raises ValueError for a value whose change the put would not notice.
+    """
+    try:
         shape = _shape_of(value)
+    except RecursionError:
+        return None
+    with suppress(*JSON_ERRORS):
         if shape is not None:
             stored = Stored(msgspec.json.decode(to_json(value)), shape)
             if is_same_content(value, restore_untyped(*stored)):
@@ -42,6 +48,10 @@ def store_untyped(value: object) -> Stored | None:
 def _shape_of(value: Any) -> Any:
     """Return None for plain JSON, a type's name, or a container's name and its items' shapes."""
     if isinstance(value, dict):
+        if hasattr(value, "getlist"):  # Django's and Werkzeug's; JSON would get their lists
+            raise ValueError(
+                f"a {type(value).__name__} has several values for each key; pass a plain dict"
+            )
         pairs = [[_shape_of_key(key), _shape_of(item)] for key, item in value.items()]
         return ["dict", pairs] if any(map(any, pairs)) else None
     for name, cls in _SEQUENCES.items():

@@ -27,9 +27,11 @@ def find_task(tasks: Iterable[TaskRules], message: Message) -> TaskRules | None:
             return task  # its name= takes the calls of any module
     if module is not None:
         imported = [task for task in namesakes if _is_same_module(task.module, module)]
+        # A type with a module shows that the sender has several such functions.
+        may_have_moved = bool(namesakes) and _short_type(message.type) == message.type
         if imported:
             namesakes = imported
-        elif not namesakes or not _has_moved(module, namesakes[0].short_name):
+        elif not may_have_moved or not _has_moved(module, namesakes[0].short_name):
             return None
     elif TICK in message.headers and len(namesakes) > 1:
         namesakes = [task for task in namesakes if task.schedule is not None]
@@ -42,12 +44,12 @@ def explain_unknown(tasks: Iterable[TaskRules], message: Message) -> str:
     if not namesakes:
         return "import its module where the worker's application is"
     name = message.type.split(":")[2]
-    modules = " and ".join(sorted(str(task.module) for task in namesakes))
+    modules = " and ".join(sorted(task.module or "another module" for task in namesakes))
     origin = printable(message.headers.get(MODULE, "an unknown module"))
     return (
-        f"it is a call of {name} in {origin}, and this worker has that name in {modules}; if the "
-        f'function is the same, give it name="{name}", and if it belongs to another service, give '
-        "that service's tasks a consumer of their own"
+        f"it is a call of {name} in {origin}, and this worker has that name in {modules}; import "
+        f'that module in the worker; if the function has moved, give it name="{name}"; if it '
+        "belongs to another service, give that service's tasks a consumer of their own"
     )
 
 

@@ -20,6 +20,8 @@ ERROR = "task-error"
 """The header with the last error, on the message for a failed task's hook."""
 MODULE = "task-module"
 """The header with the module of a task that is named after its function."""
+POSITIONAL = "task-positional"
+"""The header with the number of arguments that a decorated function was given by position."""
 HOOK_SUFFIX = ":failed"
 """Follows a task's name and type in those of its hook."""
 _TICK_IDS = UUID("5b0f1c0e-7a57-4c1b-9d53-0c6a1f4e8b21")

@@ -206,18 +206,18 @@ class Arguments:
         event = layout.call_class(values)
         stored: tuple[object, object]
         for name, value in values.items():
-            if name in layout.converters:
-                try:
+            try:
+                if name in layout.converters:
                     stored = layout.converters[name].store(value)
-                except ValueError as error:
-                    detail = "it does not match its annotation" if self._rules.sensitive else error
-                    raise InvalidMessage(f"{self._rules.name}[{name!r}]: {detail}") from None
-            elif name in layout.untyped and type(value) not in _PLAIN:
-                from postroom.codecs.task_values import store_untyped  # noqa: PLC0415
+                elif name in layout.untyped and type(value) not in _PLAIN:
+                    from postroom.codecs.task_values import store_untyped  # noqa: PLC0415
 
-                stored = store_untyped(value) or (value, None)
-            else:
-                continue
+                    stored = store_untyped(value) or (value, None)
+                else:
+                    continue
+            except ValueError as error:
+                detail = "it does not match its annotation" if self._rules.sensitive else error
+                raise InvalidMessage(f"{self._rules.name}[{name!r}]: {detail}") from None
             event[name], shape = stored
             if shape is not None:
                 event.setdefault(_SHAPES, {})[name] = shape
@@ -255,6 +255,23 @@ class Arguments:
             except JSON_ERRORS as error:
                 detail = type(error).__name__ if is_sensitive(stored) else error
                 raise Undecodable(f"{stored.type}, parameter {name}: {detail}") from None
+
+    def as_deferred(
+        self, values: Mapping[str, Any], positional: str | None
+    ) -> tuple[Sequence[Any], Mapping[str, Any]]:
+        """Return the arguments by position and by name as `defer` got them, which a decorator sees.
+
+        `positional` is the text of the header with their number.
+        """
+        count = int(positional) if positional is not None and positional.isdecimal() else 0
+        bound = inspect.BoundArguments(self.signature, dict(values))
+        kinds = [self.signature.parameters[name].kind for name in values]
+        if Parameter.VAR_POSITIONAL in kinds:
+            return self.for_call(values)  # a parameter before it may have been added since
+        count = max(count, kinds.count(Parameter.POSITIONAL_ONLY))
+        names = list(self.signature.parameters)
+        by_name = dict(zip(names[count:], bound.args[count:], strict=False))
+        return bound.args[:count], by_name | bound.kwargs
 
     def for_call(self, values: Mapping[str, Any]) -> tuple[Sequence[Any], Mapping[str, Any]]:
         """Return all arguments with their defaults: by position where required, and by name."""

@@ -10,7 +10,7 @@ from typing import Any
 from postroom.abilities.tasks import RunsTasks
 from postroom.consumer import Consumer
 from postroom.consumer.handlers import UNEVALUATED, is_async
-from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, MODULE, TICK, TaskRules
+from postroom.consumer.task_rules import ERROR, HOOK_SUFFIX, MODULE, POSITIONAL, TICK, TaskRules
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.route import local_type
@@ -195,16 +195,18 @@ class TaskRegistration:
         """Add a handler that calls the function with a message's arguments."""
         has_context = context_parameter(function) is not None
         is_hook = rules is not self.rules
-        is_plain_call = self.arguments.are_by_name and not is_hook
+        is_plain_call = self.arguments.are_by_name and not hasattr(function, "__wrapped__")
 
         def handler(stored: Message, context: object) -> Any:
             leading: tuple[object, ...] = (context,) if has_context else ()
             values = self._decode(stored)
-            if is_plain_call:
-                return function(*leading, **values)
             if is_hook:
                 leading += (stored.headers.get(ERROR, ""),)
-            args, kwargs = self.arguments.for_call(values)
+                args, kwargs = self.arguments.for_call(values)
+            elif is_plain_call:
+                return function(*leading, **values)
+            else:
+                args, kwargs = self.arguments.as_deferred(values, stored.headers.get(POSITIONAL))
             return function(*leading, *args, **kwargs)
 
         async def async_handler(stored: Message, context: object) -> Any:

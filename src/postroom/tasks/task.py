@@ -25,7 +25,7 @@ from postroom.connections import (
     SyncConnection,
 )
 from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Consumer, Context
-from postroom.consumer.task_rules import MODULE
+from postroom.consumer.task_rules import MODULE, POSITIONAL
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.outbox import QueuedMessages
@@ -143,9 +143,11 @@ class BaseTask(Generic[P, R]):
             options.setdefault("key", rules.name)  # never at the same time as a tick
         headers = options.get("headers") or {}
         if isinstance(headers, Mapping):  # the put refuses anything else
-            # Headers that were copied from another call name that call's module.
-            headers = {name: value for name, value in headers.items() if name != MODULE}
-            options["headers"] = {**headers, **rules.call_headers}
+            # They may be copied from another call.
+            own = {name: headers[name] for name in headers if name not in {MODULE, POSITIONAL}}
+            if args and hasattr(self._function, "__wrapped__"):
+                own[POSITIONAL] = str(len(args))
+            options["headers"] = {**own, **rules.call_headers}
         call = arguments.event_of(values)
         if not isinstance(target, Context | CallContext | AsyncContext | AsyncCallContext):
             return self._put(target, call, **options)

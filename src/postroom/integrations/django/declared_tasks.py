@@ -4,12 +4,14 @@ import logging
 from collections.abc import Callable
 from contextlib import suppress
 from datetime import datetime
+from functools import cache
 from importlib import import_module
 from pkgutil import resolve_name
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from django.apps import apps
 from django.conf import settings
+from django.core.exceptions import AppRegistryNotReady
 from django.utils.module_loading import module_has_submodule
 from django.utils.timezone import get_default_timezone, make_aware
 
@@ -37,6 +39,7 @@ class DjangoTask(BaseTask[P, R]):
 
     def defer(self, /, *args: P.args, **kwargs: P.kwargs) -> tuple[Message, ...]:
         """Put a call into the open atomic block, or else commit it now; see `Task.defer`."""
+        _import_namesakes()
         try:
             messages: tuple[Message, ...] = self._defer(self.consumer, args, kwargs)
         except BaseException as error:
@@ -107,6 +110,13 @@ def import_task_modules() -> dict[str, Exception]:
             # The module may belong to another task queue, which this process need not have.
             errors[f"{config.name}.tasks"] = error
     return errors
+
+
+@cache
+def _import_namesakes() -> None:
+    """A task's name depends on whether another app has the same, also in a web process."""
+    with suppress(SettingsError, AppRegistryNotReady):  # the checks and the worker report it
+        import_task_modules()
 
 
 def declared_consumers() -> list[Consumer]:
