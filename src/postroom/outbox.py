@@ -560,7 +560,7 @@ class _Encoder:
 
     def digest(self, message: Message, unique: Unique) -> bytes:
         """Return the key of the message's claim."""
-        return unique.digest(message.type)
+        return unique.digest_of(message)
 
     def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
         """Return the distinct ids, grouped into the statements that cancel or move them.

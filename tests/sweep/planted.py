@@ -335,7 +335,7 @@ BUGS = {
         seed=182,
     ),
     "dead-task-has-no-hook": Bug(
-        "consumer/stored/outcomes.py", "if self.has_hook(message):", "if False:", "lost", seed=52
+        "consumer/stored/outcomes.py", "if self._has_hook(message):", "if False:", "lost", seed=52
     ),
     "call-is-replayed-after-its-hook": Bug(
         "operations/changes/guard.py", ", *hook_risks(refs)]", "]", "not refused", seed=36

@@ -9,7 +9,11 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Postroom, Query
+from postroom._internal.observers import Observers
+from postroom.consumer.scheduler import Scheduler
 from postroom.errors import SettingsError, UnknownType
+from postroom.operations import Operations
+from postroom.testing.harness import Harness
 from tests.support.waiting import until
 
 CLEANUP = """
@@ -43,7 +47,7 @@ def project(tmp_path, monkeypatch):
     def start(*modules, options="", source=CLEANUP):
         unload()
         support.app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker="memory:")
-        support.app.consumer("tasks", broker=None, poll="20ms", lease="300ms")
+        support.app.consumer("tasks", broker=None, poll="20ms", lease="1s")
         for module in modules:
             packages.add(module.partition(".")[0])
             path = tmp_path / f"{module.replace('.', '/')}.py"
@@ -143,6 +147,17 @@ def test_a_call_of_a_new_namesake_waits_for_a_worker_that_has_it(project, option
         run(previous_release, call)
 
 
+def test_a_debounce_belongs_to_one_function_whatever_each_process_imports(project):
+    def debounce_name(*modules):
+        app, task, *_ = project.start(*modules)
+        with Harness(app):
+            return call_of(app, task.using(unique="user:7", unique_for="until_start")).key
+
+    alone, other = debounce_name("mail.tasks"), debounce_name("billing.tasks")
+
+    assert debounce_name("mail.tasks", "billing.tasks") == alone != other
+
+
 def test_an_empty_function_stands_for_the_task_of_another_code_base(project):
     stub = "import names_support\n@names_support.app.task\ndef cleanup(number: int): ..."
     call = call_of(*project.start("web", source=stub))
@@ -167,6 +182,7 @@ def test_two_tasks_cannot_be_given_one_name(project):
         project.start("billing.tasks", "mail.tasks", options='name="sweep"')
 
 
+@pytest.mark.soak
 async def test_the_workers_of_two_services_each_get_their_own_calls(project):
     services = [project.start(module) for module in ("billing_service", "mail_service")]
     (billing, _), (mail, _) = services
@@ -197,3 +213,46 @@ def defer_to_each(services):
         with app.begin() as session:
             for number in range(8):
                 cleanup.defer(session, number)
+
+
+@pytest.mark.soak
+async def test_an_expired_call_waits_for_the_worker_that_has_its_hook(project):
+    (old, _), (new, cleanup) = project.start("billing_service"), project.start("mail_service")
+
+    async with old, new:
+        await old.store.migrate()
+        async with old.running_consumer(old.consumers[0]), new.running_consumer(new.consumers[0]):
+
+            async def both_are_known():
+                return len(await old.store.workers()) == 2
+
+            async def all_hooks_ran():
+                return len(project.ran) == 8
+
+            def defer_expired():
+                with new.begin() as session:
+                    for number in range(8):
+                        cleanup.using(expires_in=0.000001).defer(session, number)
+
+            await until(both_are_known)
+            await asyncio.to_thread(defer_expired)
+            await until(all_hooks_ran)
+
+    assert set(project.ran) == {("mail_service", "expired while it waited")}
+
+
+async def test_a_paused_task_stays_paused_when_a_namesake_renames_it(project):
+    source = CLEANUP.replace("task({options})", 'periodic("@yearly")').replace(": int", "=0")
+
+    async def start_schedules(*modules):
+        app, *_ = project.start(*modules, source=source)
+        async with app:
+            await app.store.migrate()
+            await Scheduler(app.consumers[0], Observers([])).catch_up()
+            if len(modules) == 1:
+                await Operations(app).pause(task="cleanup", actor="tester")
+            return {pause.route.rpartition(":")[2] for pause in await app.store.pauses()}
+
+    await start_schedules("billing.tasks")
+
+    assert "billing.tasks.cleanup" in await start_schedules("billing.tasks", "mail.tasks")

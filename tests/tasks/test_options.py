@@ -1,6 +1,9 @@
 """Error rules, expiry, transactions and schedules of single tasks, and testing them."""
 
+import json
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from uuid import uuid4
 
 import pytest
 import sqlalchemy as sa
@@ -40,6 +43,58 @@ async def test_a_task_has_its_own_error_rules(app, transaction):
         ("ruled", 1),
         ("other", 2),
     ]
+
+
+@pytest.mark.parametrize("action", ["ignore", "dead"])
+@pytest.mark.parametrize("transaction", [True, False])
+async def test_a_catch_all_rule_leaves_a_call_for_a_newer_worker(app, action, transaction):
+    object.__setattr__(app.consumers[0], "errors", {Exception: action})
+
+    @app.task(transaction=transaction, errors={Exception: action})
+    def send(): ...
+
+    with app.begin() as session:
+        (call,) = send.defer(session)
+        session.rollback()
+    with app.begin() as session:
+        app.put(session, replace(call, payload=b'{"language":"de"}'))
+        app.put(session, replace(call, type="postroom:tasks:new", id=str(uuid4())))
+
+    rows = await run_all(app, until_only=(State.WAITING, State.DEAD))
+
+    assert [(row.state, row.attempts) for row in rows] == [(State.WAITING, 0)] * 2
+
+
+async def test_a_hook_has_the_error_rules_of_its_task(app):
+    @app.task(errors={KeyError: "dead"})
+    def ship():
+        raise KeyError
+
+    @ship.on_failure
+    def cancel(_error):
+        raise KeyError
+
+    with app.begin() as session:
+        ship.defer(session)
+
+    assert [(row.state, row.attempts) for row in await run_all(app)] == [(State.DEAD, 1)] * 2
+
+
+async def test_a_reprocessed_call_runs_no_hook(app):
+    @app.task(retry=RetryPolicy(max_attempts=1))
+    def ship():
+        raise KeyError
+
+    ship.on_failure(lambda _error: None)
+    with app.begin() as session:
+        ship.defer(session)
+    with app.begin() as session:
+        headers = json.dumps({"postroom-reprocess": "1"})
+        session.execute(sa.text("update postroom_outbox set headers = :h"), {"h": headers})
+
+    (dead,) = await run_all(app)
+
+    assert "on_failure" not in dead.error
 
 
 async def test_a_call_expires_after_it_is_due(app):
@@ -141,6 +196,7 @@ async def test_a_schedule_can_be_added_to_a_task(app):
     assert app.periodic("0 3 * * *")(sync) is sync
     with app.begin() as session:
         (call,) = sync.defer(session, 7)
+        assert sync.defer(session)[0].key == "sync"  # like a tick
     await run_all(app)
 
     async with app:
@@ -149,6 +205,23 @@ async def test_a_schedule_can_be_added_to_a_task(app):
     app.consumers[0].handlers.complete = False
     with pytest.raises(SettingsError, match="has a schedule already"):
         app.periodic("1h")(sync)
+
+
+async def test_a_second_schedule_keeps_the_options_and_the_hook(app):
+    errors = []
+
+    @app.periodic("0 8 1 1 *", transaction=False, retry=RetryPolicy(max_attempts=1))
+    def digest(context):
+        raise OSError(type(context).__name__)
+
+    digest.on_failure(errors.append)
+    evening = app.periodic("0 20 1 1 *", name="evening_digest")(digest)
+    with app.begin() as session:
+        evening.defer(session)
+
+    (dead,) = await run_all(app)
+
+    assert (dead.attempts, errors) == (1, ["OSError: CallContext"])
 
 
 def test_the_assertions_tell_tasks_apart(app):
@@ -202,6 +275,9 @@ def test_an_eager_harness_runs_calls_at_the_commit(app):
         assert done == [1, 2, 4]
         with pytest.raises(ZeroDivisionError), app.begin() as session:
             second.defer(session, 5)
+        with app.begin() as session:
+            second.defer(session, 6)
+        assert done == [1, 2, 4, 6]
 
 
 async def test_an_eager_harness_awaits_calls_in_an_async_commit(tmp_path):

@@ -39,7 +39,7 @@ class Unique:
 
     def debounced(self, message: Message) -> Message:
         """Return the message as a put with `until_start` writes it."""
-        name = self.digest(message.type).hex()[:32]
+        name = self.digest_of(message).hex()[:32]
         # A handler that runs again needs a new call: the first one may have finished.
         message_id = new_id_text() if is_derived(message.id) else message.id
         return replace(
@@ -49,6 +49,15 @@ class Unique:
             key=f"debounce:{name}" if message.key is None else message.key,
             headers={**message.headers, DEBOUNCE: f"{name} {message_id}"},
         )
+
+    def digest_of(self, message: Message, salt: bytes = b"") -> bytes:
+        """Return the key of the message's claim."""
+        module = message.headers.get("task-module") if self.until_start else None
+        if module is None:
+            return self.digest(message.type, salt)
+        # A task's type has its module only if the process knows another task with that name.
+        short_type = message.type.replace(f":{module}.", ":")
+        return self.digest(f"{short_type} {module}", salt)
 
     def digest(self, type_name: str, salt: bytes = b"") -> bytes:
         """Return the key of the claim. No release may change how it is computed."""

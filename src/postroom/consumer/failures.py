@@ -13,8 +13,8 @@ from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import caused_by_setup
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.connections.redaction import error_text, has_hidden_text, hide_text
+from postroom.consumer.handlers import Handlers
 from postroom.consumer.result import Action
-from postroom.consumer.task_rules import TaskRules
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
     HandlerNeverEnded,
@@ -87,17 +87,18 @@ class FailurePolicy:
         """Whether a dead message blocks the later messages of its key."""
         return self.on_dead == "park"
 
-    def of_task(self, task: TaskRules | None) -> "FailurePolicy":
-        """Return the policy with a task's own options."""
-        if task is None or not (task.retry or task.errors):
+    def for_message(self, message: Message, handlers: Handlers) -> "FailurePolicy":
+        """Return the policy with the options of the message's task, if it is a call."""
+        task = handlers.task_of(message)
+        if task is None and not handlers.lacks_task(message):
             return self
+        own = {} if task is None else task.errors
         # A task's rule also covers the subclasses for which the consumer has one.
-        inherited = {
-            kind: action
-            for kind, action in self.errors.items()
-            if not issubclass(kind, tuple(task.errors))
-        }
-        return replace(self, retry=task.retry or self.retry, errors=inherited | dict(task.errors))
+        errors = {kind: rule for kind, rule in self.errors.items() if not issubclass(kind, (*own,))}
+        errors |= own
+        # A catch-all rule must not end a call that waits for a newer worker.
+        errors.setdefault(UnknownType, self.errors.get(UnknownType, "retry"))
+        return replace(self, retry=(task and task.retry) or self.retry, errors=errors)
 
     def action(self, error: BaseException) -> Action:
         """Return what to do about an error."""

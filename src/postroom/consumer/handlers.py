@@ -27,7 +27,7 @@ from postroom.errors import SettingsError, UnknownType, printable
 from postroom.message import Message, message_type
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox, prepare_put
 from postroom.retry import RetryAfter
-from postroom.route import Routes
+from postroom.route import Routes, task_name
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
@@ -422,12 +422,16 @@ class Handlers:
 
     def refuse(self, message: Message) -> NoReturn:
         """Raise UnknownType for a message that no handler takes."""
+        raise self.unknown_type(message)
+
+    def unknown_type(self, message: Message) -> UnknownType:
+        """Return the error for a message that no handler takes."""
         kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
         if not self.tasks:
-            raise UnknownType(f"no handler takes {kind}")
+            return UnknownType(f"no handler takes {kind}")
         from postroom.consumer.task_lookup import explain_unknown  # noqa: PLC0415 - rarely needed
 
-        raise UnknownType(
+        return UnknownType(
             f"no handler takes {kind}; {explain_unknown(self.tasks.values(), message)}"
         )
 
@@ -453,6 +457,10 @@ class Handlers:
         from postroom.consumer.task_lookup import find_task  # noqa: PLC0415 - rarely needed
 
         return find_task(self.tasks.values(), message)
+
+    def lacks_task(self, message: Message) -> bool:
+        """Return whether the message is the call of a task that only other workers may have."""
+        return task_name(message.type) is not None and self.find(message) is None
 
     def name_and_timeout(self, message: Message) -> tuple[str, timedelta | None]:
         """Return the name of the message's handler, and the timeout it was registered with."""

@@ -127,6 +127,7 @@ class Scheduler:
     ) -> timedelta:
         """Make at most one change; return zero after it, or else the time until the next tick."""
         if record is None:
+            await self._keep_pause(store, rules)
             record = ScheduleRecord(
                 name=rules.name,
                 consumer=self._options.name,
@@ -165,6 +166,15 @@ class Scheduler:
             await self._write(store, rules, schedule, record, due)
             return timedelta(0)
         return _LONGEST_WAIT if next_tick is None else next_tick - now
+
+    async def _keep_pause(self, store: TaskStore, rules: TaskRules) -> None:
+        """A new task with the same function name has renamed this one, which must stay paused."""
+        consumer = self._options.name
+        if rules.short_name != rules.name and isinstance(store, Pausable):
+            pause = await pause_of(store, consumer, rules.short_name)
+            if pause is not None:
+                route = periodic_route(consumer, rules.name)
+                await store.pause(route, actor=pause.actor, reason=pause.reason)
 
     async def _replace_schedule(
         self,

@@ -5,7 +5,6 @@ from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter
 from types import NoneType
 from typing import (
-    TYPE_CHECKING,
     Any,
     NamedTuple,
     NotRequired,
@@ -20,6 +19,7 @@ from postroom._internal.combinations import warn_once
 from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.serializers import unsupported_class
+from postroom.codecs.task_values import Converter, restore_untyped, store_untyped
 from postroom.consumer.handlers import UNEVALUATED
 from postroom.consumer.task_rules import TaskRules
 from postroom.errors import InvalidMessage, SettingsError, Undecodable, UnknownType
@@ -33,9 +33,6 @@ from postroom.tasks.annotations import (
     members_of,
     resolve,
 )
-
-if TYPE_CHECKING:
-    from postroom.codecs.task_values import Converter
 
 _SHAPES = "$types"
 """The payload's key for the shapes of `codecs/task_values.py`; no parameter can have this name."""
@@ -55,7 +52,7 @@ class _Layout(NamedTuple):
     """Errors name the class of the value that is put."""
     keys: frozenset[str]
     untyped: frozenset[str]
-    converters: Mapping[str, "Converter"]
+    converters: Mapping[str, Converter]
 
 
 class _HiddenDict(dict[str, Any]):
@@ -172,7 +169,7 @@ class Arguments:
             return annotation | None
         return annotation
 
-    def _converter_for(self, parameter: Parameter, annotation: Any) -> "Converter | None":
+    def _converter_for(self, parameter: Parameter, annotation: Any) -> Converter | None:
         """Return None if a message's field can have the type."""
         try:
             if unsupported_class(annotation) is None:
@@ -180,8 +177,6 @@ class Arguments:
             is_accepted_by_msgspec = True
         except JSON_ERRORS:
             is_accepted_by_msgspec = False
-        from postroom.codecs.task_values import Converter  # noqa: PLC0415 - most tasks need none
-
         try:
             return Converter(members_of(annotation))
         except TypeError as error:
@@ -210,8 +205,6 @@ class Arguments:
                 if name in layout.converters:
                     stored = layout.converters[name].store(value)
                 elif name in layout.untyped and type(value) not in _PLAIN:
-                    from postroom.codecs.task_values import store_untyped  # noqa: PLC0415
-
                     stored = store_untyped(value) or (value, None)
                 else:
                     continue
@@ -243,8 +236,6 @@ class Arguments:
         return values
 
     def _restore(self, stored: Message, layout: _Layout, values: dict[str, Any]) -> None:
-        from postroom.codecs.task_values import restore_untyped  # noqa: PLC0415
-
         shapes = values.pop(_SHAPES, {})
         for name, json in values.items():
             try:

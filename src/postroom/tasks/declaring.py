@@ -14,7 +14,7 @@ from postroom.errors import PutRefused, SettingsError
 from postroom.schedule import Missed, Schedule, check_missed
 from postroom.store import Writer
 from postroom.tasks.options import TaskOptions, check_task_options
-from postroom.tasks.task import BaseTask, Put, Task, add_schedule
+from postroom.tasks.task import BaseTask, Put, Task, registration_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -67,17 +67,30 @@ class Declarer:
         schedule = Schedule.parse(when, timezone)
 
         def declare(function: Callable[..., Any]) -> BaseTask[Any, Any]:
-            if not isinstance(function, BaseTask) or options.keys() & {"name", "consumer"}:
+            if not isinstance(function, BaseTask):
                 return self._declare(options, function, schedule=schedule, missed=missed)
+            if options.keys() & {"name", "consumer"}:
+                return self._copy(function, options, schedule=schedule, missed=missed)
             if options:
                 raise SettingsError(
                     f"task {function.name} has its own options: move {', '.join(options)} to its "
                     "declaration, or pass name= for a separate periodic task"
                 )
-            add_schedule(function, schedule, missed)
+            registration_of(function).set_schedule(schedule, missed)
             return function
 
         return declare
+
+    def _copy(
+        self, task: BaseTask[Any, Any], options: TaskOptions, **rules: Any
+    ) -> BaseTask[Any, Any]:
+        """Declare a task's function again, with its options and its hook."""
+        original = registration_of(task)
+        copied = self._declare(original.options | options, original.function, **rules)
+        if original.hook is not None:
+            hook, transaction = original.hook
+            registration_of(copied).add_hook(hook, transaction=transaction)
+        return copied
 
     def _declare(
         self, options: TaskOptions, function: Callable[..., Any], **rules: Any

@@ -43,9 +43,11 @@ class TaskRegistration:
 
         `engine_is_async` is None if the consumer has a `begin` of its own.
         """
-        self._function = function
+        self.function = function
         self._consumer = consumer
-        self._options = options
+        self.options = options
+        self.hook: tuple[Callable[..., Any], bool] | None = None
+        """Its `on_failure` function, and whether that has a transaction."""
         self._engine_is_async = engine_is_async
         name = _name_of(function, options.get("name"))
         code = getattr(inspect.unwrap(function), "__code__", None)
@@ -82,7 +84,7 @@ class TaskRegistration:
     def add(self) -> None:
         """Make the consumer run the task."""
         self._avoid_namesakes()
-        self._add_handler(self.rules, self._function, transaction=self._transaction)
+        self._add_handler(self.rules, self.function, transaction=self._transaction)
 
     def _avoid_namesakes(self) -> None:
         """Put the module before the name of each task whose function's name is not unique.
@@ -101,7 +103,7 @@ class TaskRegistration:
                 )
         for task in (rules, *namesakes) if namesakes else ():
             if task.module is not None:
-                name = _name_of(self._function, f"{task.module}.{task.short_name}")
+                name = _name_of(self.function, f"{task.module}.{task.short_name}")
                 task.call_headers = {MODULE: task.module}
                 handlers.rename_task(task, name, local_type(self._consumer.name, name))
 
@@ -140,11 +142,13 @@ class TaskRegistration:
             message_type=rules.message_type + HOOK_SUFFIX,
             sensitive=rules.sensitive,
             retry=rules.retry,
+            errors=rules.errors,
             module=rules.module,
             decode=self._decode,
         )
         self._add_handler(hook_rules, hook, transaction=transaction)
         rules.hook_type = hook_rules.message_type
+        self.hook = hook, transaction
 
     def _check_hook_signature(self, hook: Callable[..., Any]) -> None:
         parameters = self.arguments.signature.parameters.values()
@@ -179,7 +183,7 @@ class TaskRegistration:
             raise SettingsError(f"task {name} would never run as a generator; remove `yield`")
         if not transaction:
             return
-        about = f"task {name}" if function is self._function else f"the on_failure hook of {name}"
+        about = f"task {name}" if function is self.function else f"the on_failure hook of {name}"
         kinds = {is_async(other) for other in self._consumer.handlers.transactional()}
         if self._engine_is_async is not None:
             kinds = {self._engine_is_async}
@@ -216,11 +220,11 @@ class TaskRegistration:
         chosen.__name__ = getattr(function, "__name__", rules.name)
         self._consumer.on(
             rules.message_type,
-            timeout=self._options.get("timeout"),
-            time_limit=self._options.get("time_limit"),
+            timeout=self.options.get("timeout"),
+            time_limit=self.options.get("time_limit"),
             transaction=transaction,
             # A hook's inbox row gives the hook of the next failure another id.
-            inbox=is_hook or self._options.get("inbox", True),
+            inbox=is_hook or self.options.get("inbox", True),
         )(chosen)
         self._consumer.handlers.tasks[rules.message_type] = rules
 

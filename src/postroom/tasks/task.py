@@ -33,7 +33,7 @@ from postroom.schedule import Missed, Schedule
 from postroom.tasks.options import DeferOptions, TaskOptions, put_options_of, refuse_unknown
 
 if TYPE_CHECKING:
-    from postroom.consumer.task_rules import TaskRules
+    from postroom.tasks.registration import TaskRegistration
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -139,7 +139,7 @@ class BaseTask(Generic[P, R]):
         options["type"] = arguments.layout().payload_class
         if self._key is not None:
             options.setdefault("key", arguments.value_of(self._key, values))
-        elif self._is_periodic:
+        elif self._is_periodic or (rules.schedule is not None and values.keys() <= {"at"}):
             options.setdefault("key", rules.name)  # never at the same time as a tick
         headers = options.get("headers") or {}
         if isinstance(headers, Mapping):  # the put refuses anything else
@@ -218,11 +218,6 @@ class Task(BaseTask[P, R]):
             raise
 
 
-def rules_of(task: BaseTask[Any, Any]) -> "TaskRules":
-    """Return the rules under which its consumer runs the task."""
-    return task._registration.rules
-
-
-def add_schedule(task: BaseTask[Any, Any], schedule: Schedule, missed: Missed) -> None:
-    """Make an existing task periodic; the keys of its own calls stay as they are."""
-    task._registration.set_schedule(schedule, missed)
+def registration_of(task: BaseTask[Any, Any]) -> "TaskRegistration":
+    """Return what the task was declared with."""
+    return task._registration

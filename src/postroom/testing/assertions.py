@@ -5,7 +5,7 @@ from copy import deepcopy
 from typing import Any, NamedTuple, TypeVar, overload
 
 from postroom.message import Message
-from postroom.tasks.task import BaseTask, rules_of
+from postroom.tasks.task import BaseTask, registration_of
 
 E = TypeVar("E")
 
@@ -99,12 +99,12 @@ def snapshot(event: object) -> object:
 
 def calls_of(task: BaseTask[Any, Any], messages: Sequence[Message]) -> list[dict[str, Any]]:
     """Return the arguments of the task's calls, by name, as the task would get them."""
-    decode = rules_of(task).decode
+    decode = registration_of(task).rules.decode
     return [decode(message) for message in messages if _is_call_of(task, message)]
 
 
 def _is_call_of(task: BaseTask[Any, Any], message: Message) -> bool:
-    return task.consumer.handlers.task_of(message) is rules_of(task)
+    return task.consumer.handlers.task_of(message) is registration_of(task).rules
 
 
 def _matches(expected: object, record: Record) -> bool:

@@ -61,4 +61,4 @@ def digest(encoder: _Encoder, message: Message, unique: Unique) -> bytes:
     salt = _salts.setdefault(capture, secrets.token_bytes(16))
     if unique.until_start:
         salt += capture.debounce_starts[debounce_name(message.id, message.headers)].to_bytes(8)
-    return unique.digest(message.type, salt)
+    return unique.digest_of(message, salt)

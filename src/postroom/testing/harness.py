@@ -103,6 +103,8 @@ class Harness(PutAssertions):
         self._engine = engine
         self._is_eager = eager
         self._is_draining = False
+        self._failed: set[str] = set()
+        """The messages that only an explicit `drain` retries."""
         self._puts = _Puts()
         self._done: set[tuple[str, str | None]] = set()
         """Message ids, each with a consumer that has handled it, or None once it is published."""
@@ -194,18 +196,19 @@ class Harness(PutAssertions):
     async def drain_async(self, *, scheduled: bool = False) -> int:
         """Like `drain`; async handlers run on the lifespan's event loop, or else on this one."""
         __tracebackhide__ = True
+        self._failed.clear()
         return await self._on_app_loop(self._drain(scheduled=scheduled))
 
     def _drain_after_commit(self, wait: Callable[[Awaitable[int]], int] | None) -> None:
         """`wait` awaits from within an async session's commit."""
         __tracebackhide__ = True
-        handled = {message_id for message_id, _ in self._done}
+        handled = {message_id for message_id, _ in self._done} | self._failed
         if self._is_draining or self._puts.routes.keys() <= handled:
             return
         if wait is None:
             self._blocking(self._drain(scheduled=False))
         else:
-            wait(self.drain_async())
+            wait(self._on_app_loop(self._drain(scheduled=False)))
 
     def check_handler(
         self,
@@ -262,8 +265,11 @@ class Harness(PutAssertions):
                 entries = await self._with_store(self._entries)
             for entry in sorted(entries, key=lambda entry: max(entry.due_at or now, now)):
                 # A handler of this round may cancel a scheduled message.
-                if (entry.due_at or now) <= now or (scheduled and count == before):
+                is_due = (entry.due_at or now) <= now or (scheduled and count == before)
+                if is_due and entry.message.id not in self._failed:
+                    self._failed.add(entry.message.id)
                     count += await self._deliver(entry.message)
+                    self._failed.discard(entry.message.id)
             if count == before:
                 return count
         raise AssertionError(f"handlers still put messages after {_MAX_ROUNDS} rounds")

@@ -172,7 +172,7 @@ class FailureClassifier:
         return self._policy_for(message).action(error) == "ignore"
 
     def _policy_for(self, message: Message) -> FailurePolicy:
-        return self._policy.of_task(self._handlers.task_of(message))
+        return self._policy.for_message(message, self._handlers)
 
     def forget(self, message: Message, *, will_be_retried: bool = False) -> None:
         """Drop the error history of a message that is committed or dead."""

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
+from postroom._internal.derived_ids import REPROCESS
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
@@ -69,13 +70,23 @@ class RowOutcomes:
             attempt.free_error()
         return outcome
 
-    def has_hook(self, message: Message) -> bool:
-        """Return whether the message is the call of a task with an `on_failure` hook."""
+    def may_have_hook(self, message: Message) -> bool:
+        """Return whether it has a hook, or only another worker can tell."""
+        return self._has_hook(message) or self._handlers.lacks_task(message)
+
+    def _has_hook(self, message: Message) -> bool:
+        """Return whether the message is a call whose failure runs an `on_failure` hook."""
+        if REPROCESS in message.headers:  # it has succeeded, so there is nothing to make up for
+            return False
         task = self._handlers.task_of(message)
         return task is not None and task.hook_type is not None
 
     async def of_expired(self, row: Row) -> Outcome | Unavailable:
         """Return the outcome of an expired call with a hook; another process may have made it."""
+        message = row.entry.message
+        if self._handlers.lacks_task(message) and await self._peers.have_handler(message):
+            unknown = self._handlers.unknown_type(message)
+            return await self._of_failure(row.entry, unknown, may_have_committed=False)
         return await self._give_up(row.entry, EXPIRED, may_have_committed=True)
 
     def report_dead(self, row: Row, dead: Dead) -> None:
@@ -155,7 +166,7 @@ class RowOutcomes:
                 return Unavailable(pause_reason(failure))
         message = entry.message
         attempt = entry.attempts + 1
-        policy = self._policy.of_task(self._handlers.task_of(message))
+        policy = self._policy.for_message(message, self._handlers)
         outcome = policy.store(error, attempt)
         is_unknown = isinstance(error, UnknownType)
         if is_unknown and isinstance(outcome, Retry) and await self._peers.have_handler(message):
@@ -176,7 +187,7 @@ class RowOutcomes:
             if may_have_committed and await self._has_inbox_row(message.id):
                 self._observers.emit(events.Duplicate(consumer=self._consumer, message=message))
                 return HANDLED
-            if self.has_hook(message):
+            if self._has_hook(message):
                 dead = with_hook(dead, self._consumer, message, await self._next_hook_id(entry))
         except LockTimeoutError:
             return Retry(

@@ -314,7 +314,7 @@ class InboxWorker(RouteWorker):
         calls = {
             settled.entry.seq: settled.entry
             for settled in todo.give_up
-            if settled.outcome is EXPIRED and self._outcomes.has_hook(settled.entry.message)
+            if settled.outcome is EXPIRED and self._outcomes.may_have_hook(settled.entry.message)
         }
         if calls:
             todo.send = sorted([*todo.send, *calls.values()], key=lambda entry: entry.seq)
@@ -436,7 +436,7 @@ class InboxWorker(RouteWorker):
 
     def _may_expire_with_hook(self, row: Row) -> bool:
         message = row.entry.message
-        return message.expires_at is not None and self._outcomes.has_hook(message)
+        return message.expires_at is not None and self._outcomes.may_have_hook(message)
 
     def _leave_to_delivery(self, row: Row) -> bool:
         """If the row was stored while its delivery is still handled, wait without a slot."""

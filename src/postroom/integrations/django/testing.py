@@ -1,7 +1,7 @@
 """Read the outbox and run handlers in Django's test cases, on the test's own connection."""
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import fields, replace
 from datetime import UTC, datetime
@@ -93,6 +93,12 @@ def drain(*consumers: DjangoConsumer, scheduled: bool = False) -> int:
     even if their time has not come.
     """
     __tracebackhide__ = True
+    return _drain(consumers, scheduled=scheduled, failed=set())
+
+
+def _drain(consumers: Sequence[DjangoConsumer], *, scheduled: bool, failed: set[str]) -> int:
+    """Skip the ids in `failed`, and add that of a message that raises."""
+    __tracebackhide__ = True
     if not all(isinstance(consumer, DjangoConsumer) for consumer in consumers):
         raise SettingsError("drain() takes only DjangoConsumers: drain(billing)")
     by_inbox = {
@@ -110,10 +116,12 @@ def drain(*consumers: DjangoConsumer, scheduled: bool = False) -> int:
                 consumer = by_inbox.get((alias, entry.route))
                 # A handler of this round may cancel a scheduled message.
                 is_due = (entry.due_at or now) <= now or (scheduled and count == before)
-                if consumer is not None and is_due:
+                if consumer is not None and is_due and entry.message.id not in failed:
                     if debounce_name(entry.message.id, entry.message.headers):
                         end_debounce(alias, entry.seq)
+                    failed.add(entry.message.id)
                     deliver(consumer, entry.message)
+                    failed.discard(entry.message.id)
                     delete_entry(alias, entry.seq)
                     count += 1
         if count == before:
@@ -129,6 +137,7 @@ def eager(*consumers: DjangoConsumer) -> Iterator[None]:
     runs at once.
     """
     leave = Atomic.__exit__
+    failed: set[str] = set()
     drained_at, is_draining = put_count(None), False
 
     def leave_and_drain(block: Atomic, kind: Any, error: Any, traceback: Any) -> None:
@@ -140,7 +149,7 @@ def eager(*consumers: DjangoConsumer) -> Iterator[None]:
             return
         is_draining = True
         try:
-            drain(*consumers)
+            _drain(consumers, scheduled=False, failed=failed)
         finally:
             drained_at, is_draining = put_count(None), False
 

@@ -26,7 +26,7 @@ from postroom.store import Pause, Query, Store, inbox_route, periodic_route
 _CAUSES = {
     "running": "because an earlier run has not ended",
     "failing": "because an earlier run keeps failing",
-    "waiting": "although it is stored: its consumer is paused, stopped or behind",
+    "waiting": "although it is stored: its consumer is paused, stopped or behind, or parks its key",
 }
 
 
