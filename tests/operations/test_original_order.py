@@ -81,7 +81,7 @@ async def test_an_earlier_replay_does_not_change_the_order(shop, command, step):
 @pytest.mark.parametrize(("step", "effects"), [(1, IDS), (0, ["a2", "a3", "a1"])])
 async def test_an_unrecorded_order_is_estimated_with_a_warning(shop, command, step, effects):
     sql(shop, "drop table if exists postroom_position")
-    for table in ("server", "unique", "schedule", "worker", "cancel"):
+    for table in ("server", "unique", "schedule", "worker", "cancel", "debounce"):
         sql(shop, f"drop table if exists postroom_{table}")
     sql(shop, "delete from postroom_schema where version <= -4")
     await shop.lose(*IDS)

@@ -73,19 +73,19 @@ def run(app, message):
 
 
 def test_tasks_with_one_function_name_are_named_after_their_modules(project):
-    app, billing, mail = project.start("billing.tasks", "mail.tasks")
-    calls = [call_of(app, billing), call_of(app, mail)]
-    worker, *_ = project.start("mail.tasks", "billing.tasks")
+    app, invoicing, postage = project.start("invoicing.tasks", "postage.tasks")
+    calls = [call_of(app, invoicing), call_of(app, postage)]
+    worker, *_ = project.start("postage.tasks", "invoicing.tasks")
 
     for call in calls:
         run(worker, call)
 
-    assert (billing.name, mail.name) == ("billing.tasks.cleanup", "mail.tasks.cleanup")
-    assert project.ran == [("billing.tasks", 1), ("mail.tasks", 1)]
+    assert (invoicing.name, postage.name) == ("invoicing.tasks.cleanup", "postage.tasks.cleanup")
+    assert project.ran == [("invoicing.tasks", 1), ("postage.tasks", 1)]
 
 
-@pytest.mark.parametrize("sender", [["mail.tasks"], ["mail.tasks", "billing.tasks"]])
-@pytest.mark.parametrize("worker", [["mail.tasks"], ["billing.tasks", "mail.tasks"]])
+@pytest.mark.parametrize("sender", [["postage.tasks"], ["postage.tasks", "invoicing.tasks"]])
+@pytest.mark.parametrize("worker", [["postage.tasks"], ["invoicing.tasks", "postage.tasks"]])
 def test_a_call_and_its_hook_find_their_module_whatever_each_process_imports(
     project, sender, worker
 ):
@@ -95,17 +95,17 @@ def test_a_call_and_its_hook_find_their_module_whatever_each_process_imports(
     run(app, call)
     run(app, replace(call, type=f"{call.type}:failed"))
 
-    assert project.ran == [("mail.tasks", 1), ("mail.tasks", "")]
+    assert project.ran == [("postage.tasks", 1), ("postage.tasks", "")]
 
 
 @pytest.mark.parametrize(
     ("sender", "worker", "is_deleted"),
     [
-        ("billing.tasks", "mail.tasks", False),
-        ("billing.tasks", "mail.tasks", True),
-        ("shop.billing", "shop.mail", False),
-        ("billing_service", "mail_service", False),
-        ("billing_service", "mail_service", True),
+        ("invoicing.tasks", "postage.tasks", False),
+        ("invoicing.tasks", "postage.tasks", True),
+        ("kiosk.invoicing", "kiosk.postage", False),
+        ("invoicing_service", "postage_service", False),
+        ("invoicing_service", "postage_service", True),
     ],
 )
 def test_a_call_never_runs_the_function_of_another_service(project, sender, worker, is_deleted):
@@ -123,7 +123,11 @@ def test_a_call_never_runs_the_function_of_another_service(project, sender, work
 
 @pytest.mark.parametrize(
     ("before", "after", "remains"),
-    [("shop.views", "shop.jobs", None), ("shop.views", "mail.jobs", ""), ("main", "jobs", "")],
+    [
+        ("kiosk.views", "kiosk.jobs", None),
+        ("kiosk.views", "postage.jobs", ""),
+        ("kiosk_main", "kiosk_jobs", ""),
+    ],
 )
 def test_a_moved_function_takes_its_waiting_calls(project, before, after, remains):
     call = call_of(*project.start(before))
@@ -139,9 +143,9 @@ def test_a_moved_function_takes_its_waiting_calls(project, before, after, remain
 
 @pytest.mark.parametrize("options", ["", 'name="cleanup"'])
 def test_a_call_of_a_new_namesake_waits_for_a_worker_that_has_it(project, options):
-    call = call_of(*project.start("shop.exports", "shop.users")[:2])
-    (project.path / "shop/exports.py").write_text("")
-    previous_release, _ = project.start("shop.users", options=options)
+    call = call_of(*project.start("kiosk.exports", "kiosk.users")[:2])
+    (project.path / "kiosk/exports.py").write_text("")
+    previous_release, _ = project.start("kiosk.users", options=options)
 
     with pytest.raises(UnknownType, match="import"):
         run(previous_release, call)
@@ -153,58 +157,58 @@ def test_a_debounce_belongs_to_one_function_whatever_each_process_imports(projec
         with Harness(app):
             return call_of(app, task.using(unique="user:7", unique_for="until_start")).key
 
-    alone, other = debounce_name("mail.tasks"), debounce_name("billing.tasks")
+    alone, other = debounce_name("postage.tasks"), debounce_name("invoicing.tasks")
 
-    assert debounce_name("mail.tasks", "billing.tasks") == alone != other
+    assert debounce_name("postage.tasks", "invoicing.tasks") == alone != other
 
 
 def test_an_empty_function_stands_for_the_task_of_another_code_base(project):
     stub = "import names_support\n@names_support.app.task\ndef cleanup(number: int): ..."
-    call = call_of(*project.start("web", source=stub))
+    call = call_of(*project.start("kiosk_web", source=stub))
 
-    run(project.start("worker")[0], call)
+    run(project.start("kiosk_worker")[0], call)
 
-    assert project.ran == [("worker", 1)]
+    assert project.ran == [("kiosk_worker", 1)]
 
 
 def test_a_call_without_a_module_runs_only_if_one_task_has_its_name(project):
-    call = replace(call_of(*project.start("billing.tasks")), headers={})
+    call = replace(call_of(*project.start("invoicing.tasks")), headers={})
 
-    run(project.start("mail.tasks")[0], call)
-    with pytest.raises(UnknownType, match=r"that name in billing.tasks and mail.tasks"):
-        run(project.start("billing.tasks", "mail.tasks")[0], call)
+    run(project.start("postage.tasks")[0], call)
+    with pytest.raises(UnknownType, match=r"that name in invoicing.tasks and postage.tasks"):
+        run(project.start("invoicing.tasks", "postage.tasks")[0], call)
 
-    assert project.ran == [("mail.tasks", 1)]
+    assert project.ran == [("postage.tasks", 1)]
 
 
 def test_two_tasks_cannot_be_given_one_name(project):
     with pytest.raises(SettingsError, match="two tasks are called sweep"):
-        project.start("billing.tasks", "mail.tasks", options='name="sweep"')
+        project.start("invoicing.tasks", "postage.tasks", options='name="sweep"')
 
 
 @pytest.mark.soak
 async def test_the_workers_of_two_services_each_get_their_own_calls(project):
-    services = [project.start(module) for module in ("billing_service", "mail_service")]
-    (billing, _), (mail, _) = services
+    services = [project.start(module) for module in ("invoicing_service", "postage_service")]
+    (invoicing, _), (postage, _) = services
 
-    async with billing, mail:
-        await billing.store.migrate()
+    async with invoicing, postage:
+        await invoicing.store.migrate()
         async with (
-            billing.running_consumer(billing.consumers[0]),
-            mail.running_consumer(mail.consumers[0]),
+            invoicing.running_consumer(invoicing.consumers[0]),
+            postage.running_consumer(postage.consumers[0]),
         ):
 
             async def both_are_known():
-                return len(await billing.store.workers()) == 2
+                return len(await invoicing.store.workers()) == 2
 
             async def is_empty():
-                return not await billing.store.find(Query(), limit=1)
+                return not await invoicing.store.find(Query(), limit=1)
 
             await until(both_are_known)
             await asyncio.to_thread(defer_to_each, services)
             await until(is_empty)
 
-    expected = [(name, n) for name in ("billing_service", "mail_service") for n in range(8)]
+    expected = [(name, n) for name in ("invoicing_service", "postage_service") for n in range(8)]
     assert sorted(project.ran) == expected
 
 
@@ -217,7 +221,7 @@ def defer_to_each(services):
 
 @pytest.mark.soak
 async def test_an_expired_call_waits_for_the_worker_that_has_its_hook(project):
-    (old, _), (new, cleanup) = project.start("billing_service"), project.start("mail_service")
+    (old, _), (new, cleanup) = project.start("invoicing_service"), project.start("postage_service")
 
     async with old, new:
         await old.store.migrate()
@@ -238,7 +242,7 @@ async def test_an_expired_call_waits_for_the_worker_that_has_its_hook(project):
             await asyncio.to_thread(defer_expired)
             await until(all_hooks_ran)
 
-    assert set(project.ran) == {("mail_service", "expired while it waited")}
+    assert set(project.ran) == {("postage_service", "expired while it waited")}
 
 
 async def test_a_paused_task_stays_paused_when_a_namesake_renames_it(project):
@@ -253,6 +257,6 @@ async def test_a_paused_task_stays_paused_when_a_namesake_renames_it(project):
                 await Operations(app).pause(task="cleanup", actor="tester")
             return {pause.route.rpartition(":")[2] for pause in await app.store.pauses()}
 
-    await start_schedules("billing.tasks")
+    await start_schedules("invoicing.tasks")
 
-    assert "billing.tasks.cleanup" in await start_schedules("billing.tasks", "mail.tasks")
+    assert "invoicing.tasks.cleanup" in await start_schedules("invoicing.tasks", "postage.tasks")

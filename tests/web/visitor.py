@@ -8,7 +8,8 @@ import httpx
 from postroom.web import Console, User
 
 LISTS = ("", "search", "dead", "held", "scheduled", "workers", "doctor", "reconcile", "audit")
-PAGES = (*LISTS, "pause", "resume", "cancel", "message", "preview", "apply", "progress", "counts")
+_ACTIONS = ("pause", "resume", "trigger", "cancel", "preview", "apply")
+PAGES = (*LISTS, *_ACTIONS, "message", "progress", "counts")
 
 
 def console_of(postroom, *consumers, role="operator", **options):

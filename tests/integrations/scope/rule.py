@@ -171,6 +171,7 @@ class Scenario:
             timezone="UTC",
             created_at=began,
             covered_until=began,
+            next_tick=datetime(self._first_year, 1, 1, tzinfo=UTC),
         )
         assert await store.advance_schedule(record, (), ())
 
