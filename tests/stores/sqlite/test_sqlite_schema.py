@@ -136,7 +136,7 @@ def test_many_processes_may_migrate_at_once(tmp_path: Path) -> None:
     outputs = [process.communicate()[0] for process in processes]
 
     assert [process.returncode for process in processes] == [0] * 4
-    assert sorted(int(output) for output in outputs) == [0, 0, 0, 6]
+    assert sorted(int(output) for output in outputs) == [0, 0, 0, 7]
 
 
 async def test_tables_of_a_newer_version_are_left_alone(sqlite_store: SqliteStore) -> None:
