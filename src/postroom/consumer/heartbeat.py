@@ -106,10 +106,10 @@ class Heartbeat:
 
     def _note_failure(self, error: Exception) -> None:
         self._has_failed = True
-        if self._running.are_recorded:
-            self._due_at = min(self._due_at, time.monotonic() + _ACTIVE)
         # The consumer reports an outage itself, and in the mode `broker` it needs no open store.
         is_expected = isinstance(error, StoreUnavailable | TimeoutError)
+        if self._running.are_recorded or is_expected:
+            self._due_at = min(self._due_at, time.monotonic() + _ACTIVE)
         if self._running.are_recorded and not is_expected and not self._has_warned:
             self._has_warned = True
             problem = f"its running attempts cannot be seen or cancelled: {reason_of(error)}"
