@@ -229,7 +229,7 @@ async def test_of_concurrent_puts_one_writes_the_call(wiki, isolation):
 @pytest.mark.soak
 async def test_a_snapshot_that_still_shows_a_finished_call_gets_a_new_one(wiki):
     if wiki.engine.name == "sqlite":
-        pytest.skip("it has one writer")
+        pytest.skip("SQLite has one writer, so a writer's snapshot is never outdated")
     wiki.edit()
 
     with Session(wiki.engine.execution_options(isolation_level="REPEATABLE READ")) as session:

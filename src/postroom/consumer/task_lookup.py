@@ -96,7 +96,8 @@ def _has_moved(module: str, name: str) -> bool:
         spec = find_spec(module)
         if spec is None:
             return bool(package)
-        source = spec.loader.get_source(module)  # type: ignore[union-attr]
+        get_source = getattr(spec.loader, "get_source", None)  # optional for a loader
+        source = None if get_source is None else get_source(module)
     except (ImportError, ValueError, AttributeError):
         return False
     definition = rf"\bdef {re.escape(name.removesuffix(HOOK_SUFFIX))}\b"

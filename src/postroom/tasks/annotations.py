@@ -76,11 +76,13 @@ def may_be_defined_later(function: Callable[..., Any], name: str | None) -> bool
     """Return whether the function's module can still bind the name; True without its source."""
     import ast  # noqa: PLC0415 - only for a forward reference
 
+    module = inspect.getmodule(inspect.unwrap(function))
+    if module is None:
+        return True
     try:
-        module = ast.parse(inspect.getsource(inspect.getmodule(inspect.unwrap(function))))  # type: ignore[arg-type]
+        waiting: list[ast.AST] = [ast.parse(inspect.getsource(module))]
     except (OSError, TypeError, SyntaxError):
         return True
-    waiting: list[ast.AST] = [module]
     while waiting:
         match node := waiting.pop():
             case ast.If() if "TYPE_CHECKING" in ast.unparse(node.test).split("."):

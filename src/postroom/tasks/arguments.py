@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter
-from types import NoneType
+from types import GenericAlias, NoneType
 from typing import (
     Any,
     NamedTuple,
@@ -162,9 +162,9 @@ class Arguments:
         if parameter.kind in _VARIADIC and (annotation is tuple or _is_untyped(annotation)):
             annotation = Any  # `**kwargs: dict` mostly means the whole, not each value
         if parameter.kind is Parameter.VAR_POSITIONAL:
-            return list[annotation]  # type: ignore[valid-type]
+            return GenericAlias(list, annotation)
         if parameter.kind is Parameter.VAR_KEYWORD:
-            return dict[str, annotation]  # type: ignore[valid-type]
+            return GenericAlias(dict, (str, annotation))
         if parameter.default is None and annotation not in (Any, object):
             return annotation | None
         return annotation
@@ -259,22 +259,23 @@ class Arguments:
         kinds = [self.signature.parameters[name].kind for name in values]
         if Parameter.VAR_POSITIONAL in kinds:
             return self.for_call(values)  # a parameter before it may have been added since
-        count = max(count, kinds.count(Parameter.POSITIONAL_ONLY))
-        names = list(self.signature.parameters)
-        by_name = dict(zip(names[count:], bound.args[count:], strict=False))
-        return bound.args[:count], by_name | bound.kwargs
+        return _split(bound, max(count, kinds.count(Parameter.POSITIONAL_ONLY)))
 
     def for_call(self, values: Mapping[str, Any]) -> tuple[Sequence[Any], Mapping[str, Any]]:
         """Return all arguments with their defaults: by position where required, and by name."""
         bound = inspect.BoundArguments(self.signature, dict(values))
         bound.apply_defaults()
-        names = list(self.signature.parameters)
         kinds = [parameter.kind for parameter in self.signature.parameters.values()]
         if Parameter.VAR_POSITIONAL in kinds:
             return bound.args, bound.kwargs
-        count = kinds.count(Parameter.POSITIONAL_ONLY)
-        named = dict(zip(names[count:], bound.args[count:], strict=False))
-        return bound.args[:count], named | bound.kwargs
+        return _split(bound, kinds.count(Parameter.POSITIONAL_ONLY))
+
+
+def _split(bound: inspect.BoundArguments, count: int) -> tuple[Sequence[Any], Mapping[str, Any]]:
+    """Return the first `count` arguments by position, and the others by name."""
+    names = list(bound.signature.parameters)
+    by_name = dict(zip(names[count:], bound.args[count:], strict=False))
+    return bound.args[:count], by_name | bound.kwargs
 
 
 def is_required(parameter: Parameter) -> bool:
