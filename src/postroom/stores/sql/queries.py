@@ -60,7 +60,7 @@ def check_prefix(prefix: str) -> str:
 def load_queries(package: str, prefix: str, *, comments: bool = True) -> Mapping[str, str]:
     """Return a store's queries by name, for tables with this prefix.
 
-    The package's `queries.sql` adds to and overrides the shared one next to this module. `{name}`
+    The package's `.sql` files add to and override the shared one next to this module. `{name}`
     in a query stands for the query of that name. Leave out `comments` if each statement is sent in
     full and read by proxies.
     """
@@ -95,9 +95,11 @@ def load_migrations(package: str, prefix: str, baseline: int = 1) -> tuple[Migra
 
 
 def _read(package: str, prefix: str) -> dict[str, str]:
-    text = files(package).joinpath("queries.sql").read_text("utf-8")
-    _, *parts = _NAME.split(text.replace(_DEFAULT, check_prefix(prefix)))
-    return {
-        name: body.strip().removesuffix(";")
-        for name, body in zip(parts[::2], parts[1::2], strict=True)
-    }
+    queries = {}
+    for file in files(package).iterdir():
+        if file.name.endswith(".sql"):
+            text = file.read_text("utf-8").replace(_DEFAULT, check_prefix(prefix))
+            _, *parts = _NAME.split(text)
+            for name, body in zip(parts[::2], parts[1::2], strict=True):
+                queries[name] = body.strip().removesuffix(";")
+    return queries
