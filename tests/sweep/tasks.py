@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from datetime import datetime, timedelta
 from unittest.mock import patch
 
+from postroom._internal.derived_ids import REPROCESS
 from postroom.message import REPLAY, State, made_at
 from postroom.outcome import Dead
 from tests.sweep.checker import MISSED_AFTER
@@ -94,7 +95,9 @@ class TaskRecorder:
         for row in settled:
             task = puts.get(row.entry.message.id)
             is_task = task is not None and task.route == TASKS and _HOOK not in task.label
-            if is_task and isinstance(row.outcome, Dead) and row.entry.seq in done:
+            # A reprocessed call has succeeded before, so it is owed no hook.
+            is_owed = is_task and REPROCESS not in row.entry.message.headers
+            if is_owed and isinstance(row.outcome, Dead) and row.entry.seq in done:
                 self._note_hook(row.entry.message.id, getattr(row.outcome, "hook", None))
 
     def _note_hook(self, call_id, hook):
