@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import timedelta
 
 import pytest
@@ -9,9 +10,12 @@ import pytest
 from postroom import events
 from postroom.errors import BrokerError
 from postroom.message import Message, State
-from postroom.relay import Relay
+from postroom.relay import Relay, RelayOptions
+from postroom.retry import Backoff, RetryPolicy
+from postroom.route import Route
+from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
-from tests.relay.conftest import Stage, note, notes
+from tests.relay.conftest import Stage, note, notes, on_memory
 
 # The relay's decisions also run on SQLite, and PostgreSQL has its conformance suite.
 pytestmark = pytest.mark.soak_cases("postgresql")
@@ -144,6 +148,32 @@ async def test_a_flapping_broker_is_an_outage(stage: Stage) -> None:
     assert {entry.attempts for entry in await stage.rows()} == {0}
 
 
+async def test_two_bad_messages_do_not_keep_the_route_paused(clock: ManualClock) -> None:
+    with on_memory(clock) as stage:
+        for message in (note("m0", "k0"), note("m1", "k1")):
+            stage.commit(message)
+            stage.broker.lose_connection_after(message.id, delivered=False, times=None)
+
+        delays = await _pauses(stage, 25)
+
+        assert [entry.attempts for entry in await stage.rows()] == [2, 2]
+        assert sum(delays) < 60
+
+
+@pytest.mark.parametrize(("messages", "losses"), [(2, 95), (12, 20)])
+async def test_a_flapping_broker_reaches_the_longest_backoff(
+    clock: ManualClock, messages: int, losses: int
+) -> None:
+    with on_memory(clock) as stage:
+        stage.commit(*(note(f"m{number}", f"k{number}") for number in range(messages)))
+        stage.broker.flap(1000)
+
+        delays = await _pauses(stage, losses)
+
+        assert delays[-5:] == [10] * 5
+        assert await stage.rows(State.DEAD) == []
+
+
 async def test_a_suspect_does_not_stop_other_keys(stage: Stage) -> None:
     killer = note("m0", "k0")
     stage.commit(killer, *notes(30, "k0", start=2))
@@ -226,6 +256,22 @@ async def test_a_row_that_expired_is_not_sent(stage: Stage) -> None:
     assert (await stage.row(message)).state is State.DEAD
     assert (await stage.row(message)).attempts == 0
     assert stage.broker.calls == []
+
+
+async def _pauses(stage: Stage, count: int) -> list[float]:
+    """Run a relay with the default backoffs until it has paused so often; return the seconds."""
+    await stage.store.open()
+    await stage.store.migrate()
+    stage.route = Route(retry=RetryPolicy(backoff=Backoff(jitter=0)))
+    stage.options = replace(stage.options, probe=replace(RelayOptions().probe, jitter=0))
+    relay = stage.relay()
+    for _ in range(10 * count):
+        await relay.step()
+        stage.clock.advance(10)
+        pauses = [event for event in stage.events if isinstance(event, events.Paused)]
+        if len(pauses) >= count:
+            return [pause.delay.total_seconds() for pause in pauses]
+    raise AssertionError(f"fewer than {count} pauses")
 
 
 async def _step_through(stage: Stage, relay: Relay) -> None:

@@ -52,6 +52,10 @@ class Outage:
         self.active = False
         return timedelta(seconds=self._clock.elapsed() - since)
 
+    def limit(self, failures: int) -> None:
+        """Continue the backoff as if there had been at most this many failures."""
+        self.failures = min(self.failures, failures)
+
     def confirmed(self) -> None:
         """Reset the backoff after a success, such as a confirmed message."""
         self.failures = 0

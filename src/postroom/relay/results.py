@@ -137,6 +137,10 @@ class SuspectTracker:
         alone = self._failed_alone == {seq}
         return record.failures >= (_MAX_FAILURES if alone else _MAX_FAILURES_IF_FLAPPING)
 
+    def evidence_of_flapping(self, entry: Entry) -> int:
+        """Count the suspects that failed alone, plus this suspect's losses and attempts."""
+        return len(self._failed_alone) + self._records[entry.seq].failures + entry.attempts
+
     def clear(self, seq: int) -> None:
         """Stop tracking a message that is confirmed, refused or dead."""
         self._records.pop(seq, None)
@@ -223,6 +227,10 @@ class ResultClassifier:
                 if not self._suspects.counts_as_refused(
                     entry.seq, error, probes_passed=after is None
                 ):
+                    if after is None and not error.timed_out:
+                        # Otherwise a few bad messages keep the whole route at the longest backoff,
+                        # and its lanes move to a relay that must identify them again.
+                        self._outage.limit(self._suspects.evidence_of_flapping(entry) - 1)
                     self.pause(after or error, immediately=not error.timed_out)
                     return []
                 self._suspects.clear(entry.seq)
