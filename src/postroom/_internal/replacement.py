@@ -75,6 +75,11 @@ def request_replacement(reason: str, *, urgent: bool = True) -> bool:
     return owner is not None
 
 
+def owns_process() -> bool:
+    """Return whether this is a worker process, and not another program with a consumer in it."""
+    return _state.owner is not None
+
+
 def has_standby() -> bool:
     """Return whether a new process would start at once, so that this one can take its time."""
     owner = _state.owner

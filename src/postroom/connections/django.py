@@ -240,7 +240,7 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
             ):
                 yield connection
         finally:
-            recycle_connections()
+            recycle_connections(after_handler=True)
 
     return with_call_scope(begin, call_sessions)
 

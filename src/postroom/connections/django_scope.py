@@ -7,15 +7,19 @@ from contextlib import asynccontextmanager, contextmanager, nullcontext, suppres
 from functools import cache
 from typing import Any
 
+from postroom._internal.replacement import owns_process
 from postroom.connections import psycopg
 from postroom.connections.call_scope import CallScope, CallSessions
 from postroom.connections.detect import unwrapped
+from postroom.connections.idle import thread_connections
 
 _OPEN_BLOCK = (
     "the handler left an atomic block on {alias!r} open, and its uncommitted changes were "
     "discarded; use `with transaction.atomic():`, and finish any generator that contains one"
 )
 _MYSQL_IN_TRANSACTION = 1
+_WORKER_MAX_AGE = 5.0
+"""Seconds for which a worker resets and reuses a connection whose CONN_MAX_AGE is 0."""
 _thread = threading.local()
 
 
@@ -58,7 +62,7 @@ def _sync_call() -> Iterator[None]:
         with NothingUncommitted(recycle_connections()):
             yield
     finally:
-        recycle_connections()
+        recycle_connections(after_handler=True)
 
 
 @asynccontextmanager
@@ -157,8 +161,37 @@ class _ThreadConnections:
 
     def __init__(self) -> None:
         self.connections: list[Any] = []
+        self._thread_id = threading.get_ident()
+        self._extended: dict[str, float] = {}
+        """By alias: the `close_at` that `extend` has set."""
+        self._has_pooler: dict[str, bool] = {}
+
+    def keep(self, connections: list[Any]) -> None:
+        """Record the thread's connections."""
+        self.connections = connections
+        thread_connections[self._thread_id] = sum(map(_is_open_to_server, connections))
+
+    def extend(self, connection: Any) -> bool:
+        """Put off the end of a connection that `_reset_session` can clean; return whether so."""
+        settings = connection.settings_dict
+        if settings["CONN_MAX_AGE"] != 0 or settings["OPTIONS"].get("pool"):
+            return False
+        # Another backend may keep state of its own, such as a tenant's search path.
+        if connection.vendor != "postgresql" or not settings["ENGINE"].startswith("django."):
+            return False
+        if connection.connection is None or not connection.autocommit or not owns_process():
+            return False
+        alias = connection.alias
+        if alias not in self._has_pooler:
+            self._has_pooler[alias] = _has_pooler(connection)
+        if self._has_pooler[alias]:  # the reset could reach the session of another client
+            return False
+        if connection.close_at != self._extended.get(alias):
+            connection.close_at = self._extended[alias] = connection.close_at + _WORKER_MAX_AGE
+        return True
 
     def __del__(self) -> None:
+        thread_connections.pop(self._thread_id, None)
         for connection in self.connections:
             # Django refuses this in another thread, which protects the parent of a fork.
             with suppress(Exception):
@@ -166,17 +199,45 @@ class _ThreadConnections:
                     connection.close()
 
 
-def recycle_connections() -> list[Any]:
+def _is_open_to_server(connection: Any) -> bool:
+    return connection.connection is not None and connection.vendor != "sqlite"
+
+
+def _has_pooler(connection: Any) -> bool:
+    """A pooler makes up the process id that it gives to its client."""
+    with connection.connection.cursor() as cursor:
+        cursor.execute("select pg_backend_pid()")
+        return bool(cursor.fetchone()[0] != unwrapped(connection.connection).info.backend_pid)
+
+
+def _reset_session(connection: Any) -> None:
+    """Drop the session's settings, locks and temporary tables, and set it up like a new one."""
+    from django.db.backends.signals import connection_created
+
+    with connection.connection.cursor() as cursor:
+        cursor.execute("discard all")
+    connection.init_connection_state()
+    connection_created.send(sender=type(connection), connection=connection)
+
+
+def recycle_connections(*, after_handler: bool = False) -> list[Any]:
     """Do what Django does before and after a request; return `used_connections`."""
-    used = used_connections()
-    for connection in used:
-        if not connection.in_atomic_block:
-            connection.queries_log.clear()
-            with suppress(django_db().Error):  # must not turn a commit into a failure
-                connection.close_if_unusable_or_obsolete()
     if not hasattr(_thread, "owned"):
         is_main = threading.current_thread() is threading.main_thread()
         _thread.owned = None if is_main else _ThreadConnections()
-    if _thread.owned is not None:
-        _thread.owned.connections = used
+    owned = _thread.owned
+    used = used_connections()
+    for connection in used:
+        if connection.in_atomic_block:
+            continue
+        try:
+            if after_handler and owned is not None and owned.extend(connection):
+                _reset_session(connection)
+        except Exception:  # noqa: BLE001 - closing it also ends the session
+            connection.close_at = 0
+        connection.queries_log.clear()
+        with suppress(django_db().Error):  # must not turn a commit into a failure
+            connection.close_if_unusable_or_obsolete()
+    if owned is not None:
+        owned.keep(used)
     return used

@@ -45,6 +45,15 @@ async def discard_if_wrong_server(connection: Any, error: BaseException) -> None
             await closing
 
 
+def note_pool(connection: Any) -> None:
+    """Let an idle worker find the SQLAlchemy pool of a connection that has run a statement."""
+    if _client_of(connection).startswith("sqlalchemy"):
+        from postroom.connections.sqlalchemy import joined_connection, release_when_idle
+
+        if (joined := joined_connection(connection)) is not None:
+            release_when_idle(joined.engine)
+
+
 class Interruption:
     """Stops the transaction of a synchronous connection from another thread."""
 

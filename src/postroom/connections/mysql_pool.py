@@ -16,6 +16,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, cast, overload
 from postroom.connections import mysql
 from postroom.connections.at_once import AtOnce
 from postroom.connections.detect import unwrapped
+from postroom.connections.idle import PoolKind, handler_pools
 from postroom.connections.mysql_errors import connection_lost
 from postroom.connections.outages import mysql_number, wrong_server
 from postroom.connections.protocols import AsyncMysqlConnection, MysqlConnection
@@ -49,6 +50,9 @@ class MysqlTransactions(Generic[B_co]):
         self._connect = connect
         self._idle: list[_Idle] = []
         weakref.finalize(self, _close_all, self._idle)
+        handler_pools.kinds[self] = PoolKind(
+            MysqlTransactions._count_idle, MysqlTransactions._close_idle
+        )
 
     def __call__(self) -> B_co:
         """Return a block that commits at its end, and rolls back on an error."""
@@ -57,6 +61,12 @@ class MysqlTransactions(Generic[B_co]):
     def close(self) -> None:
         """Close the idle connections; new ones are opened on demand."""
         _close_all(self._idle)
+
+    def _count_idle(self) -> int:
+        return len(self._idle)
+
+    async def _close_idle(self) -> None:
+        self.close()
 
     @asynccontextmanager
     async def _transaction(self, loop: asyncio.AbstractEventLoop | None) -> AsyncIterator[Any]:

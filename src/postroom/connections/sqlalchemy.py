@@ -1,5 +1,6 @@
 """Run statements on SQLAlchemy's Connection and Session, and their async counterparts."""
 
+import asyncio
 import sqlite3
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -10,9 +11,11 @@ from sqlalchemy import Connection, Engine, QueuePool, event
 from sqlalchemy.exc import DBAPIError, InvalidRequestError, MissingGreenlet, UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
+from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections import psycopg, psycopg2, sqlalchemy_steps
 from postroom.connections import sqlalchemy_sessions as sessions
+from postroom.connections.idle import PoolKind, handler_pools
 from postroom.connections.outages import FAILED, FailedTransaction, lost_savepoint
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION
@@ -221,6 +224,28 @@ def detach(caller: Caller) -> None:
     for connection in _opened(caller):
         if isinstance(connection.engine.pool, QueuePool):
             connection.detach()
+
+
+def release_when_idle(engine: Engine) -> None:
+    """Let an idle worker empty the engine's pool; call it where the engine is in use."""
+    # Closing a connection to an embedded database may delete that database.
+    has_server = engine.dialect.name in ("postgresql", *sqlalchemy_steps.DRIVERS)
+    if not has_server or engine in handler_pools.kinds:
+        return
+    loop = asyncio.get_running_loop() if engine.dialect.is_async else None
+
+    def count_idle(engine: Engine) -> int:
+        can_close = loop in (None, asyncio.get_running_loop())
+        return engine.pool.checkedin() if can_close and isinstance(engine.pool, QueuePool) else 0
+
+    handler_pools.kinds[engine] = PoolKind(count_idle, _dispose)
+
+
+async def _dispose(engine: Engine) -> None:
+    if engine.dialect.is_async:
+        await greenlet_spawn(engine.dispose)
+    else:
+        await asyncio.to_thread(engine.dispose)
 
 
 def driver_connections_async(caller: AsyncCaller) -> list[Any]:

@@ -141,6 +141,7 @@ class Runtime:
         attempts = self._parts.attempts
         async with task_group() as group:
             group.create_task(attempts.running.enforce_limits())
+            group.create_task(attempts.running.release_idle_connections())
             if heartbeat is not None:
                 group.create_task(heartbeat.run())
             await self._stop.wait()

@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.util import greenlet_spawn
 
 from postroom.connections.await_check import running_task_or_thread
+from postroom.connections.sqlalchemy import release_when_idle
 from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection
 from postroom.sessions.pending import PendingMessages
 from postroom.sessions.workers import current_worker, has_finished
@@ -212,6 +213,7 @@ def _watch_writes(
         _sqlite_readers[transaction] = hash(running_task_or_thread())
     elif _current.get() is None or session in _used_outside:
         return
+    release_when_idle(connection.engine)
     # In both cases, a flushed write does not need the session's commit.
     if joins_connection(session) or connection._is_autocommit_isolation():  # noqa: SLF001
         return

@@ -83,9 +83,7 @@ class Attempts:
     async def run(self, attempt: Attempt) -> AttemptOutcome:
         """Apply the message unless it has already taken effect, and return the outcome."""
         message = attempt.message
-        self.running.attempts[attempt] = None
-        if self.running.limits:
-            self.running.guard(attempt)
+        self.running.begin(attempt)
         try:
             # 1. Admit.
             refusal = await self._admit(attempt)

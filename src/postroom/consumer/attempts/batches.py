@@ -181,7 +181,7 @@ class Batches:
         messages = [item.message for item in batch.items]
         batch.span, batch.item_spans = tracer().process_batch(messages, consumer, self._driver)
         ended = "interrupted"
-        self._running.attempts[batch.attempt] = None
+        self._running.begin(batch.attempt)
         try:
             await persistently_async(partial(self._commit, batch), self._options.clock)
             ended = Result.DONE.value

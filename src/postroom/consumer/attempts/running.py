@@ -11,8 +11,14 @@ from collections.abc import Mapping
 from weakref import WeakSet
 
 from postroom._internal import watchdog
-from postroom._internal.replacement import ends_by_itself, has_standby, request_replacement
+from postroom._internal.replacement import (
+    ends_by_itself,
+    has_standby,
+    owns_process,
+    request_replacement,
+)
 from postroom.abilities.workers import fingerprint
+from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.handler_threads import (
     kill_subprocesses_later,
     location,
@@ -51,7 +57,7 @@ class RunningAttempts:
         """Seconds between two looks at the attempts."""
         self._forced: dict[Attempt, float] = {}
         """When each was first interrupted or passes its limit; its thread may outlast it."""
-        self._has_forced = asyncio.Event()
+        self._needs_checks = asyncio.Event()
         self._replacement: tuple[str, float] | None = None
         """Why the process must be replaced, and since when."""
         self.limits = options.handlers.time_limits(options.time_limit)
@@ -61,6 +67,13 @@ class RunningAttempts:
         _in_process.add(self)
         watchdog.watched.add(self)
 
+    def begin(self, attempt: Attempt) -> None:
+        """Add the attempt; `end` must follow."""
+        self.attempts[attempt] = None
+        if self.limits:
+            self._needs_checks.set()
+            self.guard(attempt)
+
     def guard(self, attempt: Attempt) -> None:
         """Enforce the attempt's time limit even if its handler never releases the GIL."""
         watchdog.deadline.lower(self.time_limit(attempt))
@@ -68,6 +81,7 @@ class RunningAttempts:
     def end(self, attempt: Attempt) -> None:
         """Remove and count the attempt; a thread that a `timeout` has left keeps its time limit."""
         del self.attempts[attempt]
+        handler_pools.used_at = time.monotonic()
         if attempt.scope is None:  # its handler was not called
             return
         if not attempt.is_batch:
@@ -99,14 +113,21 @@ class RunningAttempts:
         interval = min([self.tick, *(max(limit / 4, 0.01) for limit in self.limits)])
         try:
             while True:
-                if not (self.limits or self._forced or self._replacement):
-                    self._has_forced.clear()
-                    await self._has_forced.wait()
+                if not ((self.limits and self.attempts) or self._forced or self._replacement):
+                    self._needs_checks.clear()
+                    await self._needs_checks.wait()
                 await asyncio.sleep(interval)
                 self._check()
         finally:
             if self._replacement is not None:  # a hung thread could keep the process from exiting
                 request_replacement(self._replacement[0])
+
+    async def release_idle_connections(self) -> None:
+        """In a worker process, free the handlers' connections whenever no consumer has work."""
+        while owns_process():
+            await asyncio.sleep(IDLE_SECONDS * 2 / 3)
+            if not any(running.attempts for running in _in_process):
+                await handler_pools.release()
 
     def _check(self) -> None:
         for attempt in self.attempts if self.limits else ():
@@ -152,7 +173,7 @@ class RunningAttempts:
 
     def _interrupt(self, attempt: Attempt) -> None:
         self._forced.setdefault(attempt, time.monotonic())
-        self._has_forced.set()
+        self._needs_checks.set()
         if attempt.scope is not None and attempt.scope.block and attempt.forced is not None:
             attempt.scope.block.interrupt(attempt.forced)
 

@@ -14,6 +14,7 @@ from postroom._internal.observers import Observers
 from postroom._internal.reserved_rows import probe_id
 from postroom.abilities.failover import OtherServerError
 from postroom.connections import outage, persistently_async
+from postroom.connections.interrupts import note_pool
 from postroom.connections.logins import explain_timeout
 from postroom.connections.outages import (
     caused_by_data,
@@ -378,6 +379,7 @@ class ConsumerDatabase:
         """Do the writes that every message needs, and those that have failed."""
         options = self._options
         guard = await self.inbox.mark(transaction.joined, probe_id())
+        note_pool(transaction.joined.connection)
         if self.fence.is_enforced:
             await self.fence.require_server(transaction.joined)
         needed = {"keep": options.mode == "store-first", "has-epoch": options.handlers.has_calls}

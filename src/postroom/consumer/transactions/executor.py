@@ -25,6 +25,7 @@ from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
 from postroom.connections.commit_errors import raises_commit_errors
 from postroom.connections.commit_guard import CommitGuard
+from postroom.connections.idle import handler_pools
 from postroom.connections.interrupts import (
     closed_sessions,
     discard_if_wrong_server,
@@ -121,6 +122,8 @@ class Executor:
         else:
             self._is_guess = False
             return cast("T", job.value)
+        finally:
+            handler_pools.used_at = time.monotonic()
         return await self.run(work, cause, span)
 
     async def dry_run(self, work: Work[T]) -> T:

@@ -16,6 +16,7 @@ from queue import SimpleQueue
 from typing import Any, NamedTuple
 
 from postroom.connections.at_once import at_once
+from postroom.connections.idle import PoolKind, handler_pools, thread_connections
 from postroom.connections.interrupts import Interruption, resolved
 from postroom.errors import HandlerTimeout
 
@@ -191,6 +192,7 @@ class ThreadPool:
         self._unfinished: dict[ThreadJob, bool] = {}
         """Jobs that are no longer awaited, and whether each is stuck in a handler."""
         self._stop = weakref.finalize(self, self._queue.put, None)
+        handler_pools.kinds[self] = PoolKind(ThreadPool._count_connections, ThreadPool._end_threads)
 
     async def run(self, job: ThreadJob) -> Any:
         """Run the job in a thread and return its result; cancelling rolls back its handler."""
@@ -224,6 +226,18 @@ class ThreadPool:
         deadline = time.monotonic() + _RETURN_WITHIN
         for thread in self._threads:
             thread.join(max(deadline - time.monotonic(), 0) if self._unfinished else None)
+
+    def _count_connections(self) -> int:
+        return sum(thread_connections.get(thread.ident, 0) for thread in self._threads)
+
+    async def _end_threads(self) -> None:
+        """Let the threads exit, which closes their connections; later jobs start new ones."""
+        if self._stop.alive and not self._awaited:
+            self._stop()
+            self._threads = []
+            self._unfinished = {}
+            self._queue = SimpleQueue()
+            self._stop = weakref.finalize(self, self._queue.put, None)
 
     def _submit(self, job: ThreadJob) -> None:
         if not self._stop.alive:

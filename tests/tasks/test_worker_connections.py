@@ -1,0 +1,144 @@
+"""A worker process keeps its handlers' connections through a backlog, and frees them after it."""
+
+import asyncio
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from postroom import Consumer
+from tests.support.postgresql import sandbox
+from tests.support.servers import needed, postgresql_servers
+from tests.support.waiting import until
+
+RECORD = (
+    "insert into {schema}.run select pg_backend_pid(), "
+    "current_setting('work_mem') || ' ' || current_setting('timezone') from pg_sleep(0.05)"
+)
+CHANGE_SESSION = "set work_mem = '77MB'; set timezone = 'UTC'; create temp table own ()"
+SQLALCHEMY = """
+from sqlalchemy import create_engine, text
+from postroom import Postroom
+
+app = Postroom.from_url({url!r})
+
+def work(context):
+    context.connection.execute(text({record!r}))
+
+async def work_async(context):
+    await context.connection.execute(text({record!r}))
+
+function = work_async if "asyncpg" in {url!r} else work
+with create_engine({sync_url!r}).begin() as connection:
+    for name in ("first", "second"):
+        task = app.task(consumer=app.consumer(name, broker=None, concurrency=2))(function)
+        for _ in range(10):
+            task.defer(connection)
+"""
+DJANGO = """
+import django
+from django.conf import settings
+from django.db import connection, transaction
+from django.db.backends.signals import connection_created
+from postroom import Postroom
+from postroom.connections import django_transactions
+
+settings.configure(DATABASES=dict(default={database!r}), USE_TZ=True)
+django.setup()
+app = Postroom.from_url({url!r})
+
+def set_up(connection, **_):
+    connection.cursor().execute("set work_mem = '5MB'")
+
+def work():
+    with connection.cursor() as cursor:
+        cursor.execute({record!r})
+        cursor.execute({change!r})
+
+connection_created.connect(set_up)
+with transaction.atomic():
+    for name in ("transactions", "calls"):
+        consumer = app.consumer(name, broker=None, concurrency=2, begin=django_transactions())
+        task = app.task(consumer=consumer, transaction=name == "transactions")(work)
+        for _ in range(10):
+            task.defer(connection)
+"""
+
+
+@pytest.fixture(params=needed(postgresql_servers()[-1:], "PostgreSQL"))
+def place(request, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with sandbox(request.param.url, "create table run (pid int, settings text)") as place:
+        yield place
+
+
+def url_of(place, client):
+    return place.url.replace("postgresql:", f"postgresql+{client}:")
+
+
+@contextmanager
+def worker(place, program, client="psycopg", **values):
+    url = f"{url_of(place, client)}?schema={place.schema}"
+    record = RECORD.format(schema=place.path)
+    Path("shop.py").write_text(program.format(url=url, record=record, **values))
+    with subprocess.Popen(
+        [sys.executable, "-m", "postroom", "--app", "shop:app", "run"]
+    ) as process:
+        try:
+            yield
+        finally:
+            process.kill()
+
+
+async def drained_and_released(place):
+    still_open = "select 1 from pg_stat_activity where pid in (select pid from run)"
+    await until(lambda: len(place.query("select 1 from run")) == 20)
+    await until(lambda: len(place.query(still_open)) <= 1)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("client", ["psycopg", "asyncpg"])
+async def test_an_idle_worker_empties_its_pool(place, client):
+    with worker(place, SQLALCHEMY, client, sync_url=url_of(place, "psycopg")):
+        await drained_and_released(place)
+
+    assert len(place.query("select distinct pid from run")) > 1
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("max_age", [0, None])
+async def test_django_keeps_connections_only_through_a_backlog(place, max_age):
+    server = conninfo_to_dict(place.url)
+    database = {name.upper().removeprefix("DB"): value for name, value in server.items()}
+    database |= {"ENGINE": "django.db.backends.postgresql", "TIME_ZONE": "Asia/Tokyo"}
+    # With persistent connections, Django itself leaves the session as it is.
+    change = CHANGE_SESSION if max_age == 0 else "select 1"
+
+    with worker(place, DJANGO, change=change, database=database | {"CONN_MAX_AGE": max_age}):
+        await drained_and_released(place)
+
+    assert 1 < len(place.query("select distinct pid from run")) <= 12
+    assert place.query("select distinct settings from run") == [("5MB Asia/Tokyo",)]
+
+
+async def test_an_embedded_consumer_leaves_the_pool_alone(place, monkeypatch):
+    for module in ("connections.idle", "consumer.attempts.running"):
+        monkeypatch.setattr(f"postroom.{module}.IDLE_SECONDS", 0)
+    engine = place.engine("psycopg")
+    pool = engine.pool
+    stop = asyncio.Event()
+    consumer = Consumer("idle", begin=engine.begin, store=place.store, broker=None)
+    consumer.on("order")(lambda _message: None)
+    with engine.connect(), engine.connect(), engine.connect():
+        pass
+
+    await consumer.store.open()
+    asyncio.get_running_loop().call_later(0.3, stop.set)
+    await consumer.run(None, stop)
+    await consumer.store.close()
+
+    assert (engine.pool, pool.checkedin()) == (pool, 3)
+    engine.dispose()
