@@ -13,7 +13,7 @@ import pytest
 
 from postroom import Inbox, events
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
-from postroom.connections.commit_errors import raises_commit_errors
+from postroom.connections.detect import raises_commit_errors
 from postroom.errors import StoreUnavailable
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS

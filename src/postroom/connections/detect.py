@@ -1,4 +1,4 @@
-"""Identify a connection's client library, without importing it."""
+"""Identify the library of a connection or a transaction, without importing it."""
 
 from functools import cache
 from typing import Any, TypeVar, cast
@@ -26,6 +26,12 @@ _LIBRARIES = {
 
 A class belongs to the first that matches.
 """
+SUPPRESSED = "the commit failed, and `begin` suppressed the error; let `begin` raise it"
+_TRUSTED_PACKAGES = {
+    *("postroom", "sqlalchemy", "django", "sqlite3", "aiosqlite"),
+    *("psycopg", "psycopg2", "psycopg_pool", "asyncpg"),
+    *("pymysql", "MySQLdb", "aiomysql", "asyncmy", "pyodbc", "pymssql", "aioodbc"),
+}
 
 
 def unwrapped(connection: T) -> T:
@@ -64,3 +70,17 @@ def client_name(cls: type) -> str:
             return name
     own = hasattr(cls, "in_transaction") and hasattr(cls, "execute")
     return "own" if own and not hasattr(cls, "executemany") else ""
+
+
+def raises_commit_errors(block: object) -> bool:
+    """Return whether this context manager, not yet entered, comes from a trusted package.
+
+    No probe can make a commit fail, so the commits of any other `begin` are looked up afterwards.
+    """
+    module = type(block).__module__
+    if module == "contextlib":
+        # `contextmanager` and `asynccontextmanager` only wrap the generator that commits.
+        generator = getattr(block, "gen", None)
+        frame = getattr(generator, "gi_frame", None) or getattr(generator, "ag_frame", None)
+        module = "" if frame is None else frame.f_globals.get("__name__", "")
+    return module.partition(".")[0] in _TRUSTED_PACKAGES

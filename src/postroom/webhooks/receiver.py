@@ -12,7 +12,7 @@ from postroom._internal.captures import captures
 from postroom._internal.host import Host, bound_consumer
 from postroom.connections import persistently, persistently_async
 from postroom.connections.at_once import Awaited, at_once
-from postroom.connections.commit_errors import SUPPRESSED, raises_commit_errors
+from postroom.connections.detect import SUPPRESSED, raises_commit_errors
 from postroom.connections.outages import caused_by_setup
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer import Consumer

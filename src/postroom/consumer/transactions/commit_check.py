@@ -13,7 +13,7 @@ from typing import NamedTuple, TypeVar, cast
 from postroom._internal.call_groups import CallGroups
 from postroom._internal.reserved_rows import probe_id
 from postroom.connections.asyncpg import checked_commit
-from postroom.connections.commit_errors import SUPPRESSED
+from postroom.connections.detect import SUPPRESSED
 from postroom.connections.outages import conflict
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.checks import (

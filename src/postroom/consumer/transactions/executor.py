@@ -23,8 +23,8 @@ from postroom._internal.derived_ids import without_cause
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
-from postroom.connections.commit_errors import raises_commit_errors
 from postroom.connections.commit_guard import CommitGuard
+from postroom.connections.detect import raises_commit_errors
 from postroom.connections.idle import handler_pools
 from postroom.connections.interrupts import (
     closed_sessions,
