@@ -4,9 +4,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.observers import Observers
+from postroom._internal.optional import Abilities
 from postroom._internal.pruning import IDLE_INTERVALS
 from postroom._internal.running_rows import refusal, running_rows
 from postroom.errors import SettingsError
@@ -29,6 +29,7 @@ class Desk:
         """Operate on `store`, and record changes under the name `actor`."""
         check_arguments(Desk.__init__, SettingsError, store=store, actor=actor, observers=observers)
         self._store = store
+        self._abilities = Abilities(store)
         self._actor = actor
         self._observers = Observers(observers)
 
@@ -128,19 +129,19 @@ class Desk:
         """Return cutoffs for handlers with `inbox=False`, whose work no inbox row shows."""
         store = self._store
         now = await store.now()
-        consumers = await optional.consumers_with_state(store, before=now - retention)
+        consumers = await self._abilities.consumers_with_state(before=now - retention)
         longer = await longer_retentions(store, consumers, than=retention)
         cutoffs: dict[str, datetime | None] = {}
         for name in consumers:
             window = longer.get(name, retention)
             if inbox_cutoffs.get(name) is not None:
                 continue
-            newest = await optional.last_version_change(store, name, before=now)
+            newest = await self._abilities.last_version_change(name, before=now)
             has_ids = name in inbox_cutoffs
             if not has_ids and (newest is None or await self._is_drained(name, now - window)):
                 cutoffs[name] = now - window
             elif newest is not None:
-                cutoffs[name] = await _start_of_activity(store, name, newest, window)
+                cutoffs[name] = await _start_of_activity(self._abilities, name, newest, window)
         return cutoffs
 
     async def _is_drained(self, consumer: str, before: datetime) -> bool:
@@ -164,7 +165,7 @@ class Desk:
         if not count:
             return
         self._observers.emit(DeskActed(action=action, count=count))
-        store = optional.audit_writer(self._store)
+        store = self._abilities.require_audit_writer()
         await store.record(action, actor=self._actor, detail=detail, count=count)
 
     def _done(self, action: str, count: int, *, dry_run: bool) -> int:
@@ -174,13 +175,13 @@ class Desk:
 
 
 async def _start_of_activity(
-    store: Store, consumer: str, newest: datetime, window: timedelta
+    abilities: Abilities, consumer: str, newest: datetime, window: timedelta
 ) -> datetime | None:
     """Return the time since which the key versions show `window` of active time, if they do."""
     moment = newest
     for _ in range(IDLE_INTERVALS):
         before = moment - window / IDLE_INTERVALS
-        earlier = await optional.last_version_change(store, consumer, before=before)
+        earlier = await abilities.last_version_change(consumer, before=before)
         if earlier is None:
             return None
         moment = earlier
@@ -191,5 +192,6 @@ async def longer_retentions(
     store: Store, consumers: Iterable[str], *, than: timedelta
 ) -> dict[str, timedelta]:
     """Return the recorded inbox retentions of these consumers that exceed `than`."""
-    recorded = {consumer: await optional.retention_of(store, consumer) for consumer in consumers}
+    abilities = Abilities(store)
+    recorded = {consumer: await abilities.retention_of(consumer) for consumer in consumers}
     return {consumer: period for consumer, period in recorded.items() if period and period > than}

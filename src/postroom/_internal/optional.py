@@ -1,15 +1,14 @@
-"""Call a store's optional methods, with the fallback or the refusal for a store that lacks them.
-
-These take the user's own store, so a proxy or a subclass is used as it is. Code that takes another
-path without a protocol, or must tell "unknown" from "none", tests for it with `isinstance`.
-"""
+"""`Abilities`: a store's optional protocols, with the fallback or refusal where it lacks one."""
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
+from typing import cast
 
+from postroom._internal.browsing import Browsable, RangeSearchable
 from postroom._internal.positions import Positioned
 from postroom._internal.pruning import VersionAges
 from postroom.abilities.archiving import Archivable
+from postroom.abilities.erasing import Erasable
 from postroom.abilities.reconciling import Reconcilable
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
 from postroom.abilities.workers import RecordsWorkers, Worker
@@ -23,94 +22,138 @@ from postroom.store import (
     Pausable,
     QuickStats,
     Retaining,
+    Searchable,
     Stats,
     Store,
     Upgradable,
 )
 
-# Fallbacks
+
+class Abilities:
+    """What a store can do beyond `Store`; make one where a store enters, and pass it on.
+
+    Each attribute is the user's own store, or None if it lacks that protocol, so no call bypasses
+    a proxy or a subclass. Use a method unless "unknown" must be told from "none".
+    """
+
+    def __init__(self, store: Store) -> None:
+        self.store = store
+        self.browsable = store if isinstance(store, Browsable) else None
+        self.erasable = store if isinstance(store, Erasable) else None
+        self.failure_log = store if isinstance(store, FailureLog) else None
+        self.inbox_lookup = store if isinstance(store, InboxLookup) else None
+        self.pausable = store if isinstance(store, Pausable) else None
+        self.positioned = store if isinstance(store, Positioned) else None
+        self.range_searchable = store if isinstance(store, RangeSearchable) else None
+        self.reconcilable = store if isinstance(store, Reconcilable) else None
+        self.searchable = store if isinstance(store, Searchable) else None
+        self.worker_records = store if isinstance(store, RecordsWorkers) else None
+        self._ages = store if isinstance(store, VersionAges) else None
+
+    # Fallbacks
+
+    async def quick_stats(self) -> Stats:
+        """Return the store's stats, without counting sent and inbox rows if it can avoid that."""
+        store = self.store
+        return await (store.quick_stats() if isinstance(store, QuickStats) else store.stats())
+
+    async def pending_migrations(self) -> Sequence[str]:
+        """Return the optional migrations that were not applied."""
+        return await self.store.pending_migrations() if isinstance(self.store, Upgradable) else ()
+
+    async def pauses(self) -> dict[str, Pause]:
+        """Return the operators' pauses, sorted by route."""
+        pauses = () if self.pausable is None else await self.pausable.pauses()
+        return {pause.route: pause for pause in sorted(pauses, key=lambda pause: pause.route)}
+
+    async def handled(self, message_id: str) -> Mapping[str, datetime]:
+        """Return when each consumer is known to have handled the message."""
+        return {} if self.inbox_lookup is None else await self.inbox_lookup.handled(message_id)
+
+    async def failures(self, message_id: str) -> Sequence[Failure]:
+        """Return the message's recorded failures."""
+        return () if self.failure_log is None else await self.failure_log.failures(message_id)
+
+    async def retention_of(self, consumer: str) -> timedelta | None:
+        """Return the consumer's recorded inbox retention."""
+        store = self.store
+        return await store.retention_of(consumer) if isinstance(store, Retaining) else None
+
+    async def consumers_with_state(self, *, before: datetime) -> Collection[str]:
+        """Return the consumers known to have key versions or start counts from before then."""
+        return () if self._ages is None else await self._ages.consumers_with_state(before=before)
+
+    async def last_version_change(self, consumer: str, *, before: datetime) -> datetime | None:
+        """Return the time of the consumer's newest key version from before then, if known."""
+        ages = self._ages
+        return None if ages is None else await ages.last_version_change(consumer, before=before)
+
+    async def first_seqs(self, seqs: Sequence[int]) -> Mapping[int, int] | None:
+        """Return the first seq of those rows that a replay has moved; None if that is unknown."""
+        return None if self.positioned is None else await self.positioned.first_seqs(seqs)
+
+    async def schedules(self) -> Sequence[ScheduleRecord]:
+        """Return the records of periodic tasks; raises SchemaMismatch without their table."""
+        return await self.store.schedules() if isinstance(self.store, RunsTasks) else ()
+
+    async def workers(self) -> Sequence[Worker]:
+        """Return the recorded workers; none without their table or its grant."""
+        try:
+            return () if self.worker_records is None else await self.worker_records.workers()
+        except SchemaMismatch:
+            return ()
+
+    # Refusals
+
+    def require_audit_writer(self) -> AuditWriter:
+        """Return the store, or raise StoreError."""
+        if not isinstance(store := self.store, AuditWriter):
+            raise StoreError(f"the {store.name} store cannot add to its audit log")
+        return store
+
+    def require_archivable(self) -> Archivable:
+        """Return the store, or raise InvalidOperation."""
+        if not isinstance(store := self.store, Archivable):
+            raise InvalidOperation(f"the {store.name} store driver does not support archives")
+        return store
+
+    def require_reconcilable(self) -> Reconcilable:
+        """Return the store, or raise InvalidOperation."""
+        if self.reconcilable is None:
+            raise InvalidOperation(f"the {self.store.name} store driver does not support reconcile")
+        return self.reconcilable
 
 
 async def quick_stats(store: Store) -> Stats:
-    """Return the store's stats, without counting sent and inbox rows if it can avoid that."""
-    return await (store.quick_stats() if isinstance(store, QuickStats) else store.stats())
-
-
-async def pending_migrations(store: Store) -> Sequence[str]:
-    """Return the optional migrations that were not applied."""
-    return await store.pending_migrations() if isinstance(store, Upgradable) else ()
+    """See `Abilities.quick_stats`."""
+    return await Abilities(store).quick_stats()
 
 
 async def pauses(store: object) -> dict[str, Pause]:
-    """Return the operators' pauses, sorted by route."""
-    found = await store.pauses() if isinstance(store, Pausable) else ()
-    return {pause.route: pause for pause in sorted(found, key=lambda pause: pause.route)}
+    """See `Abilities.pauses`."""
+    return await Abilities(cast("Store", store)).pauses()
 
 
 async def is_known_handled(store: Store, message_id: str) -> bool:
-    """Return whether the store can tell that some consumer has handled the message."""
-    return isinstance(store, InboxLookup) and bool(await store.handled(message_id))
+    """See `Abilities.handled`."""
+    return bool(await Abilities(store).handled(message_id))
 
 
-async def failures(store: object, message_id: str) -> Sequence[Failure]:
-    """Return the message's recorded failures."""
-    return await store.failures(message_id) if isinstance(store, FailureLog) else ()
-
-
-async def retention_of(store: Store, consumer: str) -> timedelta | None:
-    """Return the consumer's recorded inbox retention."""
-    return await store.retention_of(consumer) if isinstance(store, Retaining) else None
-
-
-async def consumers_with_state(store: Store, *, before: datetime) -> Collection[str]:
-    """Return the consumers that are known to have key versions or start counts from before then."""
-    return await store.consumers_with_state(before=before) if isinstance(store, VersionAges) else ()
-
-
-async def last_version_change(store: Store, consumer: str, *, before: datetime) -> datetime | None:
-    """Return the time of the consumer's newest key version from before then, if known."""
-    if not isinstance(store, VersionAges):
-        return None
-    return await store.last_version_change(consumer, before=before)
-
-
-async def first_seqs(store: Store, seqs: Sequence[int]) -> Mapping[int, int] | None:
-    """Return the first seq of those rows that a replay has moved; None if that is unknown."""
-    return await store.first_seqs(seqs) if isinstance(store, Positioned) else None
+async def failures(store: Store, message_id: str) -> Sequence[Failure]:
+    """See `Abilities.failures`."""
+    return await Abilities(store).failures(message_id)
 
 
 async def schedules(store: Store) -> Sequence[ScheduleRecord]:
-    """Return the records of periodic tasks; raises SchemaMismatch without their table."""
-    return await store.schedules() if isinstance(store, RunsTasks) else ()
+    """See `Abilities.schedules`."""
+    return await Abilities(store).schedules()
 
 
 async def workers(store: Store) -> Sequence[Worker]:
-    """Return the recorded workers; none without their table or its grant."""
-    try:
-        return await store.workers() if isinstance(store, RecordsWorkers) else ()
-    except SchemaMismatch:
-        return ()
-
-
-# Refusals
+    """See `Abilities.workers`."""
+    return await Abilities(store).workers()
 
 
 def audit_writer(store: Store) -> AuditWriter:
-    """Return the store, or raise StoreError."""
-    if not isinstance(store, AuditWriter):
-        raise StoreError(f"the {store.name} store cannot add to its audit log")
-    return store
-
-
-def archivable(store: Store) -> Archivable:
-    """Return the store, or raise InvalidOperation."""
-    if not isinstance(store, Archivable):
-        raise InvalidOperation(f"the {store.name} store driver does not support archives")
-    return store
-
-
-def reconcilable(store: Store) -> Reconcilable:
-    """Return the store, or raise InvalidOperation."""
-    if not isinstance(store, Reconcilable):
-        raise InvalidOperation(f"the {store.name} store driver does not support reconcile")
-    return store
+    """See `Abilities.require_audit_writer`."""
+    return Abilities(store).require_audit_writer()

@@ -4,10 +4,9 @@ import shutil
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
 
-from postroom._internal import optional
 from postroom._internal.clock import span
 from postroom._internal.external import Replicating, ReplicationStatus, is_external
-from postroom.abilities.workers import RecordsWorkers
+from postroom._internal.optional import Abilities
 from postroom.broker import Broker
 from postroom.checks.finding import Finding, from_driver
 from postroom.drivers import file_of
@@ -113,7 +112,7 @@ async def clock_skew(about: str, store: Store) -> Finding | None:
 
 async def unmigrated(about: str, store: Store) -> Finding | None:
     """Report optional migrations that were not applied."""
-    if not (pending := await optional.pending_migrations(store)):
+    if not (pending := await Abilities(store).pending_migrations()):
         return None
     effects = ", and ".join(
         filter(None, (_WITHOUT.get(name.partition("_")[2]) for name in pending))
@@ -130,9 +129,10 @@ async def unmigrated(about: str, store: Store) -> Finding | None:
 
 async def worker_grants(about: str, store: Store) -> Finding | None:
     """Report a role that cannot record workers, although their tables exist."""
-    if not isinstance(store, RecordsWorkers) or await store.may_record_workers():
+    abilities = Abilities(store)
+    if abilities.worker_records is None or await abilities.worker_records.may_record_workers():
         return None
-    if any(name.endswith("_workers") for name in await optional.pending_migrations(store)):
+    if any(name.endswith("_workers") for name in await abilities.pending_migrations()):
         return None
     return Finding(
         about=about,

@@ -5,13 +5,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from postroom._internal import optional
-from postroom._internal.browsing import Browsable
 from postroom.abilities.workers import HandlerStats, Worker
 from postroom.errors import StoreError
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status.model import UNSENT
-from postroom.store import Query, Store, inbox_route
+from postroom.store import Query, inbox_route
 
 MAX_COUNTED = 5000
 """How many rows of each state are read for a consumer's backlog."""
@@ -58,7 +56,7 @@ async def handler_summaries(
 async def _of_consumer(
     sources: Sources, database: Database, consumer: str, workers: Sequence[Worker]
 ) -> list[HandlerSummary]:
-    backlog, is_complete = await _backlog(database.store, inbox_route(consumer))
+    backlog, is_complete = await _backlog(database, inbox_route(consumer))
     by_type: dict[str, list[tuple[Worker, HandlerStats]]] = defaultdict(list)
     for worker in workers:
         for stats in worker.handlers:
@@ -99,16 +97,17 @@ def _per_minute(worker: Worker, stats: HandlerStats) -> float:
     return 60 * (stats.succeeded + stats.failed) / window
 
 
-async def _backlog(store: Store, route: str) -> tuple[Counter[str], bool]:
+async def _backlog(database: Database, route: str) -> tuple[Counter[str], bool]:
     """Count the unfinished rows by type; return also whether that is all of them."""
     counts = Counter[str]()
     is_complete = True
     for state in UNSENT:
         query = Query(states=(state,), route=route)
-        if isinstance(store, Browsable):
+        if (store := database.abilities.browsable) is not None:
             types = await store.types(query, limit=MAX_COUNTED)
         else:
-            types = [row.message.type for row in await store.find(query, limit=MAX_COUNTED)]
+            rows = await database.store.find(query, limit=MAX_COUNTED)
+            types = [row.message.type for row in rows]
         counts.update(types)
         is_complete &= len(types) < MAX_COUNTED
     return counts, is_complete
@@ -118,7 +117,7 @@ async def _error(sources: Sources, database: Database, consumer: str, stats: Han
     if stats.last_failed_id is None:
         return stats.last_error
     try:
-        failures = await optional.failures(database.store, stats.last_failed_id)
+        failures = await database.abilities.failures(stats.last_failed_id)
     except StoreError as error:
         message = f"the failed attempts in {database.title} could not be read: {error.reason}"
         sources.warn("not_readable", message)

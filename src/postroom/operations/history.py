@@ -8,11 +8,11 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 
-from postroom._internal import optional
 from postroom._internal.clock import to_micros
+from postroom._internal.optional import Abilities
 from postroom._internal.positions import POSITIONS_KEPT
 from postroom._internal.reserved_rows import PruneRecord
-from postroom.abilities.reconciling import Reconcilable, SentRow
+from postroom.abilities.reconciling import SentRow
 from postroom.consumer import Consumer
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Database, Sources
@@ -64,6 +64,7 @@ class AuditHistory:
         self.replays = Replays()
         self.replays_without_positions = Replays()
         """Those of release 0.3.0 or older, or of a role that cannot write the positions."""
+        self.abilities = Abilities(store)
         self._store = store
         self._last_number = 0
         self._inbox_cutoffs: dict[str, datetime] = {}
@@ -76,12 +77,12 @@ class AuditHistory:
                 self._read(record)
 
     async def _new_records(self) -> AsyncIterator[AuditRecord]:
-        if not isinstance(self._store, Reconcilable):
+        if (store := self.abilities.reconcilable) is None:
             for record in await self._store.audit(limit=ALL):
                 yield record
             return
         after = self._last_number - _OVERLAP
-        while page := await self._store.audit_after(after, limit=_PAGE):
+        while page := await store.audit_after(after, limit=_PAGE):
             for _, record in page:
                 yield record
             after = self._last_number = page[-1][0]
@@ -123,7 +124,7 @@ class AuditHistory:
         """Return the time, by the outbox's clock, before which a missing id proves nothing."""
         cutoffs = await self.inbox_cutoffs(sources)
         store, name = self._store, consumer.name
-        recorded = await optional.retention_of(store, name)
+        recorded = await self.abilities.retention_of(name)
         retention = recorded or consumer.retention or sources.postroom.settings.retention.inbox
         inboxes = await store.inboxes(window=retention)
         now = await store.now()
@@ -149,8 +150,8 @@ class PruneCutoff(NamedTuple):
 async def prune_cutoffs(sources: Sources) -> list[PruneCutoff]:
     """Return the recorded cutoffs of all databases that are up, the latest first."""
 
-    async def recorded(store: Store) -> list[tuple[str, datetime]]:
-        return list((await AuditHistory(store).inbox_cutoffs(sources)).items())
+    async def recorded(abilities: Abilities) -> list[tuple[str, datetime]]:
+        return list((await AuditHistory(abilities.store).inbox_cutoffs(sources)).items())
 
     records = await sources.optional("the cutoffs of prunes", recorded)
     cutoffs = [PruneCutoff(before, name, database) for database, (name, before) in records]

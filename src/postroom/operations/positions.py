@@ -11,15 +11,14 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, S
 from dataclasses import replace
 from typing import NamedTuple
 
-from postroom._internal import optional
 from postroom._internal.clock import to_micros
-from postroom._internal.positions import Positioned
-from postroom.abilities.reconciling import Reconcilable, SentRow
+from postroom._internal.optional import Abilities
+from postroom.abilities.reconciling import SentRow
 from postroom.message import State
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
 from postroom.operations.selection import ALL, scan_rows
-from postroom.store import Query, Store, consumer_of, inbox_route
+from postroom.store import Query, consumer_of, inbox_route
 
 _PAGE = 500
 _SCAN = 20_000
@@ -104,9 +103,8 @@ class Ranked(NamedTuple):
 class OriginalOrder:
     """Sorts any number of messages in a temporary file: add them, call `sort`, then read."""
 
-    def __init__(self, store: Store, history: AuditHistory) -> None:
+    def __init__(self, history: AuditHistory) -> None:
         """`history` is that of the store, and up to date."""
-        self._store = store
         self._history = history
         self._line = _FIRST_LINE
         self._file = sqlite3.connect("", check_same_thread=False)  # deleted when it is closed
@@ -115,7 +113,7 @@ class OriginalOrder:
 
     async def add(self, rows: Sequence[SentRow], *, is_selected: bool = True) -> None:
         """Add rows of the store."""
-        positions = await known_positions(self._store, self._history, rows)
+        positions = await known_positions(self._history, rows)
         for row in rows:
             place = (None, row.seq, positions.get(row.seq, row.seq), row.seq in positions)
             self._file.execute(_ADD, (*_columns(row), *place, is_selected))
@@ -147,7 +145,7 @@ class OriginalOrder:
             starts = [(None, starts[0][1])]
         for key, start in starts:
             query = Query(key=key, after_seq=max(start - 1, 0))
-            async for page in ordered_pages(self._store, query):
+            async for page in ordered_pages(self._history.abilities, query):
                 await self.add(list(filter(self._shares_key, page)), is_selected=False)
 
     def _shares_key(self, row: SentRow) -> bool:
@@ -176,18 +174,19 @@ class OriginalOrder:
         return (key for (key,) in self._file.execute(_DOUBTFUL_KEYS))
 
     async def arrivals(
-        self, inbox: Store | None, consumer: str, expects: Callable[[Ranked], bool]
+        self, inbox: Abilities | None, consumer: str, expects: Callable[[Ranked], bool]
     ) -> AsyncGenerator[tuple[Ranked, bool]]:
         """Yield the expected messages key by key, with whether each is handled or stored."""
         cursor = self._file.execute(f"{_RANKED} where key is not null order by key, rowid")
         while page := cursor.fetchmany(_PAGE):
             rows = list(filter(expects, map(Ranked._make, page)))
             absent = {row.id for row in rows}
-            if absent and isinstance(inbox, Reconcilable):
+            if absent and inbox is not None and inbox.reconcilable is not None:
                 # First, because a message leaves the stored rows only after it has its inbox row.
-                stored = scan_rows(inbox, Query(route=inbox_route(consumer), ids=sorted(absent)))
+                query = Query(route=inbox_route(consumer), ids=sorted(absent))
+                stored = scan_rows(inbox.store, query)
                 absent -= {row.message.id async for row in stored if row.state is not State.DEAD}
-                absent = await inbox.unmarked(consumer, sorted(absent))
+                absent = await inbox.reconcilable.unmarked(consumer, sorted(absent))
             for row in rows:
                 yield row, row.id not in absent
 
@@ -196,28 +195,26 @@ def _columns(row: SentRow) -> tuple[object, ...]:
     return row.route, row.id, row.key, row.type, row.topic, row.due_at, row.sent_at
 
 
-async def known_positions(
-    store: Store, history: AuditHistory, rows: Sequence[SentRow]
-) -> dict[int, int]:
+async def known_positions(history: AuditHistory, rows: Sequence[SentRow]) -> dict[int, int]:
     """Return the rows' positions by seq, except those that a replay may have lost."""
     seqs = [row.seq for row in rows]
-    moved = await optional.first_seqs(store, seqs) if seqs else None
+    moved = await history.abilities.first_seqs(seqs) if seqs else None
     replays = history.replays if moved is None else history.replays_without_positions
     moved = moved or {}
     return {row.seq: moved.get(row.seq, row.seq) for row in rows if not replays.may_have_moved(row)}
 
 
 async def ordered_pages(
-    store: Store, query: Query, limit: int = ALL
+    abilities: Abilities, query: Query, limit: int = ALL
 ) -> AsyncIterator[Sequence[SentRow]]:
     """Yield the first `limit` matches that are neither scheduled nor dead, in `seq` order."""
-    size = _SCAN if isinstance(store, Positioned) else _PAGE
+    size = _PAGE if abilities.positioned is None else _SCAN
     while limit > 0:
-        if isinstance(store, Positioned):
-            page = await store.ordered_rows(query, limit=min(limit, size))
+        if abilities.positioned is not None:
+            page = await abilities.positioned.ordered_rows(query, limit=min(limit, size))
         else:
             states = query.states or (State.READY, State.WAITING, State.HELD, State.SENT)
-            rows = await store.find(replace(query, states=states), limit=min(limit, size))
+            rows = await abilities.store.find(replace(query, states=states), limit=min(limit, size))
             page = list(map(SentRow.of, rows))
         yield page
         if len(page) < size:

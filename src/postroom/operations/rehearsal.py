@@ -18,7 +18,7 @@ from postroom.operations.passive import can_browse
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Database, Sources
 from postroom.route import type_title
-from postroom.store import Query, Searchable, consumer_of
+from postroom.store import Query, consumer_of
 
 _PAGE = 200
 Verdict = Literal["ok", "undecodable", "no_handler"]
@@ -90,11 +90,11 @@ class Rehearser:
         return Rehearsal(types=types, warnings=sources.notices, incomplete=sources.incomplete)
 
     async def _read_rows(self, database: Database, sample: int) -> None:
-        store, before = database.store, None
+        store, before = database.abilities.searchable, None
         for state in (state for state in State if state is not State.SENT):
-            async for row in scan_rows(store, Query(states=[state])):
+            async for row in scan_rows(database.store, Query(states=[state])):
                 self._add_row(database, row)
-        if not isinstance(store, Searchable):
+        if store is None:
             if sample:
                 text = f"the driver of {database.title} cannot sample its sent messages"
                 self._sources.warn("not_checked", text)

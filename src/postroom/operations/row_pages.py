@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
 
-from postroom._internal.browsing import Browsable, Place
+from postroom._internal.browsing import Place
 from postroom._internal.clock import to_micros
 from postroom._internal.running_rows import is_handed_over
 from postroom.message import Entry, State
@@ -40,9 +40,10 @@ async def blocked_page(
 ) -> tuple[list[BlockedKey], bool]:
     """Return a page of blocked keys, and whether another follows."""
 
-    async def first(store: Store, count: int) -> _Rows:
-        if isinstance(store, Browsable):
-            return dict.fromkeys(await store.blocked_heads(query, limit=count))
+    async def first(database: Database, count: int) -> _Rows:
+        store = database.store
+        if (browsable := database.abilities.browsable) is not None:
+            return dict.fromkeys(await browsable.blocked_heads(query, limit=count))
         found: dict[Place, Entry] = {}
         async for row in scan_rows(store, replace(query, states=(State.WAITING, State.DEAD))):
             if is_head(row):
@@ -52,10 +53,10 @@ async def blocked_page(
         return found
 
     async def counts(database: Database) -> Mapping[int, int]:
-        store, own = database.store, [head for home, head in heads if home is database]
-        if own and isinstance(store, Browsable):
+        own = [head for home, head in heads if home is database]
+        if own and (store := database.abilities.browsable) is not None:
             return await store.held_behind([one.seq for one in own])
-        return {one.seq: await _count_held(store, one) for one in own}
+        return {one.seq: await _count_held(database.store, one) for one in own}
 
     page = await _page(sources, first, offset, limit)
     heads = [(home, row) for home, row in page.rows if is_head(row) and not is_handed_over(row)]
@@ -72,9 +73,10 @@ async def scheduled_page(
 ) -> tuple[list[Entry], bool]:
     """Return a page of scheduled messages, and whether another follows."""
 
-    async def first(store: Store, count: int) -> _Rows:
-        if isinstance(store, Browsable):
-            return dict.fromkeys(await store.next_scheduled(query, limit=count))
+    async def first(database: Database, count: int) -> _Rows:
+        store = database.store
+        if (browsable := database.abilities.browsable) is not None:
+            return dict.fromkeys(await browsable.next_scheduled(query, limit=count))
         found: list[tuple[Place, Entry]] = []
         async for row in scan_rows(store, replace(query, states=(State.SCHEDULED,))):
             found.append((_place(row, row.due_at), row))
@@ -87,15 +89,15 @@ async def scheduled_page(
 
 
 async def _page(
-    sources: Sources, first: Callable[[Store, int], Awaitable[_Rows]], offset: int, limit: int
+    sources: Sources, first: Callable[[Database, int], Awaitable[_Rows]], offset: int, limit: int
 ) -> _Page:
     async def load(database: Database) -> Mapping[int, Entry | None]:
-        store, own = database.store, [place for place, home in shown if home is database]
-        if own and isinstance(store, Browsable):
+        own = [place for place, home in shown if home is database]
+        if own and (store := database.abilities.browsable) is not None:
             return {one.seq: one for one in await store.entries_at([one.seq for one in own])}
         return {one.seq: found[database][one] for one in own}
 
-    found = await sources.each(lambda one: first(one.store, offset + limit + 1))
+    found = await sources.each(lambda database: first(database, offset + limit + 1))
     homes = {place: home for home, rows in reversed(found.items()) for place in rows}
     merged = dict.fromkeys(heapq.merge(*found.values()))
     shown = [(place, homes[place]) for place in islice(merged, offset, offset + limit)]

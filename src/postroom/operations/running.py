@@ -4,8 +4,8 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from datetime import datetime
 
-from postroom._internal import optional
 from postroom._internal.clock import span
+from postroom._internal.optional import Abilities
 from postroom.abilities.workers import RunningAttempt, Worker, running_in
 from postroom.consumer.stored.handovers import INTERRUPTED
 from postroom.consumer.stored.messages import STILL_RUNNING
@@ -48,7 +48,7 @@ def running_messages(workers: Iterable[Worker]) -> list[RunningMessage]:
 
 async def read_workers(sources: Sources) -> list[tuple[Database, Worker]]:
     """Return the workers of all databases, each once."""
-    records = await sources.optional("the workers", optional.workers)
+    records = await sources.optional("the workers", Abilities.workers)
     # Two URLs may lead to one database.
     unique: dict[tuple[str, str], tuple[Database, Worker]] = {}
     for database, worker in records:

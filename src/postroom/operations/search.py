@@ -83,7 +83,7 @@ async def find_messages(
     header = None if correlation is None else (CORRELATION, correlation)
     scans = {
         database: Scan(
-            store=database.store, query=query, header=header, limit=limit + 1, position=seq
+            abilities=database.abilities, query=query, header=header, limit=limit + 1, position=seq
         )
         for database, seq in positions.items()
     }
@@ -93,7 +93,7 @@ async def find_messages(
         rows = {row.seq: row for row in scan.entries}
         if correlation is not None:
             first, before = replace(query, ids=[correlation]), positions[database]
-            by_id = await newest(scan.store, first, limit=scan.limit, before_seq=before)
+            by_id = await newest(scan.abilities, first, limit=scan.limit, before_seq=before)
             rows |= {row.seq: row for row in by_id if row.seq >= (scan.position or 0)}
         return sorted(rows.values(), key=lambda row: -row.seq)[: scan.limit]
 

@@ -13,9 +13,10 @@ from functools import partial
 
 from postroom._internal.browsing import RangeSearchable
 from postroom._internal.clock import from_micros, to_micros
+from postroom._internal.optional import Abilities
 from postroom.chain import header_of
 from postroom.message import Entry, State
-from postroom.store import Query, Searchable, Store
+from postroom.store import Query
 
 CLOCK_SKEW = timedelta(minutes=5)
 """How far the clocks of producers and databases may differ."""
@@ -36,7 +37,7 @@ _Read = Callable[..., Awaitable[Sequence[Entry]]]
 class Scan:
     """Collects up to `limit` matches from one store, in descending order of seq."""
 
-    store: Store
+    abilities: Abilities
     query: Query
     header: Header | None
     limit: int
@@ -62,11 +63,11 @@ class Scan:
 
     async def start(self, *, quick: bool) -> None:
         """Search completely, unless `quick` is set and that could take long."""
-        store, query = self.store, self.query
+        store, query = self.abilities.range_searchable, self.query
         if self.position == 0:
             return
         indexed = query.key is not None or State.SENT not in (query.states or list(State))
-        if quick and not indexed and isinstance(store, RangeSearchable):
+        if quick and not indexed and store is not None:
             end = await _end(store)
             start = await _start(store, query, end)
             if end - start > _STEP:
@@ -80,7 +81,7 @@ class Scan:
 
     async def step(self) -> None:
         """Read the next range."""
-        if self.active and self.position and isinstance(store := self.store, RangeSearchable):
+        if self.active and self.position and (store := self.abilities.range_searchable) is not None:
             after = max(self.position - _STEP, self._floor, 1) - 1
             await self._read(replace(self.query, after_seq=after), store.search_range)
             # Continuing at the next row passes over a pruned gap in one step.
@@ -107,17 +108,18 @@ class Scan:
 
     async def _read(self, query: Query, read: _Read | None = None) -> None:
         limit = self.limit - len(self.entries)
+        before = self.position
         self.entries += await newest(
-            self.store, query, limit=limit, before_seq=self.position, header=self.header, read=read
+            self.abilities, query, limit=limit, before_seq=before, header=self.header, read=read
         )
 
 
 async def newest_near(
-    store: Store, query: Query, moments: Iterable[datetime], *, limit: int, header: Header
+    abilities: Abilities, query: Query, moments: Iterable[datetime], *, limit: int, header: Header
 ) -> tuple[list[Entry], bool]:
     """Return the matches put around these times, and whether other rows were left out."""
-    read = partial(newest, store, limit=limit, header=header)
-    if not isinstance(store, RangeSearchable) or (end := await _end(store)) <= _STEP:
+    read = partial(newest, abilities, limit=limit, header=header)
+    if (store := abilities.range_searchable) is None or (end := await _end(store)) <= _STEP:
         return await read(query), False
     floor = await store.seq_before(query.created_from or from_micros(0))
     # A clock that was set back can make only the first of these too high.
@@ -134,7 +136,7 @@ async def newest_near(
 
 
 async def newest(
-    store: Store,
+    abilities: Abilities,
     query: Query,
     *,
     limit: int,
@@ -147,17 +149,17 @@ async def newest(
     def has_header(entry: Entry) -> bool:
         return header is None or header_of(entry.message.headers, header[0]) == header[1]
 
-    if not isinstance(store, Searchable):
+    if (store := abilities.searchable) is None:
         # `find` starts at the oldest row, so all matches must be read.
         last: deque[Entry] = deque(maxlen=limit)
         while True:
-            page = await store.find(query, limit=_PAGE)
+            page = await abilities.store.find(query, limit=_PAGE)
             rows = [row for row in page if before_seq is None or row.seq < before_seq]
             last.extend(filter(has_header, rows))
             if len(rows) < _PAGE:
                 return list(reversed(last))
             query = replace(query, after_seq=rows[-1].seq)
-    read, text = read or store.search, _header_text(store, header[1]) if header else ""
+    read, text = read or store.search, _header_text(abilities, header[1]) if header else ""
     size = limit if header is None else max(limit, _PAGE)
     matches: list[Entry] = []
     while True:
@@ -168,11 +170,11 @@ async def newest(
         before_seq = page[-1].seq
 
 
-def _header_text(store: Store, value: str) -> str:
+def _header_text(abilities: Abilities, value: str) -> str:
     """Return text that the stored headers have if one has this value."""
     text: str = max(_UNESCAPED.findall(value), key=len, default="")
     # Without quotes, a search for order-1 would load the rows of order-10, order-11 and so on.
-    return f'"{text}"' if text == value and isinstance(store, RangeSearchable) else text
+    return f'"{text}"' if text == value and abilities.range_searchable is not None else text
 
 
 async def _end(store: RangeSearchable) -> int:

@@ -2,11 +2,11 @@
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Self, TypeVar
 
-from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
+from postroom._internal.optional import Abilities
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Introduced, Keeper, QueueStatus
@@ -41,6 +41,11 @@ class Database:
     owner: str | None = None
     """The first consumer that uses it; None for the configured database."""
     down: bool = False
+    abilities: Abilities = field(init=False)
+
+    def __post_init__(self) -> None:
+        """Find out what the store can do."""
+        self.abilities = Abilities(self.store)
 
     @property
     def title(self) -> str:
@@ -170,13 +175,13 @@ class Sources:
         return results
 
     async def optional(
-        self, what: str, read: Callable[[Store], Awaitable[Sequence[T]]]
+        self, what: str, read: Callable[[Abilities], Awaitable[Sequence[T]]]
     ) -> list[tuple[Database, T]]:
         """Read something that an answer can do without; any error becomes a warning."""
         results: list[tuple[Database, T]] = []
         for database in (database for database in self.databases if not database.down):
             try:
-                results += [(database, item) for item in await read(database.store)]
+                results += [(database, item) for item in await read(database.abilities)]
             except StoreError as error:
                 message = f"{what} in {database.title} could not be read: {error.reason}"
                 self.warn("not_readable", message)
@@ -191,7 +196,7 @@ class Sources:
 
     async def inboxes(self) -> dict[str, Database]:
         """Return the database of each consumer that was given, or that has left a record."""
-        stats = await self.each(lambda database: optional.quick_stats(database.store))
+        stats = await self.each(lambda database: database.abilities.quick_stats())
         known = {name: home for home in reversed(stats) for name in known_consumers(stats[home])}
         return known | self.homes
 
@@ -242,7 +247,7 @@ class Sources:
         store, rows = self.main.store, Query(route=inbox_route(consumer))
         if await store.find(replace(rows, states=(State.DEAD,)), limit=1):
             return
-        known = known_consumers(await optional.quick_stats(store))
+        known = known_consumers(await self.main.abilities.quick_stats())
         # Last, because it may read all sent rows.
         if consumer in known or await store.find(rows, limit=1):
             return

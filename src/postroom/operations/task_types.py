@@ -3,14 +3,12 @@
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 
-from postroom._internal import optional
-from postroom._internal.browsing import RangeSearchable
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.operations.selection import UNSTORABLE, Selection, known_consumers, query_of
 from postroom.operations.sources import Database, Sources
 from postroom.route import local_type, task_name
-from postroom.store import Query, Store, consumer_of, inbox_route
+from postroom.store import Query, consumer_of, inbox_route
 from postroom.tasks.declaring import DEFAULT_CONSUMER
 
 _QUICK_ROWS = 5000
@@ -48,10 +46,9 @@ async def full_type(sources: Sources, query: Query, *, quick: bool = False) -> s
 
 async def _consumers(sources: Sources) -> Collection[str | None]:
     async def of_database(database: Database) -> Collection[str]:
-        store = database.store
-        if isinstance(store, RangeSearchable):
+        if (store := database.abilities.range_searchable) is not None:
             return (await store.participants()).consumers
-        return known_consumers(await optional.quick_stats(store))
+        return known_consumers(await database.abilities.quick_stats())
 
     recorded = await sources.each(of_database)
     return {DEFAULT_CONSUMER, *sources.homes}.union(*recorded.values())
@@ -63,14 +60,15 @@ async def _has_row(sources: Sources, query: Query, *, quick: bool) -> bool:
             with sources.tolerating(database):
                 # One state at a time, because each has its own index; sent rows are the most.
                 for state in sorted(query.states, key=lambda state: state is State.SENT):
-                    if await _first(database.store, replace(query, states=(state,)), quick=quick):
+                    if await _first(database, replace(query, states=(state,)), quick=quick):
                         return True
     return False
 
 
-async def _first(store: Store, query: Query, *, quick: bool) -> Sequence[Entry]:
-    if not (quick and State.SENT in query.states and isinstance(store, RangeSearchable)):
-        return await store.find(query, limit=1)
+async def _first(database: Database, query: Query, *, quick: bool) -> Sequence[Entry]:
+    store = database.abilities.range_searchable
+    if store is None or not quick or State.SENT not in query.states:
+        return await database.store.find(query, limit=1)
     newest = await store.search_range(Query(), limit=1)
     after_seq = max(newest[0].seq - _QUICK_ROWS, 0) if newest else 0
     return await store.search_range(replace(query, after_seq=after_seq), limit=1)

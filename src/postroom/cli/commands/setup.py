@@ -7,7 +7,7 @@ from pathlib import Path
 
 import typer
 
-from postroom._internal import optional
+from postroom._internal.optional import Abilities
 from postroom._internal.redact import redacted
 from postroom.app import Postroom, driver_url
 from postroom.checks.store import alembic
@@ -219,7 +219,7 @@ async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     store = redacted(postroom.settings.store)
     migrations = list(await postroom.store.migrate())
     outcome = f"applied {', '.join(migrations)}" if migrations else "up to date"
-    if skipped := await optional.pending_migrations(postroom.store):
+    if skipped := await Abilities(postroom.store).pending_migrations():
         outcome = f"usable, but this role may not apply {', '.join(skipped)}"
     report(f"{store}: {outcome}")
     if note := await alembic(store, postroom.store):

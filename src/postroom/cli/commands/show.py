@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from postroom._internal import optional
+from postroom._internal.optional import Abilities
 from postroom._internal.running_rows import shown_state
 from postroom.app import Postroom
 from postroom.cli.commands.find import Complete, print_search_notices
@@ -130,10 +130,11 @@ async def _locate(context: typer.Context, message_id: str) -> str:
             rows = await Operations(postroom).message(message_id)
         except MessageNotFound:
             ids = spellings(message_id)
-            running = running_messages(await optional.workers(postroom.store))
+            abilities = Abilities(postroom.store)
+            running = running_messages(await abilities.workers())
             if any(attempt.message_id in ids for attempt in running):
                 return 1
-            return any([await optional.is_known_handled(postroom.store, one) for one in ids])
+            return any([await abilities.handled(spelling) for spelling in ids])
         return 2 if any(consumer_of(one.route) is None for one in rows) else 1
 
     if UNSTORABLE.search(message_id):

@@ -6,7 +6,6 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 
-from postroom._internal import optional
 from postroom._internal.clock import to_micros
 from postroom.message import Entry, is_sensitive
 from postroom.operations.archive.files import encode_line, folder_of, write_file
@@ -26,10 +25,8 @@ async def archive_sent(
     sources: Sources, database: Database, archive: Path, *, before: datetime, actor: str
 ) -> int:
     """Return the number of deleted rows. After a crash, some are in two files."""
-    store, folder = (
-        optional.archivable(database.store),
-        folder_of(archive, sources.postroom.name, database.owner),
-    )
+    store = database.abilities.require_archivable()
+    folder = folder_of(archive, sources.postroom.name, database.owner)
     lines: dict[int, bytes] = {}
     sensitive: list[int] = []  # kept by a relay before 0.4; deleted without a line
     deleted = size = 0
@@ -55,14 +52,15 @@ async def archive_sent(
 
 async def _old_rows(store: Store, before: datetime) -> AsyncIterator[tuple[Entry, int]]:
     """Yield each row with its original position, or 0 if that is unknown."""
-    outbox, history = optional.archivable(store), AuditHistory(store)
+    history = AuditHistory(store)
+    outbox = history.abilities.require_archivable()
     await history.update()
     seqs, cutoff = await outbox.sent_seqs(None), to_micros(before)
     next_seq = seqs.start
     while next_seq < seqs.stop and (page := await outbox.sent_rows(next_seq, limit=_SCAN)):
         next_seq = page[-1].seq + 1
         old = [row for row in page if row.sent_at < cutoff]
-        positions = await known_positions(store, history, old)
+        positions = await known_positions(history, old)
         for start in range(0, len(old), _READ):
             for entry in await outbox.entries_at([row.seq for row in old[start : start + _READ]]):
                 yield entry, positions.get(entry.seq, 0)

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
 
-from postroom._internal import optional
 from postroom._internal.clock import to_micros
+from postroom._internal.optional import Abilities
 from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry
@@ -57,7 +57,7 @@ class ArchivePlan:
 
     async def run(self, actor: str) -> int:
         """Add the messages to the outbox, from where a relay publishes them."""
-        store, done = optional.archivable(self.sources.main.store), 0
+        store, done = self.sources.main.abilities.require_archivable(), 0
         async for rows in self.batches():
             done += await store.restore(rows, actor=actor)
         announce(self.sources, "replay", done)
@@ -131,7 +131,7 @@ async def _read_order(
     store = sources.main.store
     history = AuditHistory(store)
     await history.update()
-    order = OriginalOrder(store, history)
+    order = OriginalOrder(history)
     spellings = with_spellings(selection)
     matched_ids: set[str] = set()
     async for page in _pages(files):
@@ -162,7 +162,7 @@ async def plan_archived(
     if selection.consumer is not None:
         raise InvalidOperation("an archived message goes to all its consumers: name none of them")
     require_bounds(selection)
-    optional.archivable(postroom.store)
+    Abilities(postroom.store).require_archivable()
     files, warnings = await asyncio.to_thread(
         _find_files, archive, postroom.name, by_id=bool(selection.ids)
     )

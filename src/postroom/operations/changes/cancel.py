@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Literal, cast
 
-from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.running_rows import is_handed_over
 from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
@@ -28,7 +27,7 @@ from postroom.operations.selection import UNSTORABLE, spellings
 from postroom.operations.sources import Database, Sources
 from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.operations.timeline.outcomes import ConsumerOutcome
-from postroom.store import InboxLookup, Query, consumer_of, inbox_route
+from postroom.store import Query, consumer_of, inbox_route
 
 CancelOutcome = Literal[
     "cancelled",
@@ -117,7 +116,7 @@ class _Request:
 
     async def outcome(self) -> CancelOutcome:
         """Read how far the cancellation has come."""
-        workers = await optional.workers(self.database.store)
+        workers = await self.database.abilities.workers()
         worker = next((worker for worker in workers if worker.name == self.worker.name), None)
         message_id, started_at = self.attempt.message_id, self.attempt.started_at
         # Times shift a little between heartbeats; an earlier attempt ended well before this.
@@ -143,7 +142,7 @@ class _Request:
             if row.state is State.SENT:
                 return "succeeded"
             return "failed" if row.attempts >= self.attempt.attempt else "lost"
-        handled = await store.handled(message_id) if isinstance(store, InboxLookup) else {}
+        handled = await self.database.abilities.handled(message_id)
         return "succeeded" if self.attempt.consumer in handled else "lost"
 
     async def is_settled(self) -> bool:
@@ -160,7 +159,7 @@ class _Request:
         attempt = self.attempt
         detail = {"consumer": attempt.consumer, "ids": [attempt.message_id], **details}
         try:
-            await optional.audit_writer(self.database.store).record(
+            await self.database.abilities.require_audit_writer().record(
                 action, actor=actor, detail=json.dumps(detail, ensure_ascii=False), count=1
             )
         except StoreError as error:
@@ -245,9 +244,9 @@ def _possible_runners(timeline: Timeline, consumer: str | None) -> list[str]:
 
 
 async def _require_records(database: Database) -> None:
-    store = database.store
-    if not isinstance(store, RecordsWorkers):
-        raise InvalidOperation(f"the {store.name} store driver cannot cancel running attempts")
+    if (store := database.abilities.worker_records) is None:
+        driver = database.store.name
+        raise InvalidOperation(f"the {driver} store driver cannot cancel running attempts")
     try:
         await store.workers()
     except SchemaMismatch as error:

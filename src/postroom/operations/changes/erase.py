@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Literal, cast
 
-from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.external import VERIFIED_ONLY, Replicating
 from postroom._internal.reserved_rows import PruneRecord, notes_id
@@ -288,9 +287,9 @@ class _Run:
 
     async def each(self, step: Callable[[Database, Erasable], Awaitable[None]]) -> None:
         for database in self.sources.databases:
-            if isinstance(database.store, Erasable) and not self.sources.incomplete:
+            if (store := database.abilities.erasable) is not None and not self.sources.incomplete:
                 with self.sources.tolerating(database):
-                    await step(database, database.store)
+                    await step(database, store)
 
     async def read_rows(self, database: Database, store: Erasable) -> None:
         if self.dry_run or not isinstance(store, Replicating):
@@ -302,7 +301,7 @@ class _Run:
                 rows = await self._key_rows(await self.sources.verified(database, self._actor))
         self._hook_ids |= await queued_hook_ids(database.store, rows)
         call_ids = self.subject.ids.union(row.id for row in rows)
-        hooks = await hooks_of_key(database.store, self.subject.key, call_ids)
+        hooks = await hooks_of_key(database.abilities, self.subject.key, call_ids)
         self._hook_ids.update(hook.id for hook in hooks)
         self.rows[database] = [*hooks, *rows]
         if any(row.unconfirmed for row in rows):
@@ -363,7 +362,7 @@ class _Run:
         if not self.subject.mentions:
             self._kept_mentions += counts.pop("mentions", 0)
         self._counts[database].update(counts.elements())
-        pauses = (await optional.pauses(store)).values()
+        pauses = (await database.abilities.pauses()).values()
         if any(self.subject.redact(pause.reason) != pause.reason for pause in pauses):
             self.sources.warn(
                 "pause_reason", "the reason of a pause contains the key until it is resumed"
@@ -439,7 +438,7 @@ class _Run:
     def result(self, unsent: int, *, remaining: int) -> EraseResult:
         sources = self.sources
         unsupported = [
-            *(home.title for home in sources.databases if not isinstance(home.store, Erasable)),
+            *(home.title for home in sources.databases if home.abilities.erasable is None),
             *(
                 f"the database of {consumer.name}"
                 for consumer in sources.consumers

@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol, runtime_checkable
 
-from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import nearest_moment
 from postroom._internal.observers import Observers
@@ -158,7 +157,7 @@ class Executor:
             self.sources.warn("running_skipped", f"left out: {are_running(running)}")
         refs = [ref for ref in refs if ref.id not in running]
         if any(ref.state is State.READY for ref in refs):
-            workers = await optional.workers(database.store)
+            workers = await database.abilities.workers()
             if any(worker.is_alive and inbox_route(worker.consumer) == route for worker in workers):
                 self.sources.warn("in_flight", _JUST_STARTED)
         return refs

@@ -11,7 +11,7 @@ from postroom.broker import ALL_TOPICS
 from postroom.message import Message
 from postroom.operations.groups import by_consumer, published_topic
 from postroom.operations.sources import Database, Sources
-from postroom.store import InboxLookup, consumer_of
+from postroom.store import consumer_of
 
 MAX_FORECAST = 10_000
 """How many messages a forecast covers, because each takes an inbox lookup."""
@@ -71,9 +71,9 @@ class _Forecaster:
         self._named = {consumer.name: consumer for consumer in sources.consumers}
         self._topics = {consumer.name: consumer.topics for consumer in sources.consumers}
         self._inboxes = {
-            name: home.store
+            name: home.abilities.inbox_lookup
             for name, home in homes.items()
-            if not home.down and isinstance(home.store, InboxLookup)
+            if not home.down and home.abilities.inbox_lookup is not None
         }
         self._known = list(homes)
         self._now = now

@@ -4,8 +4,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from dataclasses import replace
 
-from postroom._internal import optional
-from postroom._internal.browsing import RangeSearchable
+from postroom._internal.optional import Abilities
 from postroom.abilities.erasing import KeyRow
 from postroom.consumer.failure_hooks import (
     CALL_KEY,
@@ -110,7 +109,7 @@ async def _has_hook(sources: Sources, database: Database, call: MessageRef) -> b
     """Ask the application, the workers' records and the kept rows; None if none of them tells."""
     hook_type = hook_type_of(call.type)
     types = {name for consumer in sources.consumers for name in consumer.handlers.tasks}
-    for worker in await optional.workers(database.store):
+    for worker in await database.abilities.workers():
         types.update(stats.type for stats in worker.handlers)
     if call.type in types:
         return hook_type in types
@@ -183,11 +182,11 @@ def _describe(refs: Sequence[MessageRef], state: HookState, template: str) -> st
     )
 
 
-async def hooks_of_key(store: Store, key: str, call_ids: Collection[str]) -> list[KeyRow]:
+async def hooks_of_key(abilities: Abilities, key: str, call_ids: Collection[str]) -> list[KeyRow]:
     """Return the hooks of a key's calls; those of release 0.4.0 name only their call."""
     return [
         KeyRow(row.route, row.message.id, row.state)
-        async for row in _all_hooks(store)
+        async for row in _all_hooks(abilities)
         if row.message.headers.get(CALL_KEY) == key or call_id_of(row.message) in call_ids
     ]
 
@@ -201,9 +200,9 @@ async def queued_hook_ids(store: Store, rows: Sequence[KeyRow]) -> set[str]:
     return set(filter(None, hook_ids))
 
 
-async def _all_hooks(store: Store) -> AsyncIterator[Entry]:
-    if not isinstance(store, RangeSearchable):
-        async for row in scan_rows(store, Query()):
+async def _all_hooks(abilities: Abilities) -> AsyncIterator[Entry]:
+    if (store := abilities.range_searchable) is None:
+        async for row in scan_rows(abilities.store, Query()):
             if is_hook_type(row.message.type):
                 yield row
         return

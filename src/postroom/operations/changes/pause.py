@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.errors import ConsumerNotFound, InvalidOperation, StoreUnavailable
@@ -16,7 +15,6 @@ from postroom.operations.sources import Database, Sources
 from postroom.settings import suggestion
 from postroom.store import (
     MAX_PAUSE_REASON,
-    Pausable,
     Pause,
     RelayStatus,
     consumer_of,
@@ -68,19 +66,19 @@ async def change_pause(
         route = periodic_route(record.consumer, record.name)
     elif (consumer := consumer_of(route)) is not None:
         database = await _home_of(sources, consumer)
-    elif route not in await optional.pauses(database.store):
+    elif route not in await database.abilities.pauses():
         await _check_route(sources, route)
-    if not isinstance(store := database.store, Pausable):
+    if (store := database.abilities.pausable) is None:
         raise _unsupported(route)
     warnings = []
     if action == "pause":
         warnings = await _warnings(sources, database, route)
-    elif task is not None and (current := (await optional.pauses(store)).get(route)):
+    elif task is not None and (current := (await database.abilities.pauses()).get(route)):
         warnings = await cover_pause(sources, task, consumer, current)
     change = store.pause if action == "pause" else store.resume
     if changed := await change(route, actor=actor, reason=reason):
         announce(sources, action, 1)
-    pause = (await optional.pauses(store)).get(route)
+    pause = (await database.abilities.pauses()).get(route)
     return PauseResult(route=route, changed=changed, pause=pause, warnings=tuple(warnings))
 
 
@@ -97,9 +95,7 @@ async def _home_of(sources: Sources, consumer: str) -> Database:
             raise _unsupported(inbox_route(consumer))
         homes = {name: sources.main for route in routes for name in route.consumers}
         homes |= await sources.inboxes()
-        for database, pauses in (
-            await sources.each(lambda home: optional.pauses(home.store))
-        ).items():
+        for database, pauses in (await sources.each(lambda home: home.abilities.pauses())).items():
             homes |= dict.fromkeys(filter(None, map(consumer_of, pauses)), database)
     home = homes.get(consumer)
     if home is not None and not home.down:
@@ -117,7 +113,7 @@ async def _home_of(sources: Sources, consumer: str) -> Database:
 async def _check_route(sources: Sources, name: str) -> None:
     routes = sources.postroom.routes
     if (route := routes.named(name)) is None:
-        stats = await optional.quick_stats(sources.main.store)
+        stats = await sources.main.abilities.quick_stats()
         served = (served for relay in stats.relays for served in relay.routes)
         known = {*(route.name for route in routes), *stats.counts, *served}
         if name not in known:
@@ -133,7 +129,7 @@ async def _check_route(sources: Sources, name: str) -> None:
 
 
 async def _warnings(sources: Sources, database: Database, route: str) -> list[Notice]:
-    relays = (await optional.quick_stats(database.store)).relays
+    relays = (await database.abilities.quick_stats()).relays
     if periodic := periodic_task_of(route):
         return await _task_warnings(database, live_relays(relays, inbox_route(periodic[0])))
     warnings = [
@@ -156,7 +152,7 @@ async def _warnings(sources: Sources, database: Database, route: str) -> list[No
 
 async def _task_warnings(database: Database, processes: Sequence[RelayStatus]) -> list[Notice]:
     """Releases that record no workers do not know the pause of a task either."""
-    recorded = {worker.name for worker in await optional.workers(database.store)}
+    recorded = {worker.name for worker in await database.abilities.workers()}
     names = ", ".join(process.name for process in processes if process.name not in recorded)
     text = f"if they run release 0.4 or older, these processes ignore the pause: {names}"
     return [Notice(code="pause_ignored", message=text)] if names else []

@@ -5,7 +5,6 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
 from postroom._internal.external import Replicating
@@ -112,10 +111,10 @@ class Prune(Pipeline[Sources, PruneResult]):
             sent, inbox = await desk.prune_old(sent=age, inbox=kept.inbox, dry_run=dry_run)
             await _note_idle_consumers(sources, desk, kept.inbox, began)
             if not dry_run:
-                await _note_kept_versions(sources, store, kept.inbox)
+                await _note_kept_versions(sources, database, kept.inbox)
         else:
             now = await store.now()
-            inbox_before = await self._inbox_cutoffs(sources, store, now)
+            inbox_before = await self._inbox_cutoffs(sources, database, now)
             sent, inbox = await desk.prune(
                 sent_before=None if age is None else now - age,
                 inbox_before=inbox_before,
@@ -125,7 +124,7 @@ class Prune(Pipeline[Sources, PruneResult]):
         return sent + archived, inbox
 
     async def _inbox_cutoffs(
-        self, sources: Sources, store: Store, now: datetime
+        self, sources: Sources, database: Database, now: datetime
     ) -> datetime | Mapping[str, datetime] | None:
         """Apply the given age, which overrides only the retention of these settings."""
         if self._inbox is None:
@@ -134,9 +133,9 @@ class Prune(Pipeline[Sources, PruneResult]):
         if self._allow_duplicates:
             return before
         own = max(self._inbox, self._postroom.settings.retention.inbox)
-        consumers = {status.consumer for status in await store.inboxes(window=own)}
-        consumers.update(await optional.consumers_with_state(store, before=before))
-        if not (longer := await longer_retentions(store, sorted(consumers), than=own)):
+        consumers = {status.consumer for status in await database.store.inboxes(window=own)}
+        consumers.update(await database.abilities.consumers_with_state(before=before))
+        if not (longer := await longer_retentions(database.store, sorted(consumers), than=own)):
             return before
         for name, period in longer.items():
             text = f"{name} has a retention of {span(period)}, so its ids are kept"
@@ -163,15 +162,15 @@ class Prune(Pipeline[Sources, PruneResult]):
         sources.note("not_confirmed", message)
 
 
-async def _note_kept_versions(sources: Sources, store: Store, retention: timedelta) -> None:
+async def _note_kept_versions(sources: Sources, database: Database, retention: timedelta) -> None:
     """Name the idle consumers without inbox rows whose old key versions a prune has left."""
-    now = await store.now()
-    consumers = set(await optional.consumers_with_state(store, before=now - retention))
+    now = await database.store.now()
+    consumers = set(await database.abilities.consumers_with_state(before=now - retention))
     if consumers:
-        consumers -= {status.consumer for status in await store.inboxes(window=retention)}
-    longer = await longer_retentions(store, consumers, than=retention)
+        consumers -= {status.consumer for status in await database.store.inboxes(window=retention)}
+    longer = await longer_retentions(database.store, consumers, than=retention)
     for name in sorted(consumers):
-        newest = await optional.last_version_change(store, name, before=now)
+        newest = await database.abilities.last_version_change(name, before=now)
         if newest is not None and now - newest > longer.get(name, retention):
             message = (
                 f"{name} has changed no key version for {span(now - newest)} and may have "

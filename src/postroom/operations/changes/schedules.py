@@ -5,7 +5,6 @@ from dataclasses import replace
 from datetime import datetime
 from typing import cast
 
-from postroom._internal import optional
 from postroom._internal.arguments import check_arguments
 from postroom.abilities.tasks import TICK, RunsTasks, ScheduleRecord
 from postroom.desk import Desk
@@ -27,7 +26,7 @@ async def find_schedule(
     sources: Sources, task: str, consumer: str | None
 ) -> tuple[Database, ScheduleRecord]:
     """Return the only periodic task of this name; raises InvalidOperation."""
-    by_database = await sources.each(lambda database: optional.schedules(database.store))
+    by_database = await sources.each(lambda database: database.abilities.schedules())
     known = {
         (record.consumer, record.name): (database, record)
         for database, records in by_database.items()

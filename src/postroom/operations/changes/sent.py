@@ -3,7 +3,6 @@
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from postroom._internal.positions import Positioned
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import State
 from postroom.operations.changes.execute import announce
@@ -47,13 +46,13 @@ class SentPlan:
         """Select at most `count` rows, put them in order, and warn where that is not enough."""
         if not self.queries:
             return
-        sources, store = self.sources, self.sources.inbox(self.consumer).store
-        history = AuditHistory(store)
+        sources, home = self.sources, self.sources.inbox(self.consumer)
+        history = AuditHistory(home.store)
         await history.update()
-        order, left = OriginalOrder(store, history), self.count
+        order, left = OriginalOrder(history), self.count
         # The limit follows the current seqs, so that repeating the command takes the next rows.
         for query in self.queries:
-            async for page in ordered_pages(store, query, left):
+            async for page in ordered_pages(home.abilities, query, left):
                 await order.add(page)
                 left -= len(page)
         if self.consumer is None:
@@ -66,7 +65,7 @@ class SentPlan:
         sources.warnings += unknown_order(order.doubtful_keys())
         if self.consumer is None:
             sources.warnings += await overtaking_warnings(sources, order)
-        if not isinstance(store, Positioned) and any(seqs != sorted(seqs) for seqs in self.seqs):
+        if home.abilities.positioned is None and any(seqs != sorted(seqs) for seqs in self.seqs):
             sources.warnings.append(_UNORDERED)
 
     async def risk(self) -> str | None:
@@ -79,9 +78,9 @@ class SentPlan:
         """Run each query once, because a replayed row can match again."""
         home, done = self.sources.inbox(self.consumer), 0
         for query, seqs in zip(self.queries, self.seqs, strict=True):
-            if not isinstance(home.store, Positioned):
+            if (store := home.abilities.positioned) is None:
                 done += await self.sources.desk(home, actor).replay(query, limit=len(seqs))
-            elif count := await home.store.replay_rows(query, seqs, actor=actor):
+            elif count := await store.replay_rows(query, seqs, actor=actor):
                 announce(self.sources, "replay", count)
                 done += count
         return done

@@ -5,6 +5,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Literal
 
+from postroom._internal.optional import Abilities
 from postroom.broker import QueueStatus
 from postroom.message import Entry, State
 from postroom.operations.changes.model import Action, Outcome
@@ -16,7 +17,7 @@ from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.running import waits_without_failure
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
-from postroom.store import InboxLookup, Query, Store, consumer_of, inbox_route
+from postroom.store import Query, Store, consumer_of, inbox_route
 
 _UNSENT = tuple(state for state in State if state is not State.SENT)
 _MAX_LOOKUPS = 1000
@@ -50,15 +51,15 @@ async def unsent_rows(store: Store, route: str, ids: Collection[str]) -> dict[st
 
 
 async def arrivals(
-    inbox: Store, consumer: str, ids: Collection[str]
+    inbox: Abilities, consumer: str, ids: Collection[str]
 ) -> tuple[dict[str, Entry | None], bool]:
     """Return the replayed dead letters that have reached their consumer, and whether that is all.
 
     Each id has its stored row, or None if it was handled.
     """
-    rows: dict[str, Entry | None] = {**await unsent_rows(inbox, inbox_route(consumer), ids)}
+    rows: dict[str, Entry | None] = {**await unsent_rows(inbox.store, inbox_route(consumer), ids)}
     others = [message_id for message_id in ids if message_id not in rows]
-    if not isinstance(inbox, InboxLookup) or len(others) > _MAX_LOOKUPS:
+    if inbox.inbox_lookup is None or len(others) > _MAX_LOOKUPS:
         return rows, False
     return rows | {other: None for other in others if consumer in await inbox.handled(other)}, True
 
@@ -92,7 +93,7 @@ async def _letters(
     if action == "discard":
         counts["finished"] = 0 if unread else len(pins)
     elif pins:
-        inbox, ids = sources.inbox(source.consumer).store, [pin.id for pin in pins]
+        inbox, ids = sources.inbox(source.consumer).abilities, [pin.id for pin in pins]
         counts += await _replayed(source, inbox, ids, before, unread=unread)
     if counts.total() < total:
         sources.warnings.append(broker_not_read(source.server, source.group, dead))
@@ -101,7 +102,7 @@ async def _letters(
 
 async def _replayed(
     source: BrokerSource,
-    inbox: Store,
+    inbox: Abilities,
     ids: list[str],
     before: Sequence[QueueStatus],
     *,

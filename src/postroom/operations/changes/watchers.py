@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from postroom._internal import optional
+from postroom._internal.optional import Abilities
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.changes.refs import MessageRef, make_ref
@@ -12,7 +12,7 @@ from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
 from postroom.operations.running import waits_without_failure
 from postroom.operations.selection import ALL, live_relays, scan_rows
-from postroom.store import Query, Store, consumer_of, inbox_route
+from postroom.store import Query, consumer_of, inbox_route
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,12 +32,12 @@ _UNFINISHED = (State.READY, State.HELD, State.WAITING)
 class RowWatcher:
     """Watches rows, which are sent or deleted when they succeed."""
 
-    store: Store
+    abilities: Abilities
     route: str
 
     async def not_running(self) -> str | None:
         """Return why no process would take the messages, going by the heartbeats."""
-        relays = (await optional.quick_stats(self.store)).relays
+        relays = (await self.abilities.quick_stats()).relays
         serving = live_relays(relays, self.route)
         if any(self.route not in one.paused_routes for one in serving):
             return None
@@ -49,7 +49,7 @@ class RowWatcher:
 
     async def outcomes(self, refs: Sequence[MessageRef]) -> Mapping[MessageRef, ReplayResult]:
         """Return the results of those of these replayed messages that have one."""
-        rows = await unsent_rows(self.store, self.route, [ref.id for ref in refs])
+        rows = await unsent_rows(self.abilities.store, self.route, [ref.id for ref in refs])
         return await self.judge({ref: rows.get(ref.id) for ref in refs})
 
     async def judge(
@@ -67,7 +67,7 @@ class RowWatcher:
         waiting = []
         for key in keys:
             query = Query(states=_UNFINISHED, route=self.route, key=key)
-            async for row in scan_rows(self.store, query):
+            async for row in scan_rows(self.abilities.store, query):
                 untried = row.state is not State.WAITING and not row.attempts
                 if untried or waits_for_version(row.error or ""):
                     waiting.append(make_ref(refs[0].source, message_of_row(row)))
@@ -76,7 +76,7 @@ class RowWatcher:
     async def _is_blocked(self, key: str) -> bool:
         """Return whether the key's head is parked or has failed; a slow head does not count."""
         query = Query(states=(State.WAITING, State.DEAD), route=self.route, key=key)
-        heads = await self.store.find(query, limit=ALL)
+        heads = await self.abilities.store.find(query, limit=ALL)
         return any(head.blocks and not waits_without_failure(head) for head in heads)
 
 
@@ -98,7 +98,7 @@ def _outcome(row: Entry | None, *, blocked: bool) -> ReplayResult | None:
 class LetterWatcher:
     """Watches a broker's dead letters, which are in their consumer's inbox when they succeed."""
 
-    def __init__(self, source: BrokerSource, inbox: Store, positions: Sequence[int]) -> None:
+    def __init__(self, source: BrokerSource, inbox: Abilities, positions: Sequence[int]) -> None:
         """Take the positions of all the group's dead letters before the replay."""
         self._source = source
         self._inbox = RowWatcher(inbox, inbox_route(source.consumer))
@@ -128,7 +128,9 @@ class LetterWatcher:
             self._expected = len(letters)
             dead = {one.message.id: one for one in letters if one.position not in self._untouched}
             found |= {r: ReplayResult("failed", dead[r.id].reason) for r in refs if r.id in dead}
-        rows, _ = await arrivals(self._inbox.store, self._source.consumer, [ref.id for ref in refs])
+        rows, _ = await arrivals(
+            self._inbox.abilities, self._source.consumer, [ref.id for ref in refs]
+        )
         return found | await self._inbox.judge(
             {ref: rows[ref.id] for ref in refs if ref.id in rows}
         )

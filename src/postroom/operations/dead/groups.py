@@ -159,7 +159,7 @@ async def _parts(scan: MessageScan, indexes: dict[int, DeadIndex] | None) -> lis
         if (
             indexes is None
             or not isinstance(source, StoreSource)
-            or not isinstance(store := source.database.store, Browsable)
+            or (store := source.database.abilities.browsable) is None
             or source.query.ids
             or source.query.key is not None
         ):

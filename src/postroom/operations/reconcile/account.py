@@ -24,7 +24,7 @@ from postroom.operations.reconcile.in_flight import InFlight, watch_backlog
 from postroom.operations.reconcile.model import ConsumerBalance
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
-from postroom.store import FailureLog, Query, inbox_route
+from postroom.store import Query, inbox_route
 
 _CONNECTOR_LAG = timedelta(minutes=5)
 """A row of an external route is sent from its put, so it counts as in flight for this long."""
@@ -45,8 +45,7 @@ class Account:
         self._sources = sources
         self._consumer = consumer
         self._home = sources.inbox(consumer.name)
-        store = self._home.store if consumer.name in sources.homes else None
-        self._inbox = store if isinstance(store, Reconcilable) else None
+        self._inbox = self._home.abilities.reconcilable if consumer.name in sources.homes else None
         self._histories = histories
         self._now = now
         self._counts: Counter[str] = Counter()
@@ -142,7 +141,7 @@ class Account:
         )
 
     async def _rank_candidates(self) -> OriginalOrder:
-        order = OriginalOrder(self._sources.main.store, self._histories[1])
+        order = OriginalOrder(self._histories[1])
         for rows in self.candidates.rows():
             await order.add(rows)
         await order.add_rest_of_keys()
@@ -158,7 +157,7 @@ class Account:
             kind = self._kind_of(row.route, row.topic, row.type)
             return kind == _EXPECTED and row.id not in discards and row.id not in self.candidates
 
-        return order.arrivals(self._home.store, self.name, expects)
+        return order.arrivals(self._home.abilities, self.name, expects)
 
     async def _find_overtaken(self, order: OriginalOrder) -> None:
         async for row, has_arrived in self._arrivals(order):
@@ -258,7 +257,7 @@ class Account:
 
     async def _use_failures(self, *, unread_dead: bool, include_in_flight: bool) -> None:
         """Find the retries that a broker cannot count, and the dead letters that it cannot list."""
-        if not isinstance(store := self._home.store, FailureLog):
+        if (store := self._home.abilities.failure_log) is None:
             return
         route = inbox_route(self.name)
         retried_since = self._now - self._consumer.retry.backoff.maximum - _RETRY_LAG

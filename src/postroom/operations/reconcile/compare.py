@@ -4,7 +4,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from postroom._internal import optional
 from postroom._internal.tasks import task_group
 from postroom.abilities.reconciling import Reconcilable, SentRow
 from postroom.consumer import Consumer
@@ -33,7 +32,7 @@ async def compare(
     """Read the outbox once, with one page in memory."""
     consumers = _chosen(sources, selection.consumer)
     now = await sources.main.store.now()
-    outbox = optional.reconcilable(sources.main.store)
+    outbox = sources.main.abilities.require_reconcilable()
     histories = {database: AuditHistory(database.store) for database in sources.databases}
     await sources.each(lambda database: histories[database].update())
     accounts = [

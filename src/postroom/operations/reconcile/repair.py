@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import cast
 
-from postroom._internal import optional
 from postroom._internal.clock import to_micros
 from postroom._internal.cloudevents import event_of
 from postroom.abilities.reconciling import Reconcilable
@@ -111,7 +110,7 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
     missing, compared = report._candidates, report._sources  # noqa: SLF001
     sources = await Sources(compared.postroom, compared.consumers).open()
     sources.warnings[:] = [notice for notice in sources.warnings if notice.code != "shared_inbox"]
-    stats = await sources.each(lambda database: optional.quick_stats(database.store))
+    stats = await sources.each(lambda database: database.abilities.quick_stats())
     for name, candidates in missing.items():
         if (home := sources.inbox(name)) in stats and name not in known_consumers(stats[home]):
             text = (

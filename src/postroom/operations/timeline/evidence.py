@@ -5,8 +5,8 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 
-from postroom._internal import optional
-from postroom._internal.browsing import Participants, RangeSearchable
+from postroom._internal.browsing import Participants
+from postroom._internal.optional import Abilities
 from postroom._internal.reserved_rows import notes_id
 from postroom._internal.running_rows import is_handed_over
 from postroom.abilities.workers import FinishedAttempt, Worker, fingerprint
@@ -33,9 +33,7 @@ from postroom.operations.sources import Database, Sources
 from postroom.store import (
     AuditRecord,
     Failure,
-    InboxLookup,
     Query,
-    Store,
     consumer_of,
     inbox_route,
 )
@@ -179,7 +177,9 @@ async def collect(sources: Sources, message_id: str, *, quick: bool) -> Evidence
     else:
         evidence.id = message_id
     evidence.pauses = await sources.optional("the pauses", _pauses)
-    audit = await sources.optional("the audit log", lambda one: one.audit(limit=_MAX_AUDITED))
+    audit = await sources.optional(
+        "the audit log", lambda abilities: abilities.store.audit(limit=_MAX_AUDITED)
+    )
     records = dict.fromkeys(one for _, one in reversed(audit))
     evidence.audit = sorted(records, key=lambda one: one.at)
     if evidence.found:
@@ -196,20 +196,20 @@ def _topic(postroom: Postroom, evidence: Evidence) -> str | None:
     return None if message is None else message.topic or message.type
 
 
-async def _participants(store: Store, *, exact: bool) -> Sequence[Participants]:
-    if not exact and isinstance(store, RangeSearchable):
+async def _participants(abilities: Abilities, *, exact: bool) -> Sequence[Participants]:
+    if not exact and (store := abilities.range_searchable) is not None:
         return [await store.participants()]
-    stats = await optional.quick_stats(store)
+    stats = await abilities.quick_stats()
     return [Participants(stats.relays, known_consumers(stats))]
 
 
 async def _read_records(evidence: Evidence, message_id: str) -> None:
-    async def handled(store: Store) -> Sequence[Mapping[str, datetime]]:
-        return [await store.handled(message_id)] if isinstance(store, InboxLookup) else ()
+    async def handled(abilities: Abilities) -> Sequence[Mapping[str, datetime]]:
+        return () if abilities.inbox_lookup is None else [await abilities.handled(message_id)]
 
-    async def failures(store: Store) -> Sequence[Failure]:
+    async def failures(abilities: Abilities) -> Sequence[Failure]:
         ids = (message_id, notes_id(message_id))
-        return [failure for one in ids for failure in await optional.failures(store, one)]
+        return [failure for one in ids for failure in await abilities.failures(one)]
 
     sources = evidence.sources
     evidence.rows = await _rows(sources, message_id)
@@ -222,8 +222,8 @@ async def _read_records(evidence: Evidence, message_id: str) -> None:
     evidence.notes = [record for record in records if record.outcome == "note"]
 
 
-async def _pauses(store: Store) -> Sequence[Pause]:
-    return list((await optional.pauses(store)).values())
+async def _pauses(abilities: Abilities) -> Sequence[Pause]:
+    return list((await abilities.pauses()).values())
 
 
 async def _rows(sources: Sources, message_id: str) -> list[tuple[Database, Entry]]:
@@ -247,11 +247,11 @@ async def _read_chain(evidence: Evidence, *, quick: bool) -> None:
     times = [start, *evidence.handled.values(), *(entry.settled_at for _, entry in evidence.rows)]
     header, limit = (CAUSATION, evidence.id), _MAX_CAUSED + 1
 
-    async def read(store: Store) -> Sequence[Entry]:
+    async def read(abilities: Abilities) -> Sequence[Entry]:
         if not quick:
-            return await newest(store, query, limit=limit, header=header)
+            return await newest(abilities, query, limit=limit, header=header)
         near, bounded = await newest_near(
-            store, query, filter(None, times), limit=limit, header=header
+            abilities, query, filter(None, times), limit=limit, header=header
         )
         if bounded:
             sources.note("search_bounded", _NEAR)

@@ -24,7 +24,7 @@ from postroom.operations.timeline.waits import (
     operator_pause,
     paused_consumer,
 )
-from postroom.store import InboxLookup, consumer_of, inbox_route
+from postroom.store import consumer_of, inbox_route
 
 _SUCCESS_NOTE = re.compile(r"(?P<handler>.+) succeeded after (?P<seconds>\d+\.\d) s in .+")
 """What a worker notes about a long attempt."""
@@ -194,9 +194,8 @@ def _why_unknown(evidence: Evidence, name: str) -> str | None:
     if home.down:
         return "its database cannot be used"
     if home not in evidence.inboxes:
-        lookup = isinstance(home.store, InboxLookup)
         cannot = f"the {home.store.name} store cannot look up inbox rows"
-        return "its inbox could not be read" if lookup else cannot
+        return cannot if home.abilities.inbox_lookup is None else "its inbox could not be read"
     if consumer is not None and (why := _why_unrecorded(consumer, evidence.message)):
         return why
     if _may_be_pruned(evidence, name, home):
