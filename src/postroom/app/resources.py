@@ -292,12 +292,12 @@ def _desk(
     observers: Iterable[Observer],
     actor: str,
 ) -> "Desk":
-    from postroom.checks.backlog import Backlogs  # noqa: PLC0415
+    from postroom.checks.backlog import DrainCheck  # noqa: PLC0415
     from postroom.checks.published import Verifier, VerifyingDesk  # noqa: PLC0415
 
     verifier = Verifier(store, routes, brokers, outbox)
-    backlogs = Backlogs(store, routes, brokers)
-    return VerifyingDesk(store, verifier, backlogs, actor=actor, observers=observers)
+    drain_check = DrainCheck(store, routes, brokers)
+    return VerifyingDesk(store, verifier, drain_check, actor=actor, observers=observers)
 
 
 def _only_store(settings: Settings) -> Store:

@@ -12,7 +12,7 @@ from postroom.store import Query, Store, inbox_route
 _PENDING = tuple(state for state in State if state not in {State.SENT, State.DEAD})
 
 
-class Backlogs:
+class DrainCheck:
     """Reads the places where the messages of one application wait."""
 
     def __init__(self, outbox: Store, routes: Routes, brokers: Mapping[str, Broker]) -> None:

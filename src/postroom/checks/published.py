@@ -20,7 +20,7 @@ from postroom._internal.external import (
 from postroom._internal.redact import redacted
 from postroom._internal.store_clock import StoreClock
 from postroom.broker import APPLY, Broker
-from postroom.checks.backlog import Backlogs
+from postroom.checks.backlog import DrainCheck
 from postroom.checks.finding import Finding
 from postroom.desk import Desk
 from postroom.errors import BrokerError, RefusedForNow
@@ -170,7 +170,7 @@ class VerifyingDesk(Desk):
         self,
         store: Store,
         verifier: Verifier | None,
-        backlogs: Backlogs,
+        drain_check: DrainCheck,
         *,
         actor: str,
         observers: Iterable[Observer],
@@ -178,10 +178,10 @@ class VerifyingDesk(Desk):
         """Like `Desk`; the verifier's findings go to the observers as warnings."""
         super().__init__(store, actor=actor, observers=observers)
         self._verifier = verifier
-        self._backlogs = backlogs
+        self._drain_check = drain_check
 
     async def _is_drained(self, consumer: str, before: datetime) -> bool:
-        return await self._backlogs.is_drained(consumer, self._store, before)
+        return await self._drain_check.is_drained(consumer, self._store, before)
 
     async def _store_to_prune(self) -> Store:
         if self._verifier is None:  # the caller has verified the store

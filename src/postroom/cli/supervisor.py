@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from postroom._internal.replacement import SHUTDOWN
 from postroom._internal.tasks import task_group, unless_stopped
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
-from postroom.cli.worker_process import Launcher, Worker
+from postroom.cli.worker_process import Launcher, WorkerProcess
 from postroom.consumer import Consumer
 from postroom.drivers import MEMORY
 from postroom.events import Observer
@@ -64,7 +64,7 @@ class Supervisor:
         self._stop = stop
         self._timeout = None if grace is None else grace.total_seconds() + SHUTDOWN
         self._max_processes = _MAX_OVERLAP if overlap else 1
-        self._workers: dict[int, Worker] = {}
+        self._workers: dict[int, WorkerProcess] = {}
         self._replaced_at: dict[int, float] = {}
         self._was_ready = False
         self._failures: list[CommandFailed] = []
@@ -85,7 +85,7 @@ class Supervisor:
             for number, worker in workers.items()
         }
 
-    def _report(self, number: int, worker: Worker) -> Report:
+    def _report(self, number: int, worker: WorkerProcess) -> Report:
         """A routine replacement must not make the probes fail."""
         replaced_at = self._replaced_at.get(number, -math.inf)
         is_recent = time.monotonic() - replaced_at < _REPLACE_TIMEOUT
@@ -102,7 +102,7 @@ class Supervisor:
         processes: list[asyncio.subprocess.Process] = []
         while not self._stop.is_set():
             started_at = time.monotonic()
-            started = asyncio.Future[Worker]()
+            started = asyncio.Future[WorkerProcess]()
             predecessors = [old.pid for old in processes if old.returncode is None]
             run = group.create_task(self._run_once(number, started, predecessors))
             worker = await started
@@ -143,7 +143,7 @@ class Supervisor:
         self.counts[counter] += not self._stop.is_set()
 
     async def _run_once(
-        self, number: int, started: asyncio.Future[Worker], predecessors: list[int]
+        self, number: int, started: asyncio.Future[WorkerProcess], predecessors: list[int]
     ) -> None:
         # With no room for a replacement, the last process must keep working beyond its limits.
         waits_for = predecessors if len(predecessors) + 1 >= _MAX_OVERLAP else []
@@ -172,14 +172,14 @@ class Supervisor:
         elif is_replaced:
             _LOG.warning("while it was being replaced, %s", ending)
 
-    def _cannot_start(self, worker: Worker) -> bool:
+    def _cannot_start(self, worker: WorkerProcess) -> bool:
         """Tell an error in the setup from a crash, which a waiting message may cause at once."""
         code = worker.process.returncode or 0
         failed_early = worker.last_report is None and code > 0 and code not in _STOPPED
         return not self._was_ready and (code in _START_ERRORS or failed_early)
 
 
-def _name(number: int, worker: Worker) -> str:
+def _name(number: int, worker: WorkerProcess) -> str:
     return f"worker {number} (pid {worker.process.pid})"
 
 

@@ -48,7 +48,7 @@ class Launcher:
     @asynccontextmanager
     async def started(
         self, *, inherited: Sequence[int] = (), **options: object
-    ) -> AsyncIterator["Worker"]:
+    ) -> AsyncIterator["WorkerProcess"]:
         """Run a worker with these file descriptors and options; kill it when the block ends."""
         parent_end, worker_end = socket.socketpair()
         reader, writer = await asyncio.open_connection(sock=parent_end, limit=_MAX_HEARTBEAT)
@@ -66,7 +66,7 @@ class Launcher:
                     env={**self.environ, _VARIABLE: parent},
                     pass_fds=[*descriptors, *inherited],
                 )
-            worker = Worker(process)
+            worker = WorkerProcess(process)
             readers = [
                 asyncio.create_task(worker.read_heartbeats(reader)),
                 asyncio.create_task(worker.read_requests(requests)),
@@ -85,7 +85,7 @@ class Launcher:
             requests_writer.close()
 
 
-class Worker:
+class WorkerProcess:
     """A worker process, as its parent sees it."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:

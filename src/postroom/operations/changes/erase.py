@@ -85,7 +85,7 @@ class EraseResult:
     warnings: Sequence[Notice]
 
 
-class Erasure(Pipeline["_Run", EraseResult]):
+class Erasure(Pipeline["_ErasureSteps", EraseResult]):
     """The removal of one key, made by `Operations.erase`; nothing happens before `apply`."""
 
     def __init__(
@@ -129,7 +129,9 @@ class Erasure(Pipeline["_Run", EraseResult]):
         """
         return await self._apply(actor)
 
-    async def _select(self, previewed: "_Run | None", actor: str, *, dry_run: bool) -> "_Run":
+    async def _select(
+        self, previewed: "_ErasureSteps | None", actor: str, *, dry_run: bool
+    ) -> "_ErasureSteps":
         sources = Sources(self._postroom, self._consumers)
         outboxes: dict[str | None, Database] = {
             name: Database(store, f"outbox {name}") for name, store in self._outboxes.items()
@@ -137,7 +139,7 @@ class Erasure(Pipeline["_Run", EraseResult]):
         sources.databases += outboxes.values()
         # With many outboxes, `main` is an empty store that keeps no audit record.
         outboxes[self._postroom.name] = next(iter(outboxes.values()), sources.main)
-        run = _Run(await sources.open(), self._subject, outboxes, actor, dry_run=dry_run)
+        run = _ErasureSteps(await sources.open(), self._subject, outboxes, actor, dry_run=dry_run)
         if self._archive is not None:
             await asyncio.to_thread(self._search_archive, run, self._archive)
         await run.read_messages()
@@ -148,12 +150,12 @@ class Erasure(Pipeline["_Run", EraseResult]):
             run.discardable = (previewed or run).subject.ids - run.running
         return run
 
-    async def _guard(self, run: "_Run") -> None:
+    async def _guard(self, run: "_ErasureSteps") -> None:
         if not run.dry_run:  # a preview shows the unsent messages, so that the caller can choose
             refuse_running(run.sources.notices, self._unsent)
             require_choice(run.unsent, self._unsent)
 
-    async def _execute(self, run: "_Run", _actor: str, *, dry_run: bool) -> EraseResult:
+    async def _execute(self, run: "_ErasureSteps", _actor: str, *, dry_run: bool) -> EraseResult:
         unsent = run.unsent
         if dry_run:
             await run.erase_messages()
@@ -173,7 +175,7 @@ class Erasure(Pipeline["_Run", EraseResult]):
             announce(run.sources, "erase", run.count)
         return run.result(unsent, remaining=len(left))
 
-    def _search_archive(self, run: "_Run", archive: Path) -> None:
+    def _search_archive(self, run: "_ErasureSteps", archive: Path) -> None:
         """Find the ids of the key's messages in each file."""
         require_folder(archive)
         if self._postroom.name is None:
@@ -207,7 +209,7 @@ def refuse_running(warnings: Sequence[Notice], unsent: Unsent | None) -> None:
             raise InvalidOperation(f"nothing was erased: {warning.message}")
 
 
-class _Run:
+class _ErasureSteps:
     """The steps and counts of one preview or erasure."""
 
     def __init__(

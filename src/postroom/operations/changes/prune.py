@@ -9,7 +9,7 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
 from postroom._internal.external import Replicating
 from postroom.app import Postroom
-from postroom.checks.backlog import Backlogs
+from postroom.checks.backlog import DrainCheck
 from postroom.checks.published import VerifyingDesk
 from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
@@ -100,8 +100,8 @@ class Prune(Pipeline[Sources, PruneResult]):
         if age is not None and not dry_run:
             database = replace(database, store=await sources.verified(database, actor))
         app, store = self._postroom, database.store
-        backlogs = Backlogs(app.store, app.routes, app.brokers)
-        desk = VerifyingDesk(store, None, backlogs, actor=actor, observers=app.observers)
+        drain_check = DrainCheck(app.store, app.routes, app.brokers)
+        desk = VerifyingDesk(store, None, drain_check, actor=actor, observers=app.observers)
         if self._archive is not None and age is not None and not dry_run:
             before, age = began - age, None
             archived = await archive_sent(

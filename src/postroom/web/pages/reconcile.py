@@ -20,7 +20,7 @@ _WAIT = 1.0
 
 
 @dataclass(slots=True)
-class _Run:
+class _ReconcileJob:
     since: str
     consumer: str
     include_in_flight: bool
@@ -53,7 +53,7 @@ class ReconcilePage:
     """Keeps this process's last comparison of each outbox."""
 
     def __init__(self) -> None:
-        self._runs: dict[str | None, _Run] = {}
+        self._runs: dict[str | None, _ReconcileJob] = {}
 
     async def __call__(self, context: Context) -> Response:
         """Show the last comparison; a POST starts one, or repairs what that has listed."""
@@ -77,7 +77,7 @@ class ReconcilePage:
                 run.confirmed, change = True, context.operations(target).repair(run.report)
                 await run.start(_repair(run, change, f"web:{context.user.name}"))
         elif run is None or not run.running:
-            run = _Run(
+            run = _ReconcileJob(
                 since=context.form.get("since", "").strip(),
                 consumer=context.form.get("consumer", ""),
                 include_in_flight=bool(context.form.get("include_in_flight")),
@@ -95,7 +95,7 @@ class ReconcilePage:
                 await asyncio.wait((run.task,))
 
 
-async def _compare(run: _Run, context: Context) -> None:
+async def _compare(run: _ReconcileJob, context: Context) -> None:
     def progress(_count: int, fraction: float) -> None:
         run.fraction = fraction
 
@@ -109,5 +109,5 @@ async def _compare(run: _Run, context: Context) -> None:
     run.preview, run.report = await operations.repair(report).preview(), report
 
 
-async def _repair(run: _Run, change: Change, actor: str) -> None:
+async def _repair(run: _ReconcileJob, change: Change, actor: str) -> None:
     run.repaired = await change.apply(actor=actor)
