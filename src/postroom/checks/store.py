@@ -31,6 +31,7 @@ _WITHOUT = {
     "servers": "failovers are not recorded",
     "unique_and_schedules": "unique puts fail and periodic tasks do not run",
     "workers": "running attempts cannot be seen or cancelled, and keep their lanes from moving",
+    "due_order_index": "many messages that are due together start slowly",
 }
 """The effect of each missing optional migration, by its name without the number."""
 
