@@ -195,6 +195,20 @@ async def test_a_key_with_a_large_backlog_does_not_hide_the_rest_of_its_lane(bil
     assert passed[0] < 200
 
 
+async def test_a_blocked_backlog_is_held_in_few_rounds(billing):
+    store(billing, [*orders(1_500, keys=1), OrderPlaced(NEIGHBOUR, 1_500)])
+    billing.query(
+        "update postroom_outbox set state = 'dead', blocks = true, settled_at = 1 "
+        "where seq = (select min(seq) from postroom_outbox) returning seq"
+    )
+
+    async with running(billing):
+        await until(lambda: billing.effects() and billing.count(events.Held) > 1)
+
+    assert len(billing.effects()) == 1
+    assert billing.count(events.Held) == 2
+
+
 @pytest.mark.soak_cases("False")
 @pytest.mark.parametrize("reports_surplus", [True, False])
 async def test_busy_lanes_move_to_a_new_process(billing, reports_surplus, monkeypatch):

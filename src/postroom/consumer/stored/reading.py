@@ -45,6 +45,8 @@ class Read(NamedTuple):
     per_lane: int
     max_bytes: int
     was_low: bool
+    is_for_holding: bool = False
+    """Whether it expects rows that are blocked, and so take no room in memory."""
 
 
 class ReadPlanner:
@@ -69,6 +71,9 @@ class ReadPlanner:
         self._slow_keys = _SlowKeys(options, ahead, leases, observers)
         self._backlog: set[int] = set()
         """The lanes that had more rows than their last read took."""
+        self._blocked: set[int] = set()
+        """The lanes with a backlog that is mostly behind a blocking row."""
+        self._was_holding = False
         self.wakes_when_low = False
         """Whether the next read waits until the handlers have taken most of the last one."""
 
@@ -94,6 +99,10 @@ class ReadPlanner:
         for row in self._ahead.rows.values():
             rows[row.lane.number] += 1
             sizes[row.lane.number] += len(row.entry.message.payload)
+        free_bytes = _MAX_BYTES - sizes.total()
+        if read := self._plan_holding(owned, free_bytes):
+            return read
+
         shares = max(len(rows), _MIN_SHARES)
         row_share = self.max_rows // shares if was_low else 1
         byte_share = _MAX_BYTES // shares
@@ -107,9 +116,22 @@ class ReadPlanner:
             return Read(slow_rows, lanes, 0, 0, 0, was_low)
         limit = self._size if was_low else self._size * len(lanes) // len(owned)
         busy_lanes = len({lane.number for lane in lanes} & self._backlog) or assumed_busy(lanes)
-        free_bytes = _MAX_BYTES - sizes.total()
         max_bytes = max(min(free_bytes, self._max_read_bytes), _MAX_BYTES // LANES)
         return Read(slow_rows, lanes, limit, max(limit // busy_lanes, 1), max_bytes, was_low)
+
+    def _plan_holding(self, owned: Sequence[Lane], free_bytes: int) -> Read | None:
+        """Give every second read to the blocked backlogs, which hide their lanes' other keys."""
+        limit = self.max_rows - len(self._ahead.rows)
+        has_room = limit >= self._min_size and free_bytes >= _MAX_BYTES // LANES
+        lanes = [lane for lane in owned if lane.number in self._blocked] if has_room else []
+        self._blocked = {lane.number for lane in lanes}
+        self._was_holding = bool(lanes) and not self._was_holding
+        if not self._was_holding:
+            return None
+        max_bytes = min(free_bytes, self._max_read_bytes)
+        return Read(
+            (), lanes, limit, limit // len(lanes), max_bytes, self.is_low, is_for_holding=True
+        )
 
     def note_result(self, read: Read, entries: Sequence[Entry]) -> list[Lane]:
         """Record which lanes have more rows; return the lanes of the entries."""
@@ -118,12 +140,19 @@ class ReadPlanner:
         is_at_limit = len(entries) >= read.limit or 2 * size >= read.max_bytes
         self._backlog -= {lane.number for lane in read.lanes}
         self._backlog |= {lane for lane in counts if is_at_limit or counts[lane] >= read.per_lane}
+        if read.is_for_holding:
+            self._blocked.clear()
+        behind = Counter([entry.lane for entry in entries if entry.behind])
+        self._blocked |= {lane for lane in behind if 2 * behind[lane] > counts[lane]}
+        self._blocked &= self._backlog
         return [lane for lane in read.lanes if lane.number in counts]
 
     def needs_another(self, read: Read) -> bool:
         """Return whether the next read must follow this one at once."""
         is_low = self.is_low
         self.wakes_when_low = not is_low
+        if read.is_for_holding or self._blocked:
+            return True
         has_more = not self._backlog.isdisjoint([lane.number for lane in read.lanes])
         return is_low and (has_more or not read.was_low)
 
