@@ -17,6 +17,9 @@ A row can still become ready through a due retry, a release or a replay. That tr
 lowers the mark in the lane's row and increments its `nudges` counter. A read compares the counter,
 and starts at the stored mark if it has changed.
 
+A row that is being handled stays ready, and keeps its lane's mark below it. Reads start above such
+a row for as long as they skip it, so that one long task does not make them slower and slower.
+
 All this assumes that the sequence never goes back. If it does, every mark is reset. A read detects
 that from the sequence's file (RESTART replaces it), from its position, or from a ready row just
 below a mark (after setval() and enough new rows). Stored marks are checked against the table before
@@ -50,6 +53,18 @@ class Mark:
     nudges: int = -1
     kept: int = 0
     """The mark stored in the lane's row."""
+    scanned: int = 0
+    """Every ready row up to this seq is in `returned`, as of `nudges`."""
+    returned: frozenset[int] = frozenset()
+    """The lane's rows that its last read returned or skipped."""
+
+    def start(self, skip: frozenset[int]) -> int:
+        """Return the seq after which a read that skips these rows must start."""
+        return max(self.place, _before(self.returned - skip, at_most=self.scanned))
+
+
+def _before(seqs: Collection[int], *, at_most: int) -> int:
+    return min(at_most, min(seqs) - 1) if seqs else at_most
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +106,8 @@ class Seen(NamedTuple):
     nudges: int
     first: int | None
     """The seq of the first ready row, or None if there was none."""
+    returned: set[int]
+    """The seqs of its rows in the batch."""
 
     def contradicts_mark(self, position: int) -> bool:
         """Return whether the mark is ahead of the sequence's position or of a ready row."""
@@ -132,9 +149,7 @@ class Marks:
         """Return the marks of these lanes; a new lane gets an empty one."""
         return [self._lanes.get(lane) or Mark() for lane in lanes]
 
-    def learn(
-        self, seen: Mapping[Lane, Seen], snapshot: Snapshot, skip: Collection[int] = ()
-    ) -> None:
+    def learn(self, seen: Mapping[Lane, Seen], snapshot: Snapshot, skip: frozenset[int]) -> None:
         """Update the marks from a read.
 
         `Seen.first` must be set even if that row did not fit in the batch. Rows in `skip` are ready
@@ -147,19 +162,22 @@ class Marks:
         confirmed = self._confirmed
         if confirmed is not None and not confirmed.is_visible_to(snapshot):
             confirmed = None
-        before_skipped = [min(skip) - 1] if skip else []
-        for lane, one in seen.items():
-            mark = self._lanes.get(lane)
-            if mark is None:
-                mark = self._lanes[lane] = Mark()
-            if mark.nudges != one.nudges:
-                mark.place, mark.nudges, mark.kept = one.mark, one.nudges, one.mark
-            self._saw_rows = self._saw_rows or one.first is not None
-            if confirmed is not None:
-                bounds = [confirmed.position, *before_skipped]
-                if one.first is not None:
-                    bounds.append(one.first - 1)
-                mark.place = max(mark.place, min(bounds))
+        marks = self.of(seen)
+        in_any_lane = skip.difference(*(mark.returned for mark in marks))
+        first_in_any_lane = [min(in_any_lane)] if in_any_lane else []
+        for (lane, read), mark in zip(seen.items(), marks, strict=True):
+            self._lanes[lane] = mark
+            self._saw_rows = self._saw_rows or read.first is not None
+            visible = read.mark if confirmed is None else max(read.mark, confirmed.position)
+            ready = first_in_any_lane if read.first is None else [read.first, *first_in_any_lane]
+            skipped = mark.returned & skip
+            mark.scanned = _before(ready, at_most=visible)
+            mark.returned = skipped | read.returned
+            place = _before(skipped, at_most=mark.scanned)
+            if mark.nudges == read.nudges:
+                mark.place = max(mark.place, place)
+            else:
+                mark.place, mark.nudges, mark.kept = place, read.nudges, read.mark
 
     @property
     def wants_candidate(self) -> bool:

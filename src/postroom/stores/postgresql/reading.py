@@ -1,5 +1,6 @@
 """Read the ready rows of the owned lanes, starting at each lane's low-water mark."""
 
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from operator import attrgetter
 
@@ -28,12 +29,13 @@ async def read(
     """Return entries, oldest first, or None if the sequence went back. Runs one statement."""
     known, highest = marks.of(lanes), marks.highest
     resets = marks.resets
+    skip = frozenset(skip)
     rows = await tx.rows(
         "read",
         served=list({lane.route for lane in lanes}),
         routes=[lane.route for lane in lanes],
         numbers=[lane.number for lane in lanes],
-        marks=[mark.place for mark in known],
+        marks=[mark.start(skip) for mark in known],
         nudges=[mark.nudges for mark in known],
         lookback=marks.lookback,
         limit=limit,
@@ -41,11 +43,15 @@ async def read(
         max_bytes=max_bytes,
         skip=list(skip),
     )
+    entries = [entry_of(row, typed=True) for row in rows if row[_LANE] is None]
+    returned: dict[tuple[str, int], set[int]] = defaultdict(set)
+    for entry in entries:
+        returned[entry.route, entry.lane].add(entry.seq)
     if described := [lane for row in rows if (lane := row[_LANE]) is not None]:
-        seen = {
-            lanes[place - 1]: Seen(mark, nudges, first)
-            for place, mark, nudges, first, *_ in described
-        }
+        seen = {}
+        for place, mark, nudges, first, *_ in described:
+            lane = lanes[place - 1]
+            seen[lane] = Seen(mark, nudges, first, returned[lane.route, lane.number])
         *_, oldest, newest, position, file, seq_above_position = described[0]
         if seq_above_position is not None:
             return None
@@ -55,7 +61,6 @@ async def read(
         if marks.resets == resets:
             marks.sequence_file = file
             marks.learn(seen, Snapshot(oldest, newest, position), skip)
-    entries = [entry_of(row, typed=True) for row in rows if row[_LANE] is None]
     return sorted(entries, key=attrgetter("seq"))
 
 
