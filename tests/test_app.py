@@ -180,7 +180,7 @@ async def test_the_end_closes_both(tmp_path: Path) -> None:
     )
     async with Postroom(settings) as postroom:
         await postroom.store.migrate()
-        assert (await postroom.desk.stats()).schema_version == 7
+        assert (await postroom.desk.stats()).schema_version == 8
 
     with pytest.raises(StoreError, match="not open"):
         await postroom.desk.stats()

@@ -192,6 +192,7 @@ def test_wrong_use_exits_with_2(shop, options):
 def test_before_the_migrations_everything_works_and_asks_for_init(shop):
     with closing(sqlite3.connect(shop.path / "shop.db")) as connection:
         connection.executescript(
+            "drop index postroom_outbox_due_order; "
             "drop index postroom_outbox_sent_key; drop table postroom_failure;"
             "drop table postroom_server; drop table postroom_unique; drop table postroom_schedule; "
             "drop table postroom_worker; drop table postroom_cancel; drop table postroom_debounce; "

@@ -31,6 +31,7 @@ MIGRATIONS = [
     "0005_servers",
     "0006_unique_and_schedules",
     "0007_workers",
+    "0008_due_order_index",
 ]
 
 

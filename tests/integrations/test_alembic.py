@@ -365,7 +365,7 @@ def test_an_index_is_built_concurrently_and_replaces_an_invalid_one(on_postgresq
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", note)
 
-    assert sum("index concurrently" in one for one in statements) == 2
+    assert sum("index concurrently" in one for one in statements) == 3  # a drop and two builds
     assert project.sql(INDEX) == [(True,)]
     project.assert_current()
 

@@ -83,6 +83,7 @@ async def test_an_unrecorded_order_is_estimated_with_a_warning(shop, command, st
     sql(shop, "drop table if exists postroom_position")
     for table in ("server", "unique", "schedule", "worker", "cancel", "debounce"):
         sql(shop, f"drop table if exists postroom_{table}")
+    sql(shop, "drop index if exists postroom_outbox_due_order")
     sql(shop, "delete from postroom_schema where version <= -4")
     await shop.lose(*IDS)
     set_put_times(shop, step)

@@ -15,7 +15,7 @@ from postroom.testing.conformance.store_suite import StoreSuite
 from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.listing import ListTests
 from tests.stores.replay_marks import ReplayMarkTests
-from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
+from tests.stores.resolved_dead_rows import IdleDeadRowTests, ResolvedDeadRowTests
 from tests.stores.several_waiters import SeveralWaiterTests
 
 
@@ -24,6 +24,7 @@ class TestSqliteStore(
     ListTests,
     ReplayMarkTests,
     ResolvedDeadRowTests,
+    IdleDeadRowTests,
     SeveralWaiterTests,
     StoreSuite,
 ):

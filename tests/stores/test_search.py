@@ -32,6 +32,7 @@ OF_KEY = [f"m{n}" for n in range(10_007, 0, -2000)]
 """They lie in several ranges of the index, on both sides of a large gap in the seqs."""
 DOWNGRADE = (
     "drop index postroom_outbox_sent_key",
+    "drop index postroom_outbox_due_order",
     "drop table postroom_failure",
     "drop table postroom_position",
     "drop table postroom_server",
@@ -153,7 +154,7 @@ async def check_without_migrations(store, clock):
     failure = Failure(message_id="m", route="r", at=clock.now(), outcome="dead", error="e")
     pending = await store.pending_migrations()
 
-    assert len(pending) == 6
+    assert len(pending) == 7
     assert await store.diagnose() == []
     assert ids(await store.search(Query(key="k7"), limit=9)) == OF_KEY
     assert await store.failures("m") == []

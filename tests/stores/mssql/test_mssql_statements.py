@@ -53,6 +53,7 @@ OPTIONAL = ("now", "key", "error", "owner", "version", "deliver_at", "expires_at
 NOT_RUN = {
     "index-unsent": "an optional index hint",
     **dict.fromkeys(("some-held", "sent-if-ready", "delete-if-ready"), "an optional shortcut"),
+    **dict.fromkeys(("scheduled-routes", "count-scheduled", "overdue-since"), "in `count-rows`"),
     "insert-plain": "an optional shortcut",
     "old-before": "the polling store steps through `last-before`",
     "key-range": "needs `where-ranges`",
@@ -114,6 +115,8 @@ def test_every_query_of_the_shared_procedures_exists_and_needs_no_more_than_on_m
         )
         # TOP comes at the start of a query, and LIMIT at its end.
         moved = {"limit"} if name in PARTS else set()
+        if name == "due-since":  # MySQL reads the overdue rows apart
+            theirs |= {"now"}
         assert ours ^ theirs <= {"found", *moved}, name
         assert ("found" in ours) <= (f"find-{name}" in SQL), name
 

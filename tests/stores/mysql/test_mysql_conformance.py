@@ -7,7 +7,7 @@ from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.listing import ListTests
 from tests.stores.mysql.fixtures import SERVERS, Hooks
 from tests.stores.replay_marks import ReplayMarkTests
-from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
+from tests.stores.resolved_dead_rows import IdleDeadRowTests, ResolvedDeadRowTests
 from tests.stores.several_waiters import SeveralWaiterTests
 from tests.support.mysql import database
 
@@ -18,6 +18,7 @@ class TestMysqlStore(
     ListTests,
     ReplayMarkTests,
     ResolvedDeadRowTests,
+    IdleDeadRowTests,
     SeveralWaiterTests,
     StoreSuite,
 ):

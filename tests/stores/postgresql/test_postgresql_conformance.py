@@ -18,7 +18,7 @@ from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.listing import ListTests
 from tests.stores.postgresql.fixtures import drop, run, unhurried
 from tests.stores.replay_marks import ReplayMarkTests
-from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
+from tests.stores.resolved_dead_rows import IdleDeadRowTests, ResolvedDeadRowTests
 from tests.stores.several_waiters import SeveralWaiterTests
 from tests.support.postgresql import AWKWARD, sandbox
 from tests.support.servers import Server, needed, postgresql_servers
@@ -55,6 +55,7 @@ class TestPostgresqlStore(
     ListTests,
     ReplayMarkTests,
     ResolvedDeadRowTests,
+    IdleDeadRowTests,
     SeveralWaiterTests,
     StoreSuite,
 ):

@@ -272,8 +272,8 @@ async def test_sweep(store: PostgresqlStore, sandbox: StoreFixture, seen: Seen) 
     check(seen, "look", 500, "outbox_due", "outbox_parked")
     check(seen, "expired-parked", 500, "outbox_parked")
     check(seen, "blocked-keys", 20_000, "outbox_blockers")
-    check(seen, "promote-waiting", 50 * WRITTEN + 500, "outbox_due", "outbox_pkey")
-    check(seen, "promote-scheduled", 50 * WRITTEN + 500, "outbox_due", "outbox_pkey")
+    check(seen, "promote-waiting", 50 * WRITTEN + 500, "outbox_due_order", "outbox_pkey")
+    check(seen, "promote-scheduled", 50 * WRITTEN + 500, "outbox_due_order", "outbox_pkey")
 
 
 async def test_search_below_the_mark(store: PostgresqlStore, seen: Seen) -> None:

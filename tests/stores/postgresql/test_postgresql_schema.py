@@ -87,7 +87,7 @@ async def test_several_instances_that_start_at_once_migrate_once(sandbox: StoreF
 
     applied = await asyncio.gather(*(store.migrate() for store in stores))
 
-    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 8]
+    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 9]
     assert len(await lease(stores[0])) == 64
 
 
@@ -111,6 +111,7 @@ async def test_tables_of_the_first_version_are_upgraded_with_their_messages(
         "0006_servers",
         "0007_unique_and_schedules",
         "0008_workers",
+        "0009_due_order_index",
     ]
 
     lanes = await lease(new)

@@ -86,7 +86,10 @@ PLANS = {
     "look": ["postroom_outbox_due", "postroom_outbox_blockers", "postroom_outbox_dead"],
     "lock-due": [BY_SEQ],
     "first-due": ["COVERING INDEX postroom_outbox_due (route=? AND lane=?"],
-    "due-rows": ["COVERING INDEX postroom_outbox_due (route=? AND lane=? AND due_at>?"],
+    "last-handled": ["COVERING INDEX postroom_inbox_handled (consumer=?)"],
+    "due-rows": [
+        "COVERING INDEX postroom_outbox_due_order (state=? AND route=? AND lane=? AND due_at>?"
+    ],
     "expired-parked": ["INDEX postroom_outbox_parked (route=? AND lane=? AND expires_at>?"],
     "blocked-keys": [
         *["COVERING INDEX postroom_outbox_blockers (route=? AND key>?)"] * 2,

@@ -18,6 +18,7 @@ VERSIONS = {
     6: {"postgresql": 6, "sqlite": 5, "mysql": 3},
     7: {"postgresql": 7, "sqlite": 6, "mysql": 4},
     8: {"postgresql": 8, "sqlite": 7, "mysql": 5},
+    9: {"postgresql": 9, "sqlite": 8, "mysql": 5},
 }
 """The last migration of each database in each version, so that one revision serves all."""
 LATEST = max(VERSIONS)

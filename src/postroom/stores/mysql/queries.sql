@@ -616,9 +616,22 @@ select route from {by-state}
 where state in ('ready', 'scheduled', 'waiting', 'held', 'dead') group by route;
 
 -- name: count-rows
-select route, state, count(*), if(state in ('scheduled', 'dead'), null, min(created_at))
+select route, state, count(*), if(state = 'dead', null, min(created_at))
 from postroom_outbox force index (by_state)
-where state in ('ready', 'scheduled', 'waiting', 'held', 'dead') group by state, route;
+where state in ('ready', 'waiting', 'held', 'dead') group by state, route;
+
+-- name: scheduled-routes
+-- Grouping by a prefix of the index allows a loose scan.
+select route, {now} from (
+    select route from {by-state} where state = 'scheduled' group by state, settled_at, route
+) as listed;
+
+-- name: count-scheduled
+select count(*) from {in-state} = 'scheduled' and route = :route;
+
+-- name: overdue-since
+select min(greatest(due_at, created_at))
+from {in-state} = 'scheduled' and route = :route and lane in :numbers and due_at < {now};
 
 -- name: count-blocked
 select route, count(distinct `key`) from postroom_outbox force index (by_state)
@@ -632,10 +645,7 @@ from (
     group by state, settled_at, route, lane
 ) as head
 straight_join postroom_outbox as entry force index (by_seq) on entry.seq = head.seq
-group by entry.route
-union all
-select route, min(greatest(due_at, created_at))
-from {in-state} = 'scheduled' and due_at < {now} group by route;
+group by entry.route;
 
 -- name: inboxes
 select consumer, min(handled_at), max(handled_at) from postroom_inbox force index (by_time)

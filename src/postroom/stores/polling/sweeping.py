@@ -12,11 +12,10 @@ from postroom.stores.balancing import LaneId
 from postroom.stores.polling.settling import Blocked, Key, Transaction, fence, release
 from postroom.stores.rows import by_route, text_of
 from postroom.stores.sql.reconciling import unmarked
+from postroom.stores.sql.sweeping import DEAD_ROWS, DeadSearch, lane_share
 
 KEYS = 1_000
 """The most blocked keys that one sweep checks; the next sweep continues after them."""
-DEAD_ROWS = 500
-"""Dead rows that one sweep compares with the inbox."""
 
 _DeadRow = tuple[int, LaneId, Key | None]
 """A dead row's seq, lane and key."""
@@ -27,7 +26,7 @@ class Progress:
     """Where each route's searches continue."""
 
     key_after: dict[str, Key] = field(default_factory=dict)
-    dead_after: dict[str, int] = field(default_factory=dict)
+    dead: dict[str, DeadSearch] = field(default_factory=dict)
 
 
 @dataclass(slots=True)
@@ -68,7 +67,7 @@ async def look(
             rows = await tx.raw("expired-parked", route=route, numbers=numbers, limit=limit)
             found.expired += [(seq, (route, lane), key) for seq, lane, key in rows]
         if dead and orphans:
-            found.resolved += await _resolved(tx, route, numbers, progress)
+            found.resolved += await _resolved(tx, owned, progress, now)
         if held and orphans:
             found.orphans += await _orphans(tx, route, numbers, progress)
     return found
@@ -110,8 +109,7 @@ async def _due(tx: Transaction, state: State, found: Found, limit: int) -> dict[
     due: list[tuple[int, int, LaneId]] = []
     for (kind, route), numbers in found.due.items():
         if kind is state:
-            # Twice a lane's share, so that uneven lanes still fill the batch.
-            share = min(limit, 2 * -(-limit // len(numbers)))
+            share = lane_share(limit, len(numbers))
             parts = [{"lane": number} for number in numbers]
             rows = await tx.union("due-rows", parts, route=route, state=str(state), limit=share)
             due += [(moment, seq, (route, lane)) for moment, seq, lane in rows]
@@ -128,22 +126,25 @@ async def _lock_due(
 
 
 async def _resolved(
-    tx: Transaction, route: str, numbers: Collection[int], progress: Progress
+    tx: Transaction, lanes: Sequence[Lane], progress: Progress, now: int
 ) -> list[_DeadRow]:
-    """Return the rows in the next page of dead rows that their consumer has handled."""
+    """Return the rows in the next page of one route's dead rows that their consumer has handled."""
+    route, numbers = lanes[0].route, {lane.number for lane in lanes}
     if (consumer := consumer_of(route)) is None:
         return []
-    after = progress.dead_after.pop(route, 0)
-    rows = await tx.raw("dead-page", route=route, after=after, limit=DEAD_ROWS)
-    if len(rows) == DEAD_ROWS:
-        progress.dead_after[route] = rows[-1][0]
+    search = progress.dead.setdefault(route, DeadSearch())
+    if not await search.is_due(tx, lanes, now):
+        return []
+    rows = await tx.raw("dead-page", route=route, after=search.after, limit=DEAD_ROWS)
     dead = {
         text_of(message_id): (seq, (route, lane), key)
         for seq, lane, key, message_id in rows
         if lane in numbers
     }
     unhandled = await unmarked(tx, consumer, list(dead))
-    return [row for message_id, row in dead.items() if message_id not in unhandled]
+    resolved = [row for message_id, row in dead.items() if message_id not in unhandled]
+    search.turn([seq for seq, *_ in rows], has_resolved=bool(resolved))
+    return resolved
 
 
 async def _orphans(

@@ -23,6 +23,17 @@ state = 'ready' and (state = 'ready' or {costly});
 -- name: by-due-index
 due_at is not null and (due_at is not null or {costly});
 
+-- name: by-due-order-index
+-- Without that optional index, this selects the index of due times.
+{by-due-index} and state in ('scheduled', 'waiting')
+    and (state in ('scheduled', 'waiting') or {costly});
+
+-- name: planned-each-time
+-- Always true. A caller's session would keep a plan from when the table was small, and read every
+-- row. Only a plan for known parameters drops the subquery, so a kept one always seems dearer.
+(cast(:now as bigint) is null or cast(:now as bigint) is not null
+    or (select count(*) from generate_series(1, 1000000)) > 0);
+
 -- name: by-parked-index
 settled_at is not null and blocks and expires_at is not null and (blocks or {costly});
 
@@ -77,10 +88,11 @@ with locked as materialized (
 update postroom_outbox set due_at = due_at
 where id = any (cast(:id as text[])) and state = 'scheduled'
     and array_position(cast(:route as text[]), route) is not null
-    and (select min(due_at) <= {now} from locked);
+    and (select min(due_at) <= {now} from locked) and {planned-each-time};
 
 -- name: cancel
-delete from postroom_outbox where id = any (cast(:id as text[])) and state = 'scheduled';
+delete from postroom_outbox
+where id = any (cast(:id as text[])) and state = 'scheduled' and {planned-each-time};
 
 -- name: move
 -- Moves all to the same time. `due_at` is never in the past, which sweeps rarely search.
@@ -88,14 +100,14 @@ update postroom_outbox as entry
 set due_at = greatest(moved.moment, {now}) + {wake}, deliver_at = moved.moment
 from (select (cast(:deliver_at as bigint[]))[1] as moment) as moved
 where entry.id = any (cast(:id as text[])) and entry.state = 'scheduled'
-    and (entry.expires_at is null or entry.expires_at > moved.moment);
+    and (entry.expires_at is null or entry.expires_at > moved.moment) and {planned-each-time};
 
 -- name: claim
 -- Runs in a savepoint, and a unique violation means a duplicate. ON CONFLICT would be a
 -- serialization failure at REPEATABLE READ, if the other claim is newer than the snapshot.
 with renewed as (
     update postroom_unique set expires_at = {now} + cast(:length as bigint)
-    where digest = cast(:digest as bytea) and expires_at <= {now}
+    where digest = cast(:digest as bytea) and expires_at <= {now} and {planned-each-time}
     returning 1
 ),
 added as (
@@ -113,7 +125,7 @@ select 1 from postroom_outbox
 where route = cast(:route as text) and id = (
     select message_id from postroom_debounce
     where digest = cast(:digest as bytea) and expires_at > {now}
-) and state = 'scheduled' and coalesce(expires_at > {now}, true)
+) and state = 'scheduled' and coalesce(expires_at > {now}, true) and {planned-each-time}
 for share;
 
 
@@ -131,12 +143,13 @@ select 1 where false;
 update postroom_debounce
 set message_id = cast(:id as text),
     expires_at = greatest(cast(:deliver_at as bigint), {now}) + cast(:length as bigint)
-where digest = cast(:digest as bytea);
+where digest = cast(:digest as bytea) and {planned-each-time};
 
 
 -- name: schedule-call
 update postroom_outbox set state = 'scheduled', due_at = {now} + {wake}
-where id = cast(:id as text) and route = cast(:route as text) and state || '' = 'ready';
+where id = cast(:id as text) and route = cast(:route as text) and state || '' = 'ready'
+    and {planned-each-time};
 
 
 -- name: unclaim
@@ -747,10 +760,10 @@ found as materialized (
     from unnest(cast(:numbers as smallint[]), cast(:since as bigint[])) as ours (number, since)
     cross join lateral (
         select entry.seq, entry.due_at from postroom_outbox as entry
-        where {by-due-index}
+        where {by-due-order-index}
             and entry.route = :route and entry.lane = ours.number and entry.due_at >= ours.since
             and entry.due_at <= (select {now}) and entry.state = cast(:state as text)
-        order by entry.due_at, entry.seq limit :limit
+        order by entry.due_at, entry.seq limit :per_lane
     ) as near
     order by near.due_at, near.seq limit :limit
 ),
@@ -956,8 +969,32 @@ select consumer, handled_at from postroom_inbox where message_key = :message_key
 select route, 'ready', count(*), min(created_at)
 from postroom_outbox where state = 'ready' group by route
 union all
-select route, state, count(*), case state when 'waiting' then min(created_at) end
-from postroom_outbox where due_at is not null group by route, state;
+select route, 'waiting', count(*), min(created_at)
+from postroom_outbox where due_at is not null and state = 'waiting' group by route;
+
+-- name: scheduled-rows
+postroom_outbox where {by-due-order-index} and state = 'scheduled';
+
+-- name: scheduled-routes
+-- A loose index scan.
+with recursive listed (name) as (
+    (select route from {scheduled-rows} order by route limit 1)
+    union all
+    select later.route from listed cross join lateral (
+        select route from {scheduled-rows} and route > listed.name order by route limit 1
+    ) as later
+)
+select name, {now} from listed;
+
+-- name: count-scheduled
+select count(*) from {scheduled-rows} and route = :route;
+
+-- name: overdue-since
+select min(overdue.since)
+from unnest(cast(:numbers as smallint[])) as lanes (number) cross join lateral (
+    select min(greatest(due_at, created_at)) as since
+    from {scheduled-rows} and route = :route and lane = lanes.number and due_at < (select {now})
+) as overdue;
 
 -- name: due-since
 -- Only the first row of each lane is read: rows are numbered in the order in which they became due.
@@ -967,10 +1004,7 @@ from postroom_outbox where seq in (
     union all
     select min(seq) from postroom_outbox
     where due_at is not null and state = 'waiting' group by route, lane
-) group by route
-union all
-select route, min(greatest(due_at, created_at))
-from postroom_outbox where due_at < {now} and state = 'scheduled' group by route;
+) group by route;
 
 -- name: allow-bitmaps
 set local enable_bitmapscan = on;

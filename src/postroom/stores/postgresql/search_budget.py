@@ -4,6 +4,8 @@ import time
 from collections.abc import Callable, Sized
 from dataclasses import dataclass, field
 
+from postroom.stores.sql.sweeping import DeadSearch
+
 SHARE = 0.003
 """The fraction of time for searching whole lanes for due rows, across all routes."""
 SMALL_SHARE = 0.001
@@ -55,9 +57,13 @@ class KeySearch:
     _begun_for: object = None
     _answered: object = None
 
+    def is_pending(self, reason: object) -> bool:
+        """Return whether no full pass has answered this reason yet."""
+        return reason != self._answered
+
     def is_due(self, reason: object) -> bool:
         """Return whether to scan a page now."""
-        return reason != self._answered or self.budget.left
+        return self.is_pending(reason) or self.budget.left
 
     def turn(self, reason: object, after: int | None) -> None:
         """Record a scanned page; the next starts at `after`, or None ends the pass."""
@@ -84,8 +90,7 @@ class Searches:
 
     A row that commits late with an earlier due time is found by the next search of the whole lane.
     """
-    dead_after: int = 0
-    """The seq after which the next page of dead rows starts."""
+    dead: DeadSearch = field(default_factory=DeadSearch)
     lane: int = 0
     """The index of the lane that was last searched for rows below its mark."""
 

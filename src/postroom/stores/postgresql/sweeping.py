@@ -15,13 +15,10 @@ from postroom.stores.postgresql.search_budget import FIRST, KeySearch, Progress,
 from postroom.stores.postgresql.settling import Blocked, fence, release
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import by_route
+from postroom.stores.sql.sweeping import DEAD_ROWS, LATE, lane_share
 
 KEYS = 1_000
 """The most blocked keys that one sweep checks; the next sweep continues after them."""
-DEAD_ROWS = 500
-"""Dead rows that one sweep compares with the inbox."""
-_LATE = 10_000_000
-"""Microseconds by which a row may commit after its due time without the next sweep missing it."""
 
 
 @dataclass(slots=True)
@@ -100,7 +97,7 @@ async def look(
             reason = (owned, orphaned)
             tasks.reason = reason if searches.keys.is_due(reason) else None
             tasks.below = searches.below.left
-            tasks.check_dead = bool(check_dead)
+            tasks.check_dead = bool(check_dead) and await searches.dead.is_due(tx, owned, now)
     return found
 
 
@@ -154,7 +151,7 @@ async def _look(tx: Transaction, lanes: Sequence[Lane], searches: Searches) -> S
     with searches.times if whole else nullcontext():
         rows = await tx.rows("look", route=route, numbers=numbers, since=since)
     for number, due_at, *_, now in rows:
-        searches.since[number] = min(now, now if due_at is None else due_at) - _LATE
+        searches.since[number] = min(now, now if due_at is None else due_at) - LATE
     return rows
 
 
@@ -180,11 +177,12 @@ async def _resolved(tx: Transaction, lanes: Sequence[Lane], searches: Searches) 
         "dead-page",
         route=lanes[0].route,
         numbers=[lane.number for lane in lanes],
-        after=searches.dead_after,
+        after=searches.dead.after,
         limit=DEAD_ROWS,
     )
-    searches.dead_after = rows[-1]["seq"] if len(rows) == DEAD_ROWS else 0
-    return [(key, lane, seq) for key, lane, seq, handled in rows if handled]
+    resolved = [(key, lane, seq) for key, lane, seq, handled in rows if handled]
+    searches.dead.turn([row["seq"] for row in rows], has_resolved=bool(resolved))
+    return resolved
 
 
 async def _orphans(
@@ -210,7 +208,12 @@ async def _sweep(
 ) -> Swept:
     route, numbers = lanes[0].route, {lane.number for lane in lanes}
     due = [number for number in tasks.due if number in numbers]
-    values = {"route": route, "numbers": due, "since": [tasks.due[number] for number in due]}
+    values = {
+        "route": route,
+        "numbers": due,
+        "since": [tasks.due[number] for number in due],
+        "per_lane": lane_share(limit, len(due) or 1),
+    }
     waiting = scheduled = freed = 0
     if due and (room := limit - swept.due):
         waiting = await tx.value(

@@ -9,6 +9,7 @@ from postroom._internal.browsing import Participants
 from postroom._internal.clock import nearest_moment
 from postroom._internal.pruning import IDLE_INTERVALS
 from postroom.abilities.workers import worker_named_by
+from postroom.lane import LANES
 from postroom.message import Entry, State
 from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats, consumer_of
 from postroom.stores.actions import Action, audit_detail, idle_interval
@@ -24,12 +25,15 @@ from postroom.stores.sql import positions
 from postroom.stores.sql.dialect import Dialect, Match, Transaction
 from postroom.stores.sql.leases import heartbeats
 from postroom.stores.sql.migrations import schema_version
+from postroom.stores.sql.scheduled_counts import ScheduledCounts
 
 
-async def stats(tx: Transaction, *, quick: bool = False) -> Stats:
+async def stats(
+    tx: Transaction, *, quick: bool = False, scheduled: ScheduledCounts | None = None
+) -> Stats:
     """Return counts and ages; with `quick`, sent rows and inbox rows are not counted."""
     counts: dict[str, dict[State, int]] = defaultdict(dict)
-    rows, blocked, due_since, dead_since = await _backlog(tx)
+    rows, blocked, due_since, dead_since = await _backlog(tx, scheduled or ScheduledCounts())
     for route, state, count, _ in rows:
         counts[route][State(state)] = count
     if quick:
@@ -60,12 +64,20 @@ async def participants(tx: Transaction) -> Participants:
     return Participants(relays, sorted(consumers.union(filter(None, map(consumer_of, routes)))))
 
 
-async def _backlog(tx: Transaction) -> tuple[list[Any], dict[str, int], list[Any], list[Any]]:
+async def _backlog(
+    tx: Transaction, scheduled: ScheduledCounts
+) -> tuple[list[Any], dict[str, int], list[Any], list[Any]]:
     """Return the rows of `count-rows`, `count-blocked`, `due-since` and `dead-since`.
 
-    If the dialect has `count-stuck`, only that reads the dead and held rows.
+    If the dialect has `count-stuck`, only that reads the dead and held rows. If it has
+    `scheduled-routes`, those four leave out the scheduled rows.
     """
     rows, due_since = list(await tx.rows("count-rows")), list(await tx.rows("due-since"))
+    if "scheduled-routes" in tx.sql:
+        for route, count in (await scheduled.read(tx)).items():
+            rows.append((route, "scheduled", count, None))
+            since = await tx.value("overdue-since", route=route, numbers=list(range(LANES)))
+            due_since.append((route, since))
     if "count-stuck" not in tx.sql:
         blocked = dict(await tx.rows("count-blocked"))
         return rows, blocked, due_since, list(await tx.rows("dead-since"))

@@ -308,6 +308,9 @@ from postroom_outbox where due_at < {now} and state = 'scheduled' group by route
 -- name: dead-since
 select route, min(settled_at) from postroom_outbox where state = 'dead' group by route;
 
+-- name: last-handled
+select max(handled_at) from postroom_inbox where consumer = :consumer;
+
 -- name: count-inbox
 select consumer, count(*) from postroom_inbox group by consumer;
 

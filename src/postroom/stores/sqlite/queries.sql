@@ -287,8 +287,10 @@ select number, due_at, due_at from (
 );
 
 -- name: due-rows
-select due_at, seq, lane from postroom_outbox indexed by postroom_outbox_due
-where due_at is not null and route = :route and lane = :lane and due_at <= :now and state = :state
+-- Names no index, because the one with this order is optional.
+select due_at, seq, lane from postroom_outbox
+where due_at is not null and state in ('scheduled', 'waiting')
+    and route = :route and lane = :lane and due_at <= :now and state = :state
 order by due_at, seq limit :limit;
 
 -- name: lock-due

@@ -1,0 +1,3 @@
+-- Optional: without this index, each sweep reads all rows that are due.
+create index postroom_outbox_due_order on postroom_outbox (state, route, lane, due_at, seq)
+    where due_at is not null and state in ('scheduled', 'waiting');
