@@ -1,6 +1,6 @@
 """Divide lanes among relays. Pure functions, shared by all stores."""
 
-import math
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -43,7 +43,7 @@ def share(
     for route in sorted({route for route, _ in owners}):
         lanes = {place: owner for place, owner in owners.items() if place[0] == route}
         mine = [place for place in sorted(lanes) if lanes[place] == relay]
-        limit = _limit(relay, route, live) if route in served else 0
+        limit = _limit(relay, route, live, Counter(lanes.values())) if route in served else 0
         idle = [place for place in mine if place not in busy]
         over = max(len(mine) - limit, 0)
         give += idle[len(idle) - min(over, len(idle)) :]
@@ -54,14 +54,20 @@ def share(
     return Shares(give=tuple(give), take=tuple(take), abandoned=abandoned, surplus=surplus)
 
 
-def _limit(relay: str, route: str, live: Mapping[str, Mapping[str, int]]) -> int:
-    """Return how many lanes of the route this relay may keep."""
+def _limit(
+    relay: str, route: str, live: Mapping[str, Mapping[str, int]], owned: Counter[str | None]
+) -> int:
+    """Return how many lanes of the route this relay may keep, given how many each one owns."""
     able = [name for name, routes in live.items() if routes.get(route)]
     serving: Sequence[str] = able or [name for name, routes in live.items() if route in routes]
     if relay not in serving:
         return 0
-    loads = [live[name][route] for name in serving]
     if live[relay][route] != Load.STALLED:
         # It gives no lanes to a stalled peer, and takes those that such a peer gives up.
-        return math.ceil(LANES / (len(loads) - loads.count(Load.STALLED)))
-    return 0 if Load.AVAILABLE in loads else math.ceil(LANES / len(loads))
+        serving = [name for name in serving if live[name][route] != Load.STALLED]
+    elif any(live[name][route] == Load.AVAILABLE for name in serving):
+        return 0
+    each, remainder = divmod(LANES, len(serving))
+    # If all could round their share up, the last ones would get no lane.
+    rounded_up = sum(owned[name] > each for name in serving if name != relay)
+    return each + 1 if rounded_up < remainder else each
