@@ -123,7 +123,7 @@ class PostgresqlFixture:
             url, schema=place.schema, clock=clock, patience=Patience(statement=_PATIENCE)
         )
         queries = store._database._sql
-        begin = queries["begin-write"].replace("{lock}", f"'{_LOCK_PATIENCE}'")
+        begin = queries["begin-write"].replace("{lock}", _LOCK_PATIENCE)
         store._sql = store._database._sql = {**queries, "begin-write": begin}
         store._marks = Marks(clock.elapsed)
         store._progress = exhausted()  # nothing that keeps the rules may need a backstop

@@ -2,7 +2,9 @@
 
 import re
 import sqlite3
+from collections import Counter
 from contextlib import closing
+from importlib.resources import files
 
 import pytest
 
@@ -21,6 +23,17 @@ def test_a_dialect_has_the_documented_queries(database):
 
     assert len(listed) > 25
     assert listed <= load_queries(f"postroom.stores.{database}", "postroom_").keys()
+
+
+@pytest.mark.parametrize("package", ["sql", "sqlite", "postgresql", "mysql", "mssql"])
+def test_no_package_defines_a_query_twice(package):
+    folder = files(f"postroom.stores.{package}")
+    text = "".join(file.read_text() for file in folder.iterdir() if file.name.endswith(".sql"))
+
+    counts = Counter(re.findall(r"^-- name: (\S+)$", text, re.MULTILINE))
+
+    assert counts
+    assert [name for name in counts if counts[name] > 1] == []
 
 
 async def replay_with_interference(store, run, monkeypatch):

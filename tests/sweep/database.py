@@ -39,6 +39,8 @@ _READS = {
     "server",
     "schedules",
     "workers",
+    "new_rows",
+    "pending_work",
     "may_record_workers",
 }
 _WAKING = {"replay", "give", "leave", "advance_schedule"}
@@ -86,9 +88,10 @@ class FaultyDatabase:
         if "limited_to" in members:
             members["limited_to"] = lambda horizon: self.store(store.limited_to(horizon))
         self._waiters.append(committed := asyncio.Event())
-        members["wait"] = partial(self._wait, committed)
         members["open"] = members["close"] = partial(asyncio.sleep, 0)
-        return SimpleNamespace(**members)
+        proxy = SimpleNamespace(**members)
+        proxy.wait = partial(self._wait, proxy, committed)
+        return proxy
 
     async def has_inbox_row(self, consumer, message_id):
         """Look at once, without a fault or a wait for the open transaction."""
@@ -131,11 +134,16 @@ class FaultyDatabase:
             f"store.{name}", work, _STORE_ERRORS, subject=subject, lasting_effect=name not in _READS
         )
 
-    async def _wait(self, committed, timeout):
+    async def _wait(self, proxy, committed, timeout):
         async def work():
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout.total_seconds()):
                     await committed.wait()
+            if hasattr(proxy, "last_wait"):
+                results = type(proxy.last_wait)
+                # SQLite's own wait reports every end as a commit.
+                is_commit = committed.is_set() or not hasattr(proxy, "pending_work")
+                proxy.last_wait = results.COMMIT if is_commit else results.TIMEOUT
             committed.clear()
 
         await self._injector.call("store.wait", work, _STORE_ERRORS, lasting_effect=False)

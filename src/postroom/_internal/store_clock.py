@@ -30,7 +30,10 @@ class StoreClock:
 
     async def synchronize(self, read: Callable[[], Awaitable[datetime]]) -> None:
         """Take a reading. A slow reply makes the result late, so nothing expires early."""
-        store_time = await read()
+        self.set(await read())
+
+    def set(self, store_time: datetime) -> None:
+        """Take a reading that has just arrived."""
         self._reading = store_time, self._local.elapsed()
 
     def now(self) -> datetime:

@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from functools import cache
 from importlib import metadata
 from typing import Literal
+from zlib import crc32
 
 from postroom._internal.redact import without_credentials
 from postroom.abilities.workers import RecordsWorkers, RunningAttempt, Worker
@@ -50,6 +51,8 @@ class Heartbeat:
         self._emit = parts.observers.emit
         # On SQLite, a heartbeat that waits for a handler's lock must give way to one that lists it.
         self._timeout = _TIMEOUT if parts.database.locks.has_row_locks else _SHORT_TIMEOUT
+        # Differs between consumers, or their heartbeats would need several connections at once.
+        self._idle_interval = _IDLE - crc32(parts.name.encode()) % 16 / 2
         self._started = time.monotonic()
         self._due_at = self._cleanup_at = 0.0
         self._last: tuple[list[Attempt], bool] | None = None
@@ -83,7 +86,7 @@ class Heartbeat:
         running = self._running
         attempts = running.long()
         self._last = attempts, running.is_stopping
-        interval = _ACTIVE if self._stats.has_changed else _IDLE
+        interval = _ACTIVE if self._stats.has_changed else self._idle_interval
         if attempts:
             interval = _RUNNING_TICKS * running.tick
         self._due_at = time.monotonic() + interval

@@ -27,6 +27,8 @@ from postroom.schedule import MISSED_AFTER, DueTicks, Schedule
 from postroom.store import Kept, Pausable, Pause, Query, Store, inbox_route, periodic_route
 
 _SHORTEST_WAIT = timedelta(milliseconds=10)
+_UNUSED_WAIT = timedelta(minutes=5)
+"""Between two looks for abandoned schedules, while the consumer has none at all."""
 _LONGEST_WAIT = timedelta(seconds=15)
 _ABANDONED_AFTER = MISSED_AFTER / 2
 """A record that is overdue by this much has no running process with its declaration."""
@@ -104,6 +106,8 @@ class Scheduler:
             for record in await store.schedules()
             if record.consumer == self._options.name
         }
+        if not records and not self._periodic:
+            return _UNUSED_WAIT
         now = now or await store.now()
         wait = _LONGEST_WAIT
         for name, (rules, schedule) in self._periodic.items():

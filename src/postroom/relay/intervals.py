@@ -2,11 +2,13 @@
 
 import random
 from datetime import timedelta
+from functools import cached_property
 
 from postroom.relay.options import RelayOptions
 from postroom.store import Sharing, Store
 
 _UNTIL_COMMIT = timedelta(hours=1)
+_MAX_DEFERRED_SWEEPS = 20
 
 
 class Intervals:
@@ -38,6 +40,18 @@ class Intervals:
         return _jittered(longest) if self.watched else longest
 
     @property
+    def shared_poll(self) -> float:
+        """Seconds between two polls of a `StoreGroup`, which replace both reads and sweeps."""
+        return min(self._options.poll, self._options.sweep).total_seconds()
+
+    @cached_property
+    def longest_deferral(self) -> float:
+        """Seconds by which shared polls may delay a sweep, which also finds manual changes."""
+        sweep = self._options.sweep
+        longest = min(_MAX_DEFERRED_SWEEPS * sweep, self._options.idle_poll)
+        return _jittered(longest - sweep).total_seconds()
+
+    @property
     def wait(self) -> timedelta:
         """The timeout of `Store.wait`."""
         return _UNTIL_COMMIT if self.watched else self._options.poll
@@ -53,5 +67,5 @@ class Intervals:
 
 
 def _jittered(longest: timedelta) -> timedelta:
-    """Keep outboxes that started together from using the database at the same moments."""
+    """Keep routes that started together from using the database at the same moments."""
     return longest * random.uniform(0.8, 1)  # noqa: S311

@@ -20,6 +20,7 @@ from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
 from postroom.relay.outages import Outage, StoreOutageGuard
 from postroom.relay.route_worker import RouteWorker
+from postroom.relay.store_group import Member, StoreGroup, joined
 from postroom.store import Store
 from postroom.tracing import tracer
 
@@ -37,6 +38,8 @@ class LaneOwner:
     """Leases lanes, and runs a `RouteWorker` for each route through outages of the store."""
 
     name: str
+    _group: StoreGroup
+    """Set while it runs."""
 
     def __init__(
         self,
@@ -68,8 +71,8 @@ class LaneOwner:
             self.name, self._renew, outage, self._observers, self._options.renewal
         )
         self._workers: Sequence[RouteWorker] = ()
+        self._begin: object = None
         self._stopping = asyncio.Event()
-        self._route_idle = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -79,7 +82,9 @@ class LaneOwner:
         SchemaMismatch, are raised until the first lease is granted, and waited out after that.
         """
         self._rename_if_forked()
-        with tracer().detached():  # the caller's span, such as a web app's startup, is unrelated
+        member = Member(self._leases, self._workers, self._intervals, self._begin)
+        # The caller's span, such as a web app's startup, is unrelated.
+        with tracer().detached(), joined(member, self._store, self._clock) as self._group:
             await self._run(stop)
 
     async def _run(self, stop: asyncio.Event) -> None:
@@ -116,7 +121,7 @@ class LaneOwner:
 
     def _background_loops(self) -> list[Coroutine[None, None, None]]:
         """Return the loops that run until the workers have stopped."""
-        return [self._renew_loop(), self._listen()]
+        return [self._renew_loop(), self._group.listen(self._guarded)]
 
     def wake(self, *, due: bool = False) -> None:
         """Poll the outbox now. Call it after a commit in the same process, from any thread.
@@ -153,14 +158,18 @@ class LaneOwner:
     async def _serve(self, worker: RouteWorker, number: int) -> None:
         """Run rounds until stopped; the first loop of a route also probes its broker."""
         last_heartbeat = last_probe = -math.inf
+        step = None
         while not self._stopping.is_set():
             now = self._clock.elapsed()
-            if number == 0 and now - last_probe >= self._options.probe.maximum.total_seconds():
+            if number == 0 and self._is_probe_due(worker, now - last_probe):
                 await worker.check_broker()
                 last_probe = now
             if now - last_heartbeat >= _HEARTBEAT:
                 self._emit_heartbeat(f"{worker.route.name}-{number}")
                 last_heartbeat = now
+            if step is not None and step.idle and worker.may_skip_round:
+                await self._wait_for_work(worker)
+                continue
             step = await self._store_outage.guard(
                 worker.round, self._stopping, worker.route.name, worker.can_sweep
             )
@@ -169,6 +178,11 @@ class LaneOwner:
             self._store_outage.succeeded()
             if step.idle and not self._stopping.is_set():
                 await self._wait_for_work(worker)
+
+    def _is_probe_due(self, worker: RouteWorker, age: float) -> bool:
+        if age < self._options.probe.maximum.total_seconds():
+            return False
+        return math.isinf(age) or not self._group.is_probed_for(worker, self._begin)
 
     def _emit_heartbeat(self, loop: str) -> None:
         """Emit the loop's heartbeat, with the deadline for the next one.
@@ -184,13 +198,15 @@ class LaneOwner:
     async def _wait_for_work(self, worker: RouteWorker) -> None:
         # `next_in` is infinite while the route has no lanes here.
         if worker.wants_commits and math.isfinite(worker.next_in):
-            self._route_idle.set()
+            self._group.note_waiting(worker)
         await worker.wait_for_work(self._intervals.poll)
 
     async def _renew_loop(self) -> None:
         while True:
             self._emit_heartbeat("lease")
             if self._leases.due:
+                if self._leases.is_periodic:
+                    self._group.renew_with(self._leases, self._intervals.renewal)
                 await self._guarded(self._renew)
             await self._leases.wait_until_due()
 
@@ -198,16 +214,6 @@ class LaneOwner:
         if await self._leases.renew():
             self._wake_all()
         self._store_outage.started = True
-
-    async def _listen(self) -> None:
-        """Wait for commits, but only while a route is idle; a busy route polls anyway."""
-        while True:
-            await self._route_idle.wait()
-            await self._guarded(lambda: self._store.wait(self._intervals.wait))
-            self._route_idle.clear()
-            for worker in self._workers:
-                worker.sweeper.soon()  # the commit may have scheduled a message
-            self._wake_all()
 
     async def _guarded(self, work: Callable[[], Awaitable[T]]) -> T | None:
         return await self._store_outage.guard(work, self._stopping)

@@ -76,6 +76,11 @@ class LaneLeases:
         return late or self.reported != self._reachable()
 
     @property
+    def is_periodic(self) -> bool:
+        """Whether the next renewal is due by its timer, and not because something has changed."""
+        return self._renew_at is not None and self.due_in <= 0
+
+    @property
     def due_in(self) -> float:
         """Seconds until it is time to renew."""
         return 0.0 if self._renew_at is None else self._renew_at - self._clock.elapsed()

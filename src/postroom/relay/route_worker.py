@@ -75,6 +75,18 @@ class RouteWorker(ABC):
         """Whether to listen for commits; a round that is in flight polls again anyway."""
         return self.idle
 
+    @property
+    def only_polls(self) -> bool:
+        """Whether its next round would only look for work, which a shared poll can do for it."""
+        return self.idle and self.reachable and bool(self.leases.lanes(self.route.name))
+
+    @property
+    def may_skip_round(self) -> bool:
+        """Whether a shared poll has found nothing for it, and nothing has happened since."""
+        if self.wakeup.is_set() or not self.sweeper.is_deferred:
+            return False
+        return self.only_polls and self.sweeper.next_in > 0
+
     async def step(self) -> Step:
         """Do the work that is ready. Never sleeps."""
         return await self.round()
@@ -102,22 +114,25 @@ class RouteWorker(ABC):
 
     async def wait_for_work(self, longest: timedelta) -> None:
         """Wait for a wake-up or until something is due; only one waiter wakes at a time."""
-
-        def deadline() -> float:
-            seconds = min(longest.total_seconds(), max(self.next_in, 0.001))
-            return asyncio.get_running_loop().time() + seconds
-
         # This loop's round may have scheduled a retry or a probe after another began to wait.
-        timer = self._timer
-        if timer is not None and not timer.expired():
-            timer.reschedule(min(timer.when() or math.inf, deadline()))
+        self.update_timer(longest)
         async with self._waiting:
             try:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout_at(deadline()) as self._timer:
+                    async with asyncio.timeout_at(self._deadline(longest)) as self._timer:
                         await self.wakeup.wait()
             finally:
                 self._timer = None
+
+    def update_timer(self, longest: timedelta = timedelta.max) -> None:
+        """End the current wait earlier, if something has become due before its end."""
+        timer = self._timer
+        if timer is not None and not timer.expired():
+            timer.reschedule(min(timer.when() or math.inf, self._deadline(longest)))
+
+    def _deadline(self, longest: timedelta) -> float:
+        seconds = min(longest.total_seconds(), max(self.next_in, 0.001))
+        return asyncio.get_running_loop().time() + seconds
 
     async def check_broker(self) -> None:
         """Probe the broker, so that an outage is detected before a message arrives.

@@ -36,18 +36,37 @@ class Sweeper:
         """The lanes that have been swept without an interruption."""
         self.store_clock = StoreClock(clock)
         self._next_at = 0.0
+        self._needed_at = 0.0
+        """When a sweep is known to have work; `defer` does not move it."""
+        self._deferred_until = -math.inf
         self._orphans_at = 0.0
         self._last_due: datetime | None = None
         self._immediately = False
-        self._changed = False
-        """Whether rows have changed since the last sweep began."""
         self.failing = False
         """Whether the last sweep failed, so that retries and scheduled messages wait."""
 
     @property
     def next_in(self) -> float:
         """Seconds until the next sweep; may be negative."""
-        return self._next_at - self._clock.elapsed()
+        next_at = self._next_at
+        if self.is_deferred:
+            latest = self._orphans_at + self._intervals.longest_deferral
+            next_at = min(max(next_at, min(self._deferred_until, latest)), self._needed_at)
+        return next_at - self._clock.elapsed()
+
+    @property
+    def is_deferred(self) -> bool:
+        """Whether a shared poll has recently looked at the route."""
+        return not self.failing and self._clock.elapsed() < self._deferred_until
+
+    def defer(self, store_time: datetime) -> None:
+        """Skip the periodic sweeps until the next shared poll is overdue."""
+        self._deferred_until = self._clock.elapsed() + 1.5 * self._intervals.shared_poll
+        self.store_clock.set(store_time)
+
+    def stop_deferring(self) -> None:
+        """Sweep periodically again."""
+        self._deferred_until = -math.inf
 
     def now(self) -> datetime:
         """Return the time by the store's clock, which decides what is due and what has expired."""
@@ -55,8 +74,9 @@ class Sweeper:
 
     def within(self, delay: timedelta) -> None:
         """Schedule the next sweep no later than `delay` from now."""
-        self._changed = True  # a running sweep overwrites `_next_at` when it ends
-        self._next_at = min(self._next_at, self._clock.elapsed() + delay.total_seconds())
+        deadline = self._clock.elapsed() + delay.total_seconds()
+        self._needed_at = min(self._needed_at, deadline)
+        self._next_at = min(self._next_at, deadline)
 
     def immediately(self) -> None:
         """Sweep in the next round, because a row is due earlier than the last sweep found."""
@@ -65,12 +85,13 @@ class Sweeper:
 
     def soon(self) -> None:
         """Sweep within the normal interval, not the idle one, because rows have changed."""
-        if self._intervals.watched:
+        if self._intervals.watched or self.is_deferred:
             self.within(self._options.sweep)
 
     def restart(self) -> None:
         """Make the next sweep immediate and complete."""
         self._lanes = ()
+        self.stop_deferring()
 
     def suspend(self) -> None:
         """Note that a pause or an outage keeps the lanes from being swept."""
@@ -89,11 +110,12 @@ class Sweeper:
         now = self._clock.elapsed()
         if set(lanes) != set(self._lanes):
             self._lanes = lanes
-            self._next_at = self._orphans_at = now
+            self._next_at = self._needed_at = self._orphans_at = now
             lanes = self._with_resumed(lanes, busy)
-        if now < self._next_at and not self._immediately:
+        if self.next_in > 0 and not self._immediately:
             return 0
-        self._immediately = self._changed = False
+        self._immediately = False
+        self._needed_at = math.inf
         orphans = now >= self._orphans_at
         interval = self._intervals.sweep
         if self._intervals.watched:
@@ -108,18 +130,19 @@ class Sweeper:
             raise
         self.failing = False
         if orphans:
-            await self._read_clock(max_age=REFRESH_SECONDS if self._intervals.watched else 0)
+            is_idle = self._intervals.watched or self.is_deferred
+            await self._read_clock(max_age=REFRESH_SECONDS if is_idle else 0)
             self._orphans_at = now + self._options.sweep.total_seconds()
         ready = swept.due + swept.scheduled + swept.freed
-        if self._changed or ready:
+        if ready:
             interval = self._options.sweep
-        self._next_at = now + interval.total_seconds()
+        self._next_at = min(now + interval.total_seconds(), self._needed_at)
         if ready:
             self._observers.emit(
                 events.Swept(due=swept.due, scheduled=swept.scheduled, freed=swept.freed)
             )
         if swept.freed:  # there may be more than one sweep's limit
-            self._next_at = self._orphans_at = now
+            self._next_at = self._needed_at = self._orphans_at = now
         elif swept.next_due is not None:
             delay = swept.next_due - self.now()
             is_locked = delay <= timedelta(0) and not ready and swept.next_due == self._last_due

@@ -12,12 +12,14 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Waiter:
     """One task's wait, which ends at a wake-up or at its timeout."""
 
     woken: asyncio.Event
     futures: tuple[asyncio.Future[Any], ...]
+    was_woken: bool = False
+    """Set after the wait, if it has consumed a wake-up."""
 
     @property
     def is_done(self) -> bool:
@@ -51,12 +53,14 @@ class Wakeups:
         if self._is_unreported:
             woken.set()
         futures = (asyncio.ensure_future(woken.wait()), asyncio.ensure_future(sleep()))
+        waiter = Waiter(woken, futures)
         try:
-            yield Waiter(woken, futures)
+            yield waiter
         finally:
             for future in futures:
                 future.cancel()
             await asyncio.gather(*futures, return_exceptions=True)
         if woken.is_set():
+            waiter.was_woken = True
             woken.clear()
             self._is_unreported = False

@@ -120,7 +120,7 @@ async def test_every_page_of_keys_is_searched(
 
 
 async def test_what_a_sweep_could_not_write_is_found_again(sandbox: StoreFixture) -> None:
-    store = await sandbox.store(("begin-write", "{lock}", "'200ms'"))
+    store = await sandbox.store(("begin-write", "{lock}", "200ms"))
     lanes = await parked(sandbox, store)
     await act(sandbox, "release")
     async with sandbox.connected() as other, other.transaction():

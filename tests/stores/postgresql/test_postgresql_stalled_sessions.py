@@ -29,7 +29,8 @@ from tests.support.postgresql import database
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
 
-RENEWAL = b'insert into "app".postroom_relay'
+RENEWAL = b'from "app".postroom_relay order by name'
+"""The first statement after a renewal has taken the lock."""
 SETTLE = b'delete from "app".postroom_outbox'
 WAITING = (
     "select pid from pg_stat_activity "

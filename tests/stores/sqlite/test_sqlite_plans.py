@@ -41,6 +41,7 @@ PLANS = {
     "set-bucket": ["PRIMARY KEY (consumer=? AND key_hash=?)"],
     "marked-among": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "sent-rows": ["INTEGER PRIMARY KEY (rowid>?)"],
+    "new-rows": ["PRIMARY KEY (rowid>? AND rowid<?)", BY_SEQ, "SEARCH postroom_outbox"],
     "keyed-among": [BY_SEQ],
     "headers-among": [BY_SEQ],
     "set-headers": [THE_ROW],
@@ -258,6 +259,8 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *(
             "delete-relay",
             "lanes",
+            "lanes-to-balance",
+            "end-of-outbox",
             "new-lane",
             "pass-lane",
             "give-lane",

@@ -60,6 +60,7 @@ class StoredMessages(LaneOwner):
             parts, store, self._leases, self._gaps, options=self._options, observers=self._observers
         )
         self._workers = [self._worker]
+        self._begin = options.begin
         self._calls = parts.attempts.calls if options.handlers.has_calls else None
         parts.versions.wake = lambda: self.wake(due=True)
 

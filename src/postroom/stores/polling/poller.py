@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
 
+from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreError
 from postroom.stores.wakeups import Wakeups
 
@@ -24,7 +25,7 @@ class Poller:
         self._waiting = 0
         self._task: asyncio.Task[None] | None = None
 
-    async def wait(self, timeout: Callable[[], Awaitable[None]]) -> None:
+    async def wait(self, timeout: Callable[[], Awaitable[None]]) -> WaitResult:
         """Wait for a change since this task's previous wait, or for the timeout."""
         self._waiting += 1
         if self._task is None or self._task.done():
@@ -34,6 +35,7 @@ class Poller:
                 await waiter.wait()
         finally:
             self._waiting -= 1
+        return WaitResult.COMMIT if waiter.was_woken else WaitResult.TIMEOUT
 
     async def close(self) -> None:
         """Stop polling. A running query may finish, so that its connection closes cleanly."""

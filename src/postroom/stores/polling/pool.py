@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,6 +20,8 @@ Procedure = Callable[[Transaction], Awaitable[T]]
 
 _TRIES = 5
 """The most tries of a transaction after a deadlock, or on a connection that was already dead."""
+SPARE_SECONDS = 10.0
+"""How long the pool keeps a connection that it has not needed, unless that is the last."""
 _GRACE = 1.0
 """Seconds that the server gets to report its own timeout."""
 
@@ -55,6 +58,8 @@ class Pool:
         self._slots: asyncio.Semaphore | None = None
         self._idle: list[Connection] = []
         """Replaced when its connections must not be reused, including those now in use."""
+        self._exhausted_at = 0.0
+        """When all open connections were last in use."""
 
     async def open(self) -> None:
         """Connect; idempotent."""
@@ -99,13 +104,7 @@ class Pool:
 
     async def _try_connection(self) -> None:
         try:
-            connection = await self._connect()
-            try:
-                async with asyncio.timeout(_GRACE):
-                    await connection.close()
-            except BaseException:
-                connection.abort()
-                raise
+            await _close(await self._connect())
         except self._errors as error:
             raise self._translate(error) from error
 
@@ -184,9 +183,12 @@ class Pool:
         slots = self.require_open()
         await self._acquire(slots, seconds)
         try:
+            await self._close_spare()
             idle = self._idle
             this.reused = bool(idle)
             connection = idle.pop() if idle else await self._connect()
+            if not idle:
+                self._exhausted_at = time.monotonic()
             try:
                 if mode is not None:
                     async with asyncio.timeout(seconds):
@@ -206,6 +208,11 @@ class Pool:
             return result
         finally:
             slots.release()
+
+    async def _close_spare(self) -> None:
+        if len(self._idle) > 1 and time.monotonic() - self._exhausted_at > SPARE_SECONDS:
+            with suppress(*self._errors):
+                await _close(self._idle.pop(0))
 
     async def _acquire(self, slots: asyncio.Semaphore, seconds: float) -> None:
         try:
@@ -227,3 +234,12 @@ class Pool:
             location = self._server.location
             return StoreUnavailable(f"{location}: timed out; is the server up and reachable?")
         return self._server.translate(error)
+
+
+async def _close(connection: Connection) -> None:
+    try:
+        async with asyncio.timeout(_GRACE):
+            await connection.close()
+    except BaseException:
+        connection.abort()
+        raise

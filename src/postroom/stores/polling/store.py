@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from postroom._internal.clock import (
     LONGEST_TIMEOUT,
@@ -15,6 +15,7 @@ from postroom._internal.clock import (
     from_micros,
     to_micros,
 )
+from postroom.abilities.finding_work import PendingWork
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
@@ -27,12 +28,14 @@ from postroom.stores.polling.poller import Poller
 from postroom.stores.polling.pool import Pool
 from postroom.stores.polling.server import Mode, Server, Timeouts
 from postroom.stores.polling.transaction import Transaction
-from postroom.stores.rows import new_row, used_lanes
+from postroom.stores.rows import by_route, new_row, text_of, used_lanes
 from postroom.stores.sql import admin, dialect, migrations
 from postroom.stores.sql.overdue import place_overdue
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
+
+T = TypeVar("T")
 
 POLL_INTERVAL = timedelta(milliseconds=50)
 _BATCH = 1_000
@@ -229,7 +232,29 @@ class PollingStore(ServerStore):
         self._pool.require_open()
         clock = self._clock or SystemClock()
         if self._poller is not None:
-            await self._poller.wait(lambda: clock.sleep(timeout.total_seconds()))
+            self.last_wait = await self._poller.wait(lambda: clock.sleep(timeout.total_seconds()))
+
+    async def pending_work(self, lanes: Sequence[Lane]) -> PendingWork:
+        """Return the work in these lanes; a route adds a query only while rows wait for a time."""
+        routes = {route: [lane.number for lane in own] for route, own in by_route(lanes).items()}
+
+        async def look(tx: Transaction) -> PendingWork:
+            ((now, has_delayed, has_held, *_),) = await tx.raw("look")
+            pending = PendingWork(now, needs_sweeps=set(routes if has_held else ()))
+            for route, numbers in routes.items() if has_delayed else ():
+                rows = await tx.raw("first-due", route=route, numbers=numbers)
+                if due_times := [time for _, *times in rows for time in times if time is not None]:
+                    pending.next_due[route] = min(due_times)
+            return pending
+
+        pending = await self._pool.run(None, look)
+        for route, number, _ in await self._poll():
+            if number in routes.get(text_of(route), ()):
+                pending.ready.add(text_of(route))
+        return pending
+
+    async def _query_once(self, query: dialect.Procedure[T]) -> T:
+        return await self._pool.run(None, query)
 
     # Methods for operators
 

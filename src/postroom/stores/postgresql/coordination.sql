@@ -3,26 +3,24 @@
 
 -- name: begin-read
 begin isolation level read committed read only;
-set local statement_timeout = {statement};
-set local idle_in_transaction_session_timeout = {idle};
-set local jit = off;
-set local enable_seqscan = off;
-set local enable_bitmapscan = off;
+select {transaction-settings};
 
 -- name: begin-write
 begin isolation level read committed;
-set local statement_timeout = {statement};
-set local lock_timeout = {lock};
-set local idle_in_transaction_session_timeout = {idle};
-set local jit = off;
-set local enable_seqscan = off;
-set local enable_bitmapscan = off;
+select set_config('lock_timeout', '{lock}', true), {transaction-settings};
+
+-- name: transaction-settings
+set_config('statement_timeout', '{statement}', true),
+    set_config('idle_in_transaction_session_timeout', '{idle}', true),
+    set_config('jit', 'off', true),
+    set_config('enable_seqscan', 'off', true),
+    set_config('enable_bitmapscan', 'off', true);
 
 -- name: marker
 1349481325;
 
 -- name: mark-transaction
-select pg_advisory_xact_lock_shared({marker}, {milliseconds});
+pg_advisory_xact_lock_shared({marker}, {milliseconds});
 
 -- name: mark-session
 select pg_advisory_lock_shared({marker}, {milliseconds});
@@ -76,9 +74,21 @@ from pg_locks join pg_stat_activity using (pid)
 where datname = current_database() and locktype = 'advisory' and granted and objsubid = 1
     and (cast(classid as bigint) << 32 | cast(objid as bigint)) = {lease-lock};
 
+-- name: lanes-to-balance
+select route, number, epoch, owner from postroom_lane
+where route = any (cast(:routes as text[])) or owner = any (cast(:relays as text[])) or number = 0
+order by route, number;
+
+-- name: lock-and-renew
+with locked as materialized ({lock-leases})
+{renew};
+
 -- name: renew
+-- The join yields no row, and so reads no clock, before it has the lock.
 insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
-values (:name, {now}, :lease, null, :routes)
+select renewed.name, {now}, renewed.lease, null, renewed.routes
+from locked, unnest(cast(:name as text[]), cast(:lease as bigint[]), cast(:routes as text[]))
+    as renewed (name, lease, routes)
 on conflict (name) do update set
     seen_at = excluded.seen_at, lease = excluded.lease, suspected_at = null,
     routes = excluded.routes;
@@ -140,6 +150,45 @@ from (
 ) as until, postroom_asleep as asleep
 where asleep.last_value < until.moment - cast(:length as bigint) / 2;
 
+-- name: end-of-outbox
+{position};
+
+-- name: pending
+-- One row for each route. `marks`, `nudges` and `since` have `:lanes` places for each route; a lane
+-- that is not asked for has a negative mark. The lane `whole` is also searched below its mark.
+select asked.route, looked.*,
+    (select true from postroom_outbox as entry
+     where {by-parked-index} and entry.route = asked.route and entry.expires_at <= (select {now})
+     limit 1),
+    (select {now}) as now
+from unnest(cast(:routes as text[]), cast(:whole as smallint[]))
+    with ordinality as asked (route, whole, turn)
+cross join lateral (
+    select bool_or(ready.seq is not null or lane.mark > ({position})),
+        bool_or(ready.seq <= lane.mark), min(due.due_at), cast(sum(lane.orphaned) as bigint)
+    from (
+        select own.number, own.orphaned, (cast(:since as bigint[]))[place] as since,
+            case when own.nudges = (cast(:nudges as bigint[]))[place]
+                then (cast(:marks as bigint[]))[place] else own.mark end as mark
+        from postroom_lane as own,
+            lateral (select (asked.turn - 1) * :lanes + own.number + 1 as place) as given
+        where own.route = asked.route and (cast(:marks as bigint[]))[place] >= 0
+    ) as lane
+    left join lateral (
+        select entry.seq from postroom_outbox as entry
+        where {by-ready-index} and entry.route = asked.route and entry.lane = lane.number
+            and entry.seq + 0
+                > case when lane.number = asked.whole then 0 else lane.mark end - :lookback
+        order by entry.seq + 0 limit 1
+    ) as ready on true
+    left join lateral (
+        select entry.due_at from postroom_outbox as entry
+        where {by-due-index} and entry.route = asked.route and entry.lane = lane.number
+            and entry.due_at >= lane.since
+        order by entry.due_at limit 1
+    ) as due on true
+) as looked;
+
 -- name: watch-objects
 -- Reads the sequence too, so that it fails if the watcher's query would.
 select cast(cast('postroom_place' as regclass) as bigint),
@@ -176,8 +225,7 @@ select set_config('statement_timeout', cast(:timeout as text), false),
     set_config('enable_seqscan', 'off', false),
     set_config('enable_bitmapscan', 'off', false),
     set_config('plan_cache_mode', 'force_generic_plan', false),
-    set_config('default_transaction_isolation', 'read committed', false),
-    set_config('default_transaction_read_only', 'on', false);
+    set_config('default_transaction_isolation', 'read committed', false);
 
 -- name: backend
 select pg_backend_pid();

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -26,6 +26,7 @@ from postroom.stores.postgresql.errors import (
     translate,
 )
 from postroom.stores.postgresql.identity import FormerPrimaryError, identify
+from postroom.stores.postgresql.pool_size import PoolSize
 from postroom.stores.postgresql.stalled_sessions import (
     StalledSessions,
     marker_sql,
@@ -90,6 +91,7 @@ class Database:
         self.timeouts = timeouts
         self._now = now
         self._pool: asyncpg.Pool | None = None
+        self._pool_size = PoolSize(self._close_spare)
         self.on_lost: Callable[[], None] = lambda: None
         """Called when a connection ends, because cached state may describe a different server."""
         self.on_new_server: Callable[[], None] = lambda: None
@@ -106,12 +108,14 @@ class Database:
             return
         self._checked = False
         self._current = CurrentServer()
-        pool = asyncpg.create_pool(
+        self._pool_size = size = PoolSize(self._close_spare)
+        size.pool = pool = asyncpg.create_pool(
             min_size=0,
             max_size=self._size,
             connect=lambda *_arguments, **_named: self.connect(),
             init=self._connected,
-            reset=_skip_reset,
+            setup=size.on_acquire,
+            reset=size.on_release,
         )
         try:
             await pool
@@ -185,7 +189,14 @@ class Database:
 
     def watch(self, connection: Any) -> None:
         """Call `on_lost` when this connection ends."""
-        connection.add_termination_listener(lambda _connection: self.on_lost())
+        connection.add_termination_listener(self._note_loss)
+
+    def _note_loss(self, _connection: Any) -> None:
+        self.on_lost()
+
+    def _close_spare(self, connection: Any) -> None:
+        connection.remove_termination_listener(self._note_loss)
+        _terminate(connection)
 
     @property
     def checked(self) -> bool:
@@ -209,11 +220,6 @@ class Database:
         if checked:
             await self._ensure()
         return await to_its_end(self._run("begin-write", procedure, slow=slow))
-
-    async def end_stalled_sessions(self) -> None:
-        """Release the locks of frozen processes, unless that was done a moment ago."""
-        if self.stalled_sessions.due:
-            await self.stalled_sessions.end(self.query_once)
 
     async def query_once(self, query: str, values: Mapping[str, object]) -> Sequence[Any]:
         """Run a query on the server's views, without a schema check or a retry."""
@@ -256,7 +262,7 @@ class Database:
     async def _transaction(self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
         seconds = timeout.total_seconds() + 1
         start = (
-            f"{self._begin(begin, timeout)}; {marker_sql(self._sql['mark-transaction'], seconds)}"
+            f"{self._begin(begin, timeout)}, {marker_sql(self._sql['mark-transaction'], seconds)}"
         )
         async with self._in_transaction(start, seconds) as connection:
             result = await procedure(Transaction(connection, self._sql, self._now(), seconds))
@@ -285,11 +291,15 @@ class Database:
                 _terminate(connection)
                 raise
 
-    def _acquire(self, pool: Any) -> AbstractAsyncContextManager[Any]:
-        acquiring: AbstractAsyncContextManager[Any] = pool.acquire(
-            timeout=self._connector.total_timeout
-        )
-        return acquiring
+    @asynccontextmanager
+    async def _acquire(self, pool: Any) -> AsyncIterator[Any]:
+        size = self._pool_size
+        await size.enter()
+        try:
+            async with pool.acquire(timeout=self._connector.total_timeout) as connection:
+                yield connection
+        finally:
+            size.exit()
 
     async def _start(self, connection: Any, begin: str, seconds: float) -> None:
         """Begin the transaction; raise `_NotBegun`, for a retry, if the connection is dead."""
@@ -387,10 +397,6 @@ async def _connect(connecting: Awaitable[Any]) -> Any:
 
 async def _unchecked(_tx: Transaction) -> None:
     """Skip the schema check."""
-
-
-async def _skip_reset(_connection: Any) -> None:
-    """Skip the pool's reset of a released connection: the store leaves no session state."""
 
 
 async def _load_array_types(connection: Any) -> None:

@@ -7,9 +7,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
+from asyncpg import PostgresError
+
+from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreUnavailable
 from postroom.stores.postgresql.database import Database
-from postroom.stores.postgresql.errors import CLIENT_ERRORS
+from postroom.stores.postgresql.errors import CLIENT_ERRORS, is_connection_lost
+from postroom.stores.postgresql.read_connection import ReadConnection
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.wakeups import Wakeups
 
@@ -42,17 +46,24 @@ _log = logging.getLogger(__name__)
 
 
 class Listener:
-    """A dedicated connection outside the pool that receives notifications of commits.
+    """Receives notifications of commits on the read connection, or on its own while that is closed.
 
     It reconnects automatically. Notifications do not pass through a transaction pooler: there it
     logs one warning, and `wait` only waits for the timeout.
     """
 
-    def __init__(self, database: Database, wrap: Callable[[Any, float], Transaction]) -> None:
+    def __init__(
+        self, database: Database, reader: ReadConnection, wrap: Callable[[Any, float], Transaction]
+    ) -> None:
         """`wrap` wraps a connection and a timeout in a `Transaction`."""
         self._database = database
         self._wrap = wrap
+        self._reader = reader
+        self._may_use_reader = True
         self._connection: Any = None
+        self._statement_lock = asyncio.Lock()
+        """The reader's lock, if the connection is the reader's."""
+        self._was_notified = False
         self._set_flag: Callable[[], Awaitable[Sequence[Any]]] = _nothing
         """Sets the idle flag, on the listening connection."""
         self._channel = ""
@@ -77,7 +88,7 @@ class Listener:
         """Whether a pooler prevents notifications from arriving."""
         return self._pooled
 
-    async def wait(self, sleep: Callable[[], Awaitable[None]]) -> None:
+    async def wait(self, sleep: Callable[[], Awaitable[None]]) -> WaitResult:
         """Return when another connection committed since this task's last call, or `sleep` ends.
 
         Returns immediately if a commit may have been missed, because writers notify only once they
@@ -89,12 +100,18 @@ class Listener:
         async with self._wakeups.waiting(sleep) as waiter:
             if self._flag_cleared and found and time.monotonic() < self._busy_until:
                 await waiter.wait(NOTIFY_COOLDOWN)
-                return
+                return self._result(WaitResult.POLL)
             while not (self._closed or waiter.is_done):
                 async with self._lock:
                     if not waiter.is_done and await self._missed():
                         self._wakeups.wake_all()
-                await waiter.wait(HEARTBEAT_INTERVAL)
+                heartbeat_in = self._heartbeat_at + HEARTBEAT_INTERVAL - time.monotonic()
+                await waiter.wait(heartbeat_in if heartbeat_in > 0 else HEARTBEAT_INTERVAL)
+        return self._result(WaitResult.POLL if waiter.was_woken else WaitResult.TIMEOUT)
+
+    def _result(self, unless_notified: WaitResult) -> WaitResult:
+        was_notified, self._was_notified = self._was_notified, False
+        return WaitResult.COMMIT if was_notified else unless_notified
 
     def record_read(self, *, found: bool) -> None:
         """Record whether a read found rows, to detect load."""
@@ -116,18 +133,30 @@ class Listener:
         if self._pooled:
             return False
         must_read = self._flag_cleared
+        if self._may_use_reader and self._reader.ready and not self._uses_reader:
+            self._drop()
         if self._connection is None:
             if time.monotonic() < self._try_at or not await self._listen():
                 return False
-            must_read = True
+            must_read = self._was_notified = True  # anything may have changed meanwhile
         elif not must_read and time.monotonic() < self._heartbeat_at + HEARTBEAT_INTERVAL:
             return False
         if self._flag_cleared:
             await asyncio.sleep(max(self._cooldown_until - time.monotonic(), 0))
-        # Before the statement, because a notification may arrive together with its reply.
-        self._flag_cleared = False
-        # Read again even if another relay has set the flag: earlier commits sent no notification.
-        return await self._renew_flag() or must_read
+        async with self._statement_lock:
+            # Before the statement, because a notification may arrive together with its reply.
+            self._flag_cleared = False
+            # Read again even if another relay has set the flag: earlier commits did not notify.
+            return await self._renew_flag() or must_read
+
+    @property
+    def _uses_reader(self) -> bool:
+        return self._statement_lock is self._reader.lock
+
+    def _note_failure(self, error: BaseException) -> None:
+        """A server that refuses the listener must not end the read connection again and again."""
+        if isinstance(error, PostgresError) and not is_connection_lost(error):
+            self._may_use_reader = False
 
     async def _renew_flag(self) -> bool:
         """Renew the idle flag; return whether it had lapsed or the connection failed."""
@@ -135,7 +164,8 @@ class Listener:
         try:
             async with asyncio.timeout(REPLY_TIMEOUT):
                 rows = await self._set_flag()
-        except CLIENT_ERRORS:
+        except CLIENT_ERRORS as error:
+            self._note_failure(error)
             self._drop()
             return True
         except BaseException:
@@ -145,11 +175,17 @@ class Listener:
 
     async def _listen(self) -> bool:
         """Open the connection; return whether it receives notifications."""
+        connection = await self._reader.connection() if self._may_use_reader else None
+        self._statement_lock = asyncio.Lock() if connection is None else self._reader.lock
         try:
-            connection = await self._database.connect()
+            connection = connection or await self._database.connect()
         except CLIENT_ERRORS:
             self._back_off()
             return False
+        async with self._statement_lock:
+            return await self._listen_on(connection)
+
+    async def _listen_on(self, connection: Any) -> bool:
         try:
             self._pooled = not await self._receives_notifications(connection)
             if not self._pooled:
@@ -157,7 +193,8 @@ class Listener:
                 self._set_flag = await self._wrap(connection, REPLY_TIMEOUT).prepare_with(
                     "sleep", length=int(IDLE_FLAG_TTL * 1_000_000)
                 )
-        except (StoreUnavailable, *CLIENT_ERRORS):
+        except (StoreUnavailable, *CLIENT_ERRORS) as error:
+            self._note_failure(error)
             connection.terminate()
             self._back_off()
             return False
@@ -224,7 +261,7 @@ class Listener:
             self._echoed.set()
             return
         now = time.monotonic()
-        self._flag_cleared = True
+        self._flag_cleared = self._was_notified = True
         self._cooldown_until = now + NOTIFY_COOLDOWN
         self._busy_until = now + BUSY_PERIOD
         self._wakeups.wake_all()

@@ -2,15 +2,17 @@
 
 It is used only without a pooler. Parsing, planning, BEGIN and COMMIT take half as long as executing
 the read for a full batch, and longer than executing it for the message or two that wake a relay. On
-this connection a read is a single round trip.
+this connection a read is a single round trip. The listener uses the same connection.
 """
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, TypeVar
+
+from asyncpg import InsufficientPrivilegeError
 
 from postroom.connections.sqlstates import sqlstate
 from postroom.errors import StoreError
@@ -21,11 +23,13 @@ from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
 
-QUERIES = ("read", "look", "marked-among")
+QUERIES = ("read", "look", "marked-among", "new-rows", "pending")
 PAUSE = 10.0
 """Seconds between attempts to open the connection."""
 _OPEN_TIMEOUT = 5.0
 """The timeout for opening the connection, in seconds; less than `PAUSE`."""
+_LOCK_TIMEOUT = 0.005
+"""Seconds that a read waits for another; the pool would cost it about as much."""
 _CANCELLED = "57014"
 _MILLISECOND = timedelta(milliseconds=1)
 _Wrap = Callable[[Any, float, dict[str, Any]], Transaction]
@@ -44,7 +48,8 @@ class ReadConnection:
         self._wrap = wrap
         self._connection: Any = None
         self._statements: dict[str, Any] = {}
-        self._lock = asyncio.Lock()
+        self.lock = asyncio.Lock()
+        """Held while the connection is in use."""
         self._opening: asyncio.Task[None] | None = None
         self._try_at = 0.0
         self._closed = False
@@ -59,13 +64,12 @@ class ReadConnection:
         return self._database.timeouts.statement.total_seconds() + 1
 
     async def read(self, procedure: Procedure[T]) -> T:
-        """Run `procedure` and return its result; it must use only the prepared queries."""
-        connection = self._connection
-        if connection is None or self._lock.locked() or not self._database.checked:
-            return await self._database.read(procedure)
-        async with self._lock:
+        """Run `procedure` and return its result; it may run outside a transaction."""
+        if self.ready and self._database.checked and await self._try_lock():
             try:
-                return await procedure(self._wrap(connection, self._timeout, self._statements))
+                if self.ready:
+                    tx = self._wrap(self._connection, self._timeout, self._statements)
+                    return await procedure(tx)
             except CLIENT_ERRORS as error:
                 self.drop()
                 if isinstance(error, TimeoutError) or sqlstate(error) == _CANCELLED:
@@ -74,7 +78,33 @@ class ReadConnection:
             except BaseException:
                 self.drop()
                 raise
+            finally:
+                self.lock.release()
         return await self._database.read(procedure)
+
+    async def _try_lock(self) -> bool:
+        try:
+            async with asyncio.timeout(_LOCK_TIMEOUT):
+                return await self.lock.acquire()
+        except TimeoutError:
+            return False
+
+    async def query_once(self, query: str, values: Mapping[str, object]) -> Sequence[Any]:
+        """Run a query on the server's views; a refusal leaves the connection open."""
+
+        async def run(tx: Transaction) -> Sequence[Any] | None:
+            with suppress(InsufficientPrivilegeError):
+                return await tx.rows(query, **values)
+            return None
+
+        rows = await self.read(run) if self.ready else None
+        return await self._database.query_once(query, values) if rows is None else rows
+
+    async def connection(self) -> Any:
+        """Return the connection once a running attempt to open it has ended, or None."""
+        if self._opening is not None and not self._opening.done():
+            await asyncio.wait([self._opening])
+        return self._connection
 
     def open(self) -> None:
         """Start connecting in the background if an attempt is due; reads use the pool meanwhile."""

@@ -1,13 +1,13 @@
 """Implement the store contract on PostgreSQL."""
 
 import logging
-from collections.abc import Collection, Mapping, MutableMapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
 from asyncpg import QueryCanceledError
@@ -21,6 +21,7 @@ from postroom._internal.external import (
     ReplicationStatus,
     Unverified,
 )
+from postroom.abilities.finding_work import NewRow, PendingWork
 from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
@@ -37,6 +38,7 @@ from postroom.stores.postgresql.drift import find_drift
 from postroom.stores.postgresql.listener import Listener
 from postroom.stores.postgresql.low_water_marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
+from postroom.stores.postgresql.pending import PendingSearch
 from postroom.stores.postgresql.read_connection import ReadConnection
 from postroom.stores.postgresql.schema import cluster_problems, create_schema, require_utf8
 from postroom.stores.postgresql.search_budget import Progress
@@ -46,13 +48,14 @@ from postroom.stores.postgresql.stalled_sessions import blocked_renewals
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.postgresql.watcher import Watch
 from postroom.stores.rows import digest, micros, used_lanes
-from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
 from postroom.stores.sql.overdue import place_overdue
 from postroom.stores.sql.queries import check_prefix
 from postroom.stores.sql.sequences import OUTBOX, Lag
 from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
+
+T = TypeVar("T")
 
 _NOT_PERMITTED = "42501"
 _log = logging.getLogger(__name__)
@@ -109,6 +112,7 @@ class PostgresqlStore(ServerStore):
         self._marks = Marks(lookback=LOOKBACK)
         self._sequences: PostgresqlSequences = PostgresqlSequences(self._names)
         self._progress = Progress()
+        self._pending = PendingSearch()
         self._password = password
         self._database = Database(
             dsn,
@@ -186,8 +190,8 @@ class PostgresqlStore(ServerStore):
         """Connect; idempotent."""
         await self._database.open()
         if self._listener is None and self._watch is None:
-            self._listener = Listener(self._database, self._wrap)
             self._reader = ReadConnection(self._database, self._wrap_prepared)
+            self._listener = Listener(self._database, self._reader, self._wrap)
 
     async def close(self) -> None:
         """Wait for running work, and disconnect; idempotent."""
@@ -333,14 +337,25 @@ class PostgresqlStore(ServerStore):
 
     # Methods for the relay
 
-    async def _renew(self, relay: str, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
+    async def lease(
+        self,
+        relay: str,
+        *,
+        routes: Mapping[str, bool],
+        lease: timedelta,
+        renewal: timedelta,
+        busy: Collection[Lane] = (),
+    ) -> Sequence[Lane]:
+        """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns."""
         await self._keep_marks()
-        lanes = await super()._renew(relay, renew)
-        self._marks.record_lease(relay, lanes)
+        lanes = await super().lease(relay, routes=routes, lease=lease, renewal=renewal, busy=busy)
+        if set(lanes) != set(self._marks.leased_by(relay)):
+            self._marks.record_lease(relay, lanes)
         if lanes and self._reader is not None:
             self._reader.open()
         # Renewals and sweeps skip locked rows, so no lock timeout would reveal a frozen process.
-        await self._database.end_stalled_sessions()
+        if self._database.stalled_sessions.due:
+            await self._database.stalled_sessions.end((self._reader or self._database).query_once)
         return lanes
 
     async def give(self, lanes: Sequence[Lane]) -> None:
@@ -462,7 +477,25 @@ class PostgresqlStore(ServerStore):
             self._database.require_open()
             return
         clock = self._clock or SystemClock()
-        await listener.wait(lambda: clock.sleep(timeout.total_seconds()))
+        self.last_wait = await listener.wait(lambda: clock.sleep(timeout.total_seconds()))
+
+    async def new_rows(
+        self, *, after: int, count: int, seqs: Collection[int]
+    ) -> tuple[Sequence[NewRow], int]:
+        """Return the rows of the next `count` seqs and of `seqs`, and the highest seq in use."""
+        rows, highest = await super().new_rows(after=after, count=count, seqs=seqs)
+        if self._listener is not None:
+            self._listener.record_read(found=bool(rows))
+        return rows, highest
+
+    async def pending_work(self, lanes: Sequence[Lane]) -> PendingWork:
+        """Return the work in these lanes; runs one statement."""
+        return await self._query_once(
+            lambda tx: self._pending.run(tx, self._marks, self._progress, lanes)
+        )
+
+    async def _query_once(self, query: Callable[[Transaction], Awaitable[T]]) -> T:
+        return await (self._reader or self._database).read(query)
 
     async def _advance_candidate(self) -> None:
         if self._marks.wants_candidate:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
+from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreError
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.database import Database, Patience
@@ -135,12 +136,13 @@ class Watch:
         """Wake those who wait."""
         self._wakeups.wake_all()
 
-    async def wait(self, sleep: Callable[[], Awaitable[None]]) -> None:
+    async def wait(self, sleep: Callable[[], Awaitable[None]]) -> WaitResult:
         """Return when there was a put since this task's last call, or `sleep` ends."""
         async with self._wakeups.waiting(sleep) as waiter:
             if not (waiter.is_done or self.active):
                 await self._register()
             await waiter.wait()
+        return WaitResult.COMMIT
 
     async def close(self) -> None:
         """Unregister, and end every wait."""

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
-from functools import partial
+from functools import cached_property, partial
 from typing import TypeVar
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
@@ -13,13 +13,14 @@ from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.reserved_rows import bucket_key
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
+from postroom.abilities.finding_work import NewRow, WaitResult
 from postroom.abilities.reconciling import SentRow
 from postroom.abilities.tasks import ScheduleRecord, hooks_of, skip_detail
 from postroom.abilities.workers import HandOver, Worker
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
-from postroom.lane import Lane, Pause
+from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
 from postroom.statement import Row
@@ -63,6 +64,7 @@ from postroom.stores.sql import (
     workers,
 )
 from postroom.stores.sql.dialect import Dialect, Procedure, Transaction
+from postroom.stores.sql.group_commit import GroupCommit
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
 from postroom.stores.token_bucket import reserve
@@ -86,6 +88,7 @@ class SqlStore(SqlWriter):
     - `diagnose`, so that `doctor` reports schema drift.
     """
 
+    last_wait = WaitResult.COMMIT
     _dialect: Dialect
     _migrations: Sequence[Migration]
     _how_to_free_space = "enlarge the disk"
@@ -181,12 +184,27 @@ class SqlStore(SqlWriter):
 
         If a frozen owner's statement still locks a lane, a later call acquires it.
         """
-        return await self._renew(
-            relay,
-            lambda tx: leases.renew(
-                tx, relay, routes=routes, lease=lease, renewal=renewal, busy=busy
-            ),
+        request = leases.Renewal(relay, routes, lease, renewal, busy)
+        return await self._renewals.submit(
+            request, lambda requests: self._renew(partial(leases.renew, requests=requests))
         )
+
+    @cached_property
+    def _renewals(self) -> GroupCommit[leases.Renewal, Sequence[Lane]]:
+        return GroupCommit()
+
+    async def new_rows(
+        self, *, after: int, count: int, seqs: Collection[int]
+    ) -> tuple[Sequence[NewRow], int]:
+        """Return the rows of the next `count` seqs and of `seqs`, and the highest seq in use."""
+        values = {"after": after, "last": after + count, "seqs": list(seqs) or [0]}
+        rows = await self._query_once(lambda tx: tx.rows("new-rows", **values))
+        (highest,) = [seq for seq, route, *_ in rows if route is None]
+        return [NewRow(*row) for row in rows if row[1] is not None], int(highest)
+
+    async def _query_once(self, query: Procedure[T]) -> T:
+        """Run a single query; a subclass may do without a transaction."""
+        return await self._dialect.read(query)
 
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
@@ -213,7 +231,7 @@ class SqlStore(SqlWriter):
 
         return await self._dialect.write(take)
 
-    async def _renew(self, _relay: str, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
+    async def _renew(self, renew: Procedure[list[LeasedLanes]]) -> list[LeasedLanes]:
         """Run a lease renewal; a subclass that keeps state about its lanes overrides this."""
         return await self._dialect.write(renew)
 

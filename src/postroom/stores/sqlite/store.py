@@ -15,7 +15,7 @@ from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY_PATH
 from postroom.abilities.workers import Worker
 from postroom.diagnostics import Problem
 from postroom.errors import SettingsError
-from postroom.lane import Lane
+from postroom.lane import Lane, LeasedLanes
 from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
@@ -146,12 +146,12 @@ class SqliteStore(SqlStore):
 
     # Methods for the relay
 
-    async def _renew(self, relay: str, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
-        async def in_this_file(tx: Transaction) -> Sequence[Lane]:
+    async def _renew(self, renew: Procedure[list[LeasedLanes]]) -> list[LeasedLanes]:
+        async def in_this_file(tx: Transaction) -> list[LeasedLanes]:
             self._leased_in = self._file.number
             return await renew(tx)
 
-        return await super()._renew(relay, in_this_file)
+        return await super()._renew(in_this_file)
 
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""

@@ -1,0 +1,17 @@
+-- Queries in standard SQL for leases and wake-ups. A dialect overrides those that it cannot run.
+
+-- name: lanes-to-balance
+{lanes};
+
+-- name: end-of-outbox
+select coalesce(max(seq), 0) from postroom_outbox;
+
+-- name: new-rows
+-- The row without a route has the highest seq.
+select entry.seq, entry.route, entry.lane, entry.state, entry.due_at from postroom_outbox as entry
+where entry.seq > :after and entry.seq <= :last
+union all
+select entry.seq, entry.route, entry.lane, entry.state, entry.due_at from postroom_outbox as entry
+where {where-seqs}
+union all
+select ({end-of-outbox}), null, null, null, null;
