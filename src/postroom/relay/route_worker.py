@@ -26,6 +26,31 @@ from postroom.route import Route
 from postroom.store import Store
 
 
+class Wakeup(asyncio.Event):
+    """An event that also tells whether only some lanes have changed."""
+
+    lanes: frozenset[int] | None = None
+    """The numbers of the lanes with new rows, unless it is clear or has another cause too."""
+
+    def set(self) -> None:
+        """Wake the worker for any lane."""
+        super().set()
+        self.lanes = None
+
+    def set_for(self, lanes: frozenset[int]) -> None:
+        """Wake the worker for the new rows of these lanes."""
+        if not self.is_set():
+            super().set()
+            self.lanes = lanes
+        elif self.lanes is not None:
+            self.lanes |= lanes
+
+    def clear(self) -> None:
+        """Forget the causes."""
+        super().clear()
+        self.lanes = None
+
+
 class RouteWorker(ABC):
     """Works on the rows of one route, in the lanes that this process owns."""
 
@@ -40,7 +65,7 @@ class RouteWorker(ABC):
         observers: Observers,
     ) -> None:
         self.route = route
-        self.wakeup = asyncio.Event()
+        self.wakeup = Wakeup()
         """Set when the outbox may have changed, or when there is work for another round."""
         self.sweeper = Sweeper(store, options=options, clock=clock, observers=observers)
         self.store = store

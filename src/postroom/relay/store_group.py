@@ -137,8 +137,9 @@ class StoreGroup:
             if due_times := [row.due_at for row in owned if row.due_at is not None]:
                 worker.sweeper.within(nearest_moment(min(due_times)) - worker.sweeper.now())
                 worker.update_timer()
-            if any(row.state == State.READY for row in owned):
-                self._wake([worker])
+            if ready_lanes := frozenset(row.lane for row in owned if row.state == State.READY):
+                worker.wakeup.set_for(ready_lanes)
+                self._note_woken([worker])
         if self._is_watched or not is_complete or (result is WaitResult.COMMIT and not rows):
             self._wake_all()
 
@@ -189,6 +190,9 @@ class StoreGroup:
     def _wake(self, workers: Collection[RouteWorker]) -> None:
         for worker in workers:
             worker.wakeup.set()
+        self._note_woken(workers)
+
+    def _note_woken(self, workers: Collection[RouteWorker]) -> None:
         self._waiting.difference_update(workers)
         if not self._waiting:
             self._has_waiting.clear()

@@ -66,6 +66,7 @@ from postroom.stores.sql import (
 from postroom.stores.sql.dialect import Dialect, Procedure, Transaction
 from postroom.stores.sql.group_commit import GroupCommit
 from postroom.stores.sql.queries import Migration
+from postroom.stores.sql.scheduled_counts import ScheduledCounts
 from postroom.stores.sql.statements import SqlWriter
 from postroom.stores.token_bucket import reserve
 
@@ -243,7 +244,12 @@ class SqlStore(SqlWriter):
 
     async def quick_stats(self) -> Stats:
         """Return `stats` without counts of sent rows, and with 0 for each consumer's inbox."""
-        return await self._dialect.read(partial(admin.stats, quick=True), admin=True)
+        read = partial(admin.stats, quick=True, scheduled=self._scheduled_counts)
+        return await self._dialect.read(read, admin=True)
+
+    @cached_property
+    def _scheduled_counts(self) -> ScheduledCounts:
+        return ScheduledCounts()
 
     async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
         """Return matching rows in `seq` order."""
