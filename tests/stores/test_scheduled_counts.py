@@ -39,8 +39,8 @@ async def test_mysql_reads_no_scheduled_rows_for_a_reused_count(server):
             await store.migrate()
             script(
                 url,
-                "insert into postroom_outbox (id, lane, type, topic, payload, state, due_at) "
-                f"select n, mod(n, 64), '', '', '', 'scheduled', {LATER} from {mysql._NUMBERS}",  # noqa: S608
+                "insert into postroom_outbox (id, lane, type, topic, payload, state, due_at) "  # noqa: S608
+                f"select n, mod(n, 64), '', '', '', 'scheduled', {LATER} from {mysql._NUMBERS}",
             )
             await store.quick_stats()
             before = await mysql.rows_read(store)

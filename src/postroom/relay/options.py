@@ -35,7 +35,7 @@ class RelayOptions:
     sweep: timedelta = timedelta(seconds=1)
     """Interval of the sweep that frees held rows that nothing blocks."""
     idle_poll: timedelta = timedelta(seconds=20)
-    """Replaces `poll` and `sweep` for an idle outbox on a shared pool, which reports each put."""
+    """Maximum time between full sweeps of an idle route; on a shared pool, also between polls."""
     keep_sent: bool = True
     """Whether to keep sent rows until they are pruned, instead of deleting them immediately."""
     suspect_after: int = 2
