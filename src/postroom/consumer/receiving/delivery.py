@@ -446,6 +446,8 @@ class StoreFirstWriter:
             return
         for delivery in deliveries:
             acks.observers.emit(stored_event(self._options.name, delivery))
+        # Afterwards, so that a slow ack does not delay the events of rows that are committed.
+        for delivery in deliveries:
             await acks.ack(delivery)
 
 
