@@ -26,7 +26,7 @@ from postroom.connections import (
 )
 from postroom.connections import django as on_django
 from postroom.errors import PutRefused
-from postroom.sessions.workers import current_worker, has_finished
+from postroom.sessions.uncommitted import current_worker, has_finished
 from postroom.stores.mysql import connection as mysql_store
 from postroom.testing.effects import clients, recorder
 from postroom.webhooks import views
@@ -211,7 +211,7 @@ async def test_a_thread_pool_that_hides_its_job_counts_as_a_running_thread(monke
     if moved == "module":
         monkeypatch.setattr(concurrent.futures.thread, "__name__", "elsewhere")
     else:
-        monkeypatch.setattr("postroom.sessions.workers.Future", type("Other", (), {}))
+        monkeypatch.setattr("postroom.sessions.uncommitted.Future", type("Other", (), {}))
 
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         worker = pool.submit(current_worker, None).result()

@@ -8,7 +8,9 @@ from dataclasses import replace
 import pytest
 
 from postroom import Backoff, Consumer, IgnoreStale, ParkGaps, Postroom, Query, RetryAfter, events
+from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
+from postroom.inbox import Inbox
 from postroom.message import Message
 from postroom.operations import Operations
 from postroom.route import local_type
@@ -16,6 +18,7 @@ from postroom.testing.harness import Harness
 from tests.connections.mysql import on_servers
 from tests.consumer.conftest import SHORT, Invoiced, OrderPlaced, _message
 from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.consumer.test_backlog_connections import record_calls
 from tests.consumer.test_inbox_worker import Gate, drained, orders, running, store
 from tests.consumer.test_mysql import KINDS, mysql_billing
 from tests.support.waiting import until
@@ -124,6 +127,50 @@ async def test_a_stored_duplicate_makes_no_call(server):
             await drained(server)
 
     assert gate.started == [0]
+
+
+@pytest.mark.parametrize("has_duplicate", [False, True])
+async def test_a_backlog_is_looked_up_ahead_of_its_calls(server, monkeypatch, has_duplicate):
+    gate = Gate(server, -1)
+    lookups = record_calls(monkeypatch, type(server.store), "count_marked")
+    store(server, orders(12, keys=12))
+    *_, last = await server.store.find(Query(), limit=12)
+    if has_duplicate:
+        async with server.begin() as connection:
+            await Inbox(server.store, "billing").first_async(connection, last.message.id)
+
+    async with running(server, caller(server, concurrency=1, broker=None)):
+        await drained(server)
+
+    assert len(gate.started) == len(set(gate.started)) == 12 - has_duplicate
+    assert max(len(ids) for *_, ids in lookups) > 1
+
+
+@pytest.mark.parametrize(("quick", "expected"), [(3600, 10), (0, 2)])
+async def test_only_a_few_quick_calls_start_before_a_commit(server, monkeypatch, quick, expected):
+    monkeypatch.setattr("postroom.consumer.attempts.calls._QUICK", quick)
+    called, active, most_active, uncommitted = [], set(), [], []
+    run = SharedStep.run
+
+    async def held_back(*arguments, **options):
+        await until(lambda: len(called) >= expected)
+        return await run(*arguments, **options)
+
+    async def call(order):
+        called.append(order.number)
+        active.add(order.number)
+        uncommitted.append(len(called) - server.count(events.Committed))
+        await asyncio.sleep(0)
+        most_active.append(len(active))
+        active.remove(order.number)
+
+    monkeypatch.setattr(SharedStep, "run", held_back)
+    store(server, orders(24, keys=24))
+    async with running(server, caller(server, call, concurrency=2)):
+        await drained(server)
+
+    assert sorted(called) == list(range(24))
+    assert (max(most_active), max(uncommitted)) == (2, expected)
 
 
 async def test_a_database_error_after_the_call_does_not_repeat_it(server):

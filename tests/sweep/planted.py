@@ -118,7 +118,7 @@ BUGS = {
     ),
     "call-commits-after-a-failover": Bug(
         "consumer/attempts/calls.py",
-        "if any(row.is_forgotten for row in rows):",
+        'if any(map(attrgetter("is_forgotten"), rows)):',
         "if False:",
         "never committed",
         seed=42,

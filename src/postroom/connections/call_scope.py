@@ -11,7 +11,7 @@ CallScope = Callable[[], AbstractContextManager[object]]
 CallSessions = AbstractAsyncContextManager[CallScope]
 """Surrounds one whole call, and yields the scope of that call's threads."""
 OpenCall = Callable[[bool], CallSessions]
-"""Takes whether the handler is async."""
+"""Takes whether the handler is async; if not, the block may only yield a scope for all calls."""
 _ATTRIBUTE = "_call_sessions"
 
 

@@ -187,7 +187,7 @@ def connection_ids(joined: JoinedTransaction) -> tuple[int, ...]:
     """Return what identifies the open connections behind a transaction."""
     drivers = map(unwrapped, joined.client.driver_connections(joined.connection))
     # asyncpg's pool wraps the connection anew for each use.
-    return tuple(id(getattr(driver, "_con", driver)) for driver in drivers)
+    return tuple([id(getattr(driver, "_con", driver)) for driver in drivers])
 
 
 def driver_connections(joined: JoinedTransaction) -> list[Any]:

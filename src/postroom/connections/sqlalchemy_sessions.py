@@ -95,10 +95,23 @@ def join(session: Session, arguments: Mapping[str, Any]) -> Connection:
         joined[connection] = _usage(session, connection, explicit=bool(arguments))
     if _is_committing(session):
         _check(session)  # too late for a listener
-    elif session not in _guarded:
+    elif _last_commit_listener(session) is not check_unless_guarded and session not in _guarded:
         _guarded.add(session)
         event.listen(session, "before_commit", _check)
     return connection
+
+
+def check_unless_guarded(session: Session) -> None:
+    """A `before_commit` listener for all sessions, because adding one to each is slow.
+
+    The check must come last, so `join` still guards a session that has later listeners.
+    """
+    if session not in _guarded:
+        _check(session)
+
+
+def _last_commit_listener(session: Session) -> object:
+    return [None, *session.dispatch.before_commit][-1]
 
 
 def joined_before(session: Session) -> Connection | None:

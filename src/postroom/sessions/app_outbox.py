@@ -15,6 +15,7 @@ from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
 from postroom.connections.sqlalchemy_sessions import (
     check_bound_commits,
+    check_unless_guarded,
     connections_of,
     joins_connection,
     queued_writes,
@@ -132,4 +133,5 @@ def _forwarding(method: str) -> Callable[..., None]:
 for _event, _method in TRANSACTION_LISTENERS.items():
     event.listen(Session, _event, _forwarding(_method))
 event.listen(Session, "after_begin", _on_begin)
+event.listen(Session, "before_commit", check_unless_guarded)
 event.listen(Session, "after_transaction_end", _on_end)

@@ -72,11 +72,13 @@ def call_sessions(factory: Any, awaited: bool) -> CallSessions:
 
 @contextmanager
 def _sync_call(factory: Any) -> Iterator[None]:
-    scoped = _own_sessions(factory) if isinstance(factory, scoped_session) else nullcontext()
-    with _thread.busy, scoped as own, UsedSessions():
+    if not isinstance(factory, scoped_session):
+        with _thread.busy, UsedSessions():
+            yield
+        return
+    with _thread.busy, _own_sessions(factory) as own, UsedSessions():
         yield
-        if own:
-            require_unchanged(own.finished())
+        require_unchanged(own.finished())
 
 
 @asynccontextmanager
@@ -88,10 +90,12 @@ async def _async_call(factory: Any) -> AsyncIterator[CallScope]:
         async with scoped as own, UsedSessions() as used:
             used.finished_threads = threads.finished
             yield threads.scope
-            require_unchanged(own.finished() if own else [])
-            require_unchanged(threads.idle_sessions())
+            if own:
+                require_unchanged(own.finished())
+                require_unchanged(threads.idle_sessions())
     finally:
-        threads.close()
+        if is_scoped:
+            threads.close()
 
 
 @contextmanager

@@ -20,8 +20,7 @@ from sqlalchemy.util import ScopedRegistry
 from postroom.connections.await_check import running_task_or_thread
 from postroom.errors import NoTransaction
 from postroom.sessions.targets import sync_session
-from postroom.sessions.uncommitted import changes_in, note_dropped
-from postroom.sessions.workers import current_worker, has_finished
+from postroom.sessions.uncommitted import changes_in, current_worker, has_finished, note_dropped
 
 _current = ContextVar["OwnSessions | None"]("postroom_own_sessions", default=None)
 _wrapping = threading.Lock()

@@ -9,10 +9,10 @@ import asyncio
 import math
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context
 from functools import partial
+from operator import attrgetter
 from typing import cast
 
 from postroom import events
@@ -27,7 +27,7 @@ from postroom.connections.outages import caused_by_data
 from postroom.connections.tracked_threads import working_for
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
 from postroom.consumer.attempts.handler_threads import threads_of
-from postroom.consumer.attempts.request import Attempt, StoredRow
+from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
     AsyncCallContext,
@@ -51,18 +51,26 @@ from postroom.message import Message
 from postroom.outbox import PreparedPut
 from postroom.retry import RetryAfter
 from postroom.store import InboxLookup
-from postroom.tracing import ProcessSpan
 
 _LEASE_CHECK = 1.0
 """The longest time in seconds between two looks at the lease."""
 _POLL = 0.05
+_LOOKUP_ROWS = 128
+_LOOKUP_SECONDS = 1.0
+"""How long a lookup is valid. Only the lane's owner records a call, so a short wait is safe."""
+_QUICK = 0.02
+"""A call of fewer seconds frees its slot before it is recorded, so that more share a commit."""
+_GROUP_SECONDS = 0.005
+_MAX_WITHOUT_SLOT = 32
 _UNKNOWN_COMMIT = "it is unknown whether the last call was recorded"
 _THREAD_FIX = (
     "give its client a timeout, call context.raise_if_cancelled() between its steps, or set "
     "`time_limit`"
 )
-CallTask = asyncio.Task[BaseException | None]
+CallTask = asyncio.Future[BaseException | None]
+"""A handler's task or thread; its result is what the handler raised."""
 Puts = Sequence[PreparedPut]
+_Call = Callable[[], Awaitable[object]]
 
 
 class CallFailedError(Exception):
@@ -93,11 +101,15 @@ class Calls:
         self._middleware = MiddlewareStack(options.name, options.handlers)
         self._outbox = database.executor.sync_outbox
         self._sessions = call_sessions_of(options.begin) or options.handlers.app_sessions
+        self._sync_scope: CallScope | None = None
         self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")
         self._inbox = options.store if isinstance(options.store, InboxLookup) else None
-        self._lookups = asyncio.Semaphore(2)  # the store must stay free for the lease
+        self._lookups = asyncio.Lock()
+        self._awaiting_lookup: list[StoredRow] = []
         self._groups = options.store if isinstance(options.store, CallGroups) else None
-        self._shared_lookup = SharedStep(self._are_new)
+        self.max_without_slot = min(4 * options.concurrency, _MAX_WITHOUT_SLOT)
+        """How many calls may await their record without a slot; a crash repeats these too."""
+        self._without_slot: set[Attempt] = set()
         self._shared_record = SharedStep(self._record_together)
         self.unrecorded = BoundedCache[tuple[int, str], Puts]()
         """By seq and id: calls that succeeded, so that a database error does not repeat them."""
@@ -114,7 +126,8 @@ class Calls:
         Raises like `Attempts._commit`, but the handler's error as a CallFailedError.
         """
         message = attempt.message
-        row = attempt.leased and attempt.leased.row
+        leased = attempt.leased
+        row = leased and leased.row
         puts = self.unrecorded.get((row.entry.seq, message.id)) if row else None
         # Only a transaction of its own checks versions, and waits for a former owner's commit.
         is_plain = row is not None and not attempt.is_recovered and self._options.versions is None
@@ -122,11 +135,7 @@ class Calls:
         may_share = is_plain and self._groups is not None and puts is None
         if puts is None:
             event = registration.decode(message, self._max_bytes)
-            look_up = partial(self._are_new, [message.id])
-            if may_share:
-                is_new = await self._shared_lookup.run(message.id, success=True, alone=look_up)
-            else:
-                is_new = is_plain and await look_up()
+            is_new = is_plain and leased is not None and await self._is_new(leased)
             if not is_new and (checked := await self._look_up_in_transaction(attempt)):
                 return checked
             attempt.admission.start()
@@ -139,7 +148,10 @@ class Calls:
                     self.unrecorded[row.entry.seq, message.id] = puts
             record = partial(self._record, attempt, puts)
             if may_share and row is not None and not puts:
-                result = await self._shared_record.run(row, success=Result.DONE, alone=record)
+                linger = self._free_slot_if_quick(attempt)
+                result = await self._shared_record.run(
+                    row, success=Result.DONE, alone=record, linger=linger
+                )
             else:
                 result = await record()
         except Exception as error:
@@ -148,9 +160,51 @@ class Calls:
                 raise CallFailedError from RetryAfter(0.01, _UNKNOWN_COMMIT, count_attempt=False)
             raise
         finally:
+            self._without_slot.discard(attempt)
             if result is not Result.DONE:
                 self._emit(events.RolledBack(consumer=self._options.name, message=message))
         return result
+
+    def _free_slot_if_quick(self, attempt: Attempt) -> float:
+        """In a backlog, let the next call start; return how long the record may wait for it."""
+        is_quick = time.monotonic() - attempt.started < _QUICK
+        if not is_quick or attempt.backlog.waiting() < self._options.concurrency:
+            return 0
+        if len(self._without_slot) >= self.max_without_slot:
+            return 0
+        self._without_slot.add(attempt)
+        attempt.backlog.free_slot()
+        return _GROUP_SECONDS
+
+    async def _is_new(self, leased: LeasedRow) -> bool:
+        """Return True if a recent lookup has found no inbox row; each result is used once."""
+        row = leased.row
+        if not row.is_new or time.monotonic() - row.looked_up_at > _LOOKUP_SECONDS:
+            row.is_new = False
+            self._awaiting_lookup.append(row)
+            try:
+                async with self._lookups:
+                    if not row.is_new:
+                        await self._look_up(leased)
+            finally:
+                self._awaiting_lookup.remove(row)
+        is_new, row.is_new = row.is_new, False
+        return is_new
+
+    async def _look_up(self, leased: LeasedRow) -> None:
+        """Look up the row together with those that wait or start next, or else alone."""
+        now = time.monotonic()
+        waiting = self._awaiting_lookup
+        others = [*waiting, *leased.next_rows(_LOOKUP_ROWS)] if self._groups is not None else []
+        rows = [row for row in others if now - row.looked_up_at > _LOOKUP_SECONDS]
+        if leased.row not in rows:
+            rows.append(leased.row)
+        are_new = await self._are_new([row.entry.message.id for row in rows])
+        for row in rows:
+            row.looked_up_at = now
+            row.is_new = are_new
+        if not are_new and len(rows) > 1:
+            leased.row.is_new = await self._are_new([leased.row.entry.message.id])
 
     async def _are_new(self, ids: Sequence[str]) -> bool:
         """Return True if the store sees no inbox row, which is cheaper than a transaction."""
@@ -158,11 +212,10 @@ class Calls:
         if inbox is None:
             return False
         try:
-            async with self._lookups:
-                if self._groups is not None:
-                    return not await self._groups.count_marked(self._options.name, ids)
-                (message_id,) = ids
-                return self._options.name not in await inbox.handled(message_id)
+            if self._groups is not None:
+                return not await self._groups.count_marked(self._options.name, ids)
+            (message_id,) = ids
+            return self._options.name not in await inbox.handled(message_id)
         except StoreError as error:
             if not isinstance(error, StoreUnavailable):
                 self._inbox = None  # its role may not read the inbox
@@ -235,7 +288,7 @@ class Calls:
 
         The check needs no lock: it follows the inbox rows, for which a new owner waits.
         """
-        if any(row.is_forgotten for row in rows):
+        if any(map(attrgetter("is_forgotten"), rows)):
             raise LeaseLostError
         lanes = {row.lane for row in rows}
         if len(rows) > 1 and self._groups is not None:
@@ -255,17 +308,15 @@ class Calls:
                 raise LeaseLostError
 
     async def _call(self, attempt: Attempt, registration: Registration, event: object) -> Puts:
-        """Call the handler in a task of its own, and return its puts."""
+        """Call the handler in a task or thread of its own, and return its puts."""
         message = attempt.message
-        leased = attempt.leased
-        if leased is not None and leased.seconds_left() <= 0:
-            raise LeaseLostError
         options = self._options
+        if attempt.leased is not None and attempt.leased.seconds_left() <= 0:
+            raise LeaseLostError
         awaited = registration.is_async
         note = partial(self._note, asyncio.get_running_loop(), message)
-        scope = ContextScope(options.follow_up_ids if options.derives_ids else None)
-        state = CallState(self._outbox, note, partial(self._in_thread, scope))
-        scope.block = state
+        scope = attempt.scope = ContextScope(options.follow_up_ids)
+        state = scope.block = CallState(self._outbox, note, partial(self._run_sync, scope))
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
             message=private_copy(message),
@@ -276,32 +327,34 @@ class Calls:
             _call=state,
         )
         handler = self._middleware.around(registration.handler, awaited=awaited)
+        # Only `context.put` commits with the inbox row; it takes its ids from the scope.
+        as_cause = caused_by(message, options.follow_up_ids(message, own_transaction=True))
 
-        def blocking() -> None:
-            with self._running(message, attempt.span, scope):
-                if (result := handler(event, context)) is not None:
-                    require_run(result)
-                if scope.await_check.unfinished:
-                    scope.await_check.require_started()
-
-        async def run() -> BaseException | None:
+        async def call() -> None:
+            self.running.add(scope)
             try:
-                async with self._sessions(awaited) as state.thread_scope:
-                    if awaited:
-                        with self._running(message, attempt.span, scope):
-                            require_run(await handler(event, context))
-                            await scope.await_check.finish(context)
-                    else:
-                        await self._in_thread(scope, blocking, state.thread_scope)
-            except BaseException as error:  # a task that raises SystemExit would stop the loop
-                return error
-            return None
+                with as_cause, attempt.span.current(), scope.await_check as await_check:
+                    result = await handler(event, context) if awaited else handler(event, context)
+                    if result is not None:
+                        require_run(result)
+                    if awaited and (await_check.unfinished or await_check.failures):
+                        await await_check.finish(context)
+                    elif await_check.unfinished:
+                        await_check.require_started()
+            finally:
+                scope.ended = True
+                self.running.discard(scope)
 
         name = registration.name
         self._emit(events.Handling(consumer=options.name, message=message, handler=name))
-        attempt.scope = scope
         attempt.started = time.monotonic()
-        scope.runner = task = asyncio.create_task(run())
+        task: CallTask
+        if awaited:
+            task = scope.runner = asyncio.create_task(self._in_task(call, state))
+        else:
+            sessions = self._sync_scope or await self._find_sync_scope()
+            work = partial(self._in_thread, call, scope, sessions)
+            task = self._threads.start(ThreadJob(work, copy_context()))
         try:
             await self._supervise(task, state, registration, attempt)
         finally:
@@ -311,24 +364,38 @@ class Calls:
         self._emit(events.Handled(consumer=options.name, message=message))
         return state.puts
 
-    def _in_thread(
+    async def _in_task(self, call: _Call, state: CallState) -> BaseException | None:
+        try:
+            async with self._sessions(True) as state.thread_scope:  # noqa: FBT003
+                await call()
+        except BaseException as error:  # a task that raises SystemExit would stop the loop
+            return error
+        return None
+
+    async def _find_sync_scope(self) -> CallScope:
+        async with self._sessions(False) as self._sync_scope:  # noqa: FBT003
+            return self._sync_scope
+
+    async def _in_thread(
+        self, call: _Call, scope: ContextScope, sessions: CallScope, job: ThreadJob
+    ) -> object:
+        self.running.add(job)
+        working_for[threading.get_ident()] = scope.await_check
+        try:
+            with sessions():
+                return await call()
+        finally:
+            working_for.pop(threading.get_ident(), None)
+            self.running.discard(job)
+
+    def _run_sync(
         self, scope: ContextScope, function: Callable[[], object], sessions: CallScope
     ) -> Awaitable[object]:
-        def in_scope() -> object:
-            self.running.add(function)
-            working_for[threading.get_ident()] = scope.await_check
-            try:
-                with sessions():
-                    return function()
-            finally:
-                working_for.pop(threading.get_ident(), None)
-                self.running.discard(function)
+        async def call() -> object:
+            return function()
 
-        async def work(_job: ThreadJob) -> object:
-            return variables.run(in_scope)
-
-        variables = copy_context()
-        return self._threads.run(ThreadJob(work))
+        work = partial(self._in_thread, call, scope, sessions)
+        return self._threads.run(ThreadJob(work, copy_context()))
 
     async def _supervise(
         self, task: CallTask, state: CallState, registration: Registration, attempt: Attempt
@@ -389,19 +456,6 @@ class Calls:
         deadline = time.monotonic() + min(self._options.stalled_after, _LEASE_CHECK)
         while not task.done() and leased.seconds_left() <= 0 and time.monotonic() < deadline:
             await asyncio.wait((task,), timeout=_POLL)
-
-    @contextmanager
-    def _running(self, message: Message, span: ProcessSpan, scope: ContextScope) -> Iterator[None]:
-        # Only `context.put` commits with the inbox row; it takes its ids from the scope.
-        options = self._options
-        ids = options.follow_up_ids(message, own_transaction=True) if options.derives_ids else None
-        self.running.add(scope)
-        try:
-            with caused_by(message, ids), span.current(), scope.await_check:
-                yield
-        finally:
-            scope.ended = True
-            self.running.discard(scope)
 
     def _note(self, loop: asyncio.AbstractEventLoop, message: Message, text: str) -> None:
         event = events.Noted(consumer=self._options.name, message=message, text=printable(text))

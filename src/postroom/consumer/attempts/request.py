@@ -1,7 +1,7 @@
 """What the steps of one attempt know about its message."""
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -28,6 +28,9 @@ class StoredRow(Protocol):
     """Whether the server from which it was read has been replaced."""
     handover: HandOver | None
     """Set once it may have been handed over."""
+    looked_up_at: float
+    is_new: bool
+    """Whether the inbox had no row for it at that time."""
 
 
 class LeasedRow(NamedTuple):
@@ -36,6 +39,8 @@ class LeasedRow(NamedTuple):
     row: StoredRow
     seconds_left: Callable[[], float]
     """Returns the time until another process may start the message."""
+    next_rows: Callable[[int], Sequence[StoredRow]]
+    """Returns up to this many of the rows that start next."""
 
 
 @dataclass(slots=True, eq=False)

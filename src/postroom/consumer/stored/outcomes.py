@@ -63,7 +63,17 @@ class RowOutcomes:
 
     async def of(self, row: Row, attempt: Attempt, result: AttemptOutcome) -> Outcome | Unavailable:
         """Return the row's outcome after an attempt of its own."""
-        outcome = await self._of(row, attempt, result)
+        is_final = isinstance(result, Result) or (
+            isinstance(result, Failed)
+            and not isinstance(result.error, AmbiguousError | LeaseLostError)
+        )
+        if attempt.leased is not None and is_final:
+            self._attempts.calls.unrecorded.pop((row.entry.seq, attempt.message.id), None)
+        if attempt.is_recovered and result is Result.DONE:
+            self._takeovers.note_applied(row)
+        outcome: Outcome | Unavailable = HANDLED
+        if not isinstance(result, Result):
+            outcome = await self._of_unhandled(row.entry, attempt, result)
         if isinstance(outcome, Dead):
             row.final_attempt = attempt
         elif attempt.error is not None:
@@ -103,20 +113,9 @@ class RowOutcomes:
         if attempt is not None:
             attempt.free_error()
 
-    async def _of(
-        self, row: Row, attempt: Attempt, result: AttemptOutcome
+    async def _of_unhandled(
+        self, entry: Entry, attempt: Attempt, result: Failed | Locked | Unavailable
     ) -> Outcome | Unavailable:
-        entry = row.entry
-        is_final = isinstance(result, Result) or (
-            isinstance(result, Failed)
-            and not isinstance(result.error, AmbiguousError | LeaseLostError)
-        )
-        if attempt.leased is not None and is_final:
-            self._attempts.calls.unrecorded.pop((entry.seq, entry.message.id), None)
-        if attempt.is_recovered and result is Result.DONE:
-            self._takeovers.note_applied(row)
-        if isinstance(result, Result):
-            return HANDLED
         if isinstance(result, Unavailable):
             return result
         if isinstance(result, Locked):

@@ -7,10 +7,12 @@ Reads skip the rows that are tracked here. So if a key's rows are dropped while 
 that read may return their successors. The key therefore refuses rows until the next read begins.
 """
 
+import math
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 
 from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.request import Attempt
@@ -41,6 +43,9 @@ class Row:
     """Whether its server was replaced while it ran; its outcome is then dropped."""
     handover: HandOver | None = None
     """Set once it may have been handed over."""
+    looked_up_at: float = -math.inf
+    is_new: bool = False
+    """Whether the inbox had no row for it at that time."""
 
 
 def rows_of(entries: Iterable[Entry], lanes: Iterable[Lane]) -> list[Row]:
@@ -124,6 +129,11 @@ class ReadAhead:
             row.is_running = True
         self.queued -= len(taken)
         return taken
+
+    def next_rows(self, limit: int) -> list[Row]:
+        """Return the rows that start next, except those that may have been started before."""
+        heads = [self._queues[key][0] for key in islice(self.ready, limit)]
+        return [row for row in heads if not (row.is_recovered or row.entry.error)]
 
     def queued_behind(self, row: Row) -> Iterable[Row]:
         """Return the queued rows of a running row's key, in order."""

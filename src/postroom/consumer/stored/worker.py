@@ -345,6 +345,8 @@ class InboxWorker(RouteWorker):
             room = self._max_tasks - len(self._tasks)
             if self._database.executor.must_confirm:
                 room += _MAX_CONFIRMING
+            elif self._consumer.handlers.has_calls:
+                room += self._attempts.calls.max_without_slot
             for _ in range(min(len(self._ahead.ready), room)):
                 self._tasks.add(self._active.start(self._work()))
 
@@ -354,7 +356,7 @@ class InboxWorker(RouteWorker):
         token = None if self._limiter is None else RateToken(self._limiter, self._take_token)
         backlog = Backlog(self._count_waiting, slot.free)
         try:
-            while self._ahead.ready and self._may_take():
+            while self._ahead.ready:
                 await slot.acquire()
                 if not self._may_take() or (token is not None and not await token.take()):
                     break
@@ -474,7 +476,10 @@ class InboxWorker(RouteWorker):
             is_recovered = True  # its worker has stopped extending it
         elif row.entry.error == LOCKED:  # perhaps under the lane's previous owner
             self._database.locks.since.setdefault(message.id, time.monotonic())
-        leased = LeasedRow(row, partial(self.handovers.seconds_left, row)) if is_call else None
+        leased = None
+        if is_call:
+            seconds_left = partial(self.handovers.seconds_left, row)
+            leased = LeasedRow(row, seconds_left, self._ahead.next_rows)
         return Attempt(
             message,
             registration,

@@ -1,6 +1,12 @@
-"""Compare the database of `begin` with the store's; used at run time and by `doctor`."""
+"""Compare the database of `begin` with the store's; used at run time and by `doctor`.
 
+A proxy may send a transaction to a replica until its first write. There, a check of the server
+would look like a failover, and a delivery could overtake a stored message of its key.
+"""
+
+from contextlib import suppress
 from datetime import timedelta
+from typing import TypeVar
 
 from postroom._internal.call_groups import CallGroups
 from postroom._internal.reserved_rows import probe_id
@@ -9,15 +15,53 @@ from postroom.connections.outages import caused_by_server
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.failures import inbox_error, reason_of
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.transactions.executor import (
-    Executor,
-    Transaction,
-)
-from postroom.consumer.transactions.replicas import counts_on_primary
+from postroom.consumer.transactions.executor import Executor, RollBack, Transaction, Work
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.statement import Statement
 from postroom.store import Local, Located, SnapshotCheck, Store, driver_of
+
+T = TypeVar("T")
+
+
+class ReadFromReplicaError(StoreUnavailable):
+    """The transaction has reached the primary, but its earlier reads may be out of date."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "a proxy sent the first read of a transaction to a replica; from now on each "
+            "transaction begins with an extra write; to avoid that, point `begin` at the primary"
+        )
+
+
+def on_primary(options: ConsumerOptions, work: Work[T]) -> Work[T]:
+    """Return `work`, preceded by a write that moves its transaction to the primary."""
+
+    async def after_write(transaction: Transaction) -> T:
+        await _write_and_undo(options, transaction.joined)
+        return await work(transaction)
+
+    return after_write
+
+
+async def counts_on_primary(
+    options: ConsumerOptions, joined: JoinedTransaction, query: Statement
+) -> bool:
+    """Return whether the query finds a row after a write; False if the write fails."""
+    try:
+        await _write_and_undo(options, joined)
+    except Exception:  # a read-only server, or a database without the tables
+        return False
+    return bool(await joined.run(query))
+
+
+async def _write_and_undo(options: ConsumerOptions, joined: JoinedTransaction) -> None:
+    # The rollback leaves no row, and on MySQL no snapshot.
+    await joined.require(driver_of(options.store))
+    with suppress(RollBack):
+        async with joined.savepoint():
+            await joined.run(options.store.mark(options.name, probe_id()))
+            raise RollBack
 
 
 async def stale_reads(options: ConsumerOptions, executor: Executor) -> Problem | None:

@@ -31,7 +31,7 @@ from postroom.consumer.failures import (
 )
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
-from postroom.consumer.transactions.checks import stale_reads
+from postroom.consumer.transactions.checks import ReadFromReplicaError, on_primary, stale_reads
 from postroom.consumer.transactions.commit_check import (
     NO_BACKLOG,
     NOT_VISIBLE,
@@ -47,7 +47,6 @@ from postroom.consumer.transactions.executor import (
     statement_work,
 )
 from postroom.consumer.transactions.locks import LockWaits
-from postroom.consumer.transactions.replicas import ReadFromReplicaError, on_primary
 from postroom.consumer.transactions.server_fence import ServerFence
 from postroom.errors import SettingsError, StoreError, StoreUnavailable, printable
 from postroom.inbox import Inbox

@@ -121,7 +121,8 @@ class Executor:
             self._is_guess = False
         else:
             self._is_guess = False
-            return cast("T", job.value)
+            value: T = job.value
+            return value
         finally:
             handler_pools.used_at = time.monotonic()
         return await self.run(work, cause, span)
@@ -132,9 +133,9 @@ class Executor:
 
         async def then_roll_back(transaction: Transaction) -> None:
             results.append(await work(transaction))
-            raise _RollBack
+            raise RollBack
 
-        with suppress(_RollBack):
+        with suppress(RollBack):
             await self.run(then_roll_back)
         return results[0]
 
@@ -147,7 +148,7 @@ class Executor:
     ) -> T:
         """Begin, work and commit, in the job's task or thread."""
         options = self.options
-        scope = ContextScope(options.follow_up_ids if options.derives_ids else None)
+        scope = ContextScope(options.follow_up_ids)
         as_cause: AbstractContextManager[None] = _NOTHING
         if cause is not None:
             as_cause = scope.caused_by(cause)
@@ -216,8 +217,8 @@ class Executor:
                     await self.run(statement_work(kill_query(session)))
 
 
-class _RollBack(Exception):
-    """Raised to roll back a successful probe."""
+class RollBack(Exception):
+    """Raised to roll back work that has succeeded."""
 
 
 def statement_work(statement: Statement) -> Work[int]:

@@ -21,8 +21,11 @@ from postroom.connections.interrupts import connection_ids
 from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.pause import ConsumerPause
-from postroom.consumer.transactions.checks import can_read_inbox
-from postroom.consumer.transactions.replicas import ReadFromReplicaError, counts_on_primary
+from postroom.consumer.transactions.checks import (
+    ReadFromReplicaError,
+    can_read_inbox,
+    counts_on_primary,
+)
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import Entry
 from postroom.outcome import Settled, sent

@@ -38,12 +38,17 @@ class Timeout(NamedTuple):
 class ThreadJob:
     """One transaction or call in a thread."""
 
-    def __init__(self, work: "Callable[[ThreadJob], Coroutine[Any, Any, Any]]") -> None:
-        """`work` must never suspend."""
+    def __init__(
+        self,
+        work: "Callable[[ThreadJob], Coroutine[Any, Any, Any]]",
+        variables: Context | None = None,
+    ) -> None:
+        """`work` must never suspend; by default it gets a copy of its thread's variables."""
         self._work = work
+        self._variables = variables
         self.loop = asyncio.get_running_loop()
         self.woken = self.loop.create_future()
-        """Done when the work has ended or timed out."""
+        """Done when the work has ended or timed out; its result is `error`."""
         self.done = False
         self.value: Any = None
         self.error: BaseException | None = None
@@ -62,7 +67,8 @@ class ThreadJob:
         """Do the work in this thread, and wake the event loop."""
         try:
             if self.aborted is None:
-                self.value = copy_context().run(at_once, self._work(self))
+                variables = copy_context() if self._variables is None else self._variables
+                self.value = variables.run(at_once, self._work(self))
         except BaseException as error:
             self.error = error
         self.done = True
@@ -70,13 +76,20 @@ class ThreadJob:
 
     def notify(self, callback: Callable[[], object]) -> None:
         """Call the function on the event loop."""
-        with suppress(RuntimeError):  # an abandoned thread can outlive the loop
+        try:
             self.loop.call_soon_threadsafe(callback)
+        except RuntimeError:  # an abandoned thread can outlive the loop
+            return
 
     def wake(self) -> None:
         """Resume the task that awaits the job."""
         if not self.woken.done():
-            self.woken.set_result(None)
+            self.woken.set_result(self.error)
+
+    def forget_error(self) -> None:
+        """Drop the references to the error, whose frames lead back to the job."""
+        self.error = None
+        self.woken = self.loop.create_future()
 
     def cancel(self) -> bool:
         """Keep handlers from starting or committing; return whether one is running."""
@@ -215,10 +228,28 @@ class ThreadPool:
             if not job.done:
                 self._unfinished[job] = in_handler
         error = job.aborted or job.error
-        job.error = None  # its frames lead back to the job
         if error is not None:
+            job.forget_error()
             raise error
         return job.value
+
+    def start(self, job: ThreadJob) -> "asyncio.Future[BaseException | None]":
+        """Start a job that has no transaction to roll back; the future's result is its error."""
+
+        def end(_woken: object) -> None:
+            self._awaited -= 1
+            if not job.done:
+                self._unfinished[job] = job.cancel()
+            elif job.error is not None:
+                job.forget_error()
+
+        self._awaited += 1
+        job.woken.add_done_callback(end)
+        try:
+            self._submit(job)
+        except RuntimeError as error:  # the system may refuse another thread
+            job.woken.set_result(error)
+        return job.woken
 
     def close(self) -> None:
         """Stop the threads; those with unfinished jobs exit when the jobs finish."""
