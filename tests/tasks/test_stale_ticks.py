@@ -17,7 +17,7 @@ from postroom.errors import InvalidOperation, StoreError
 from postroom.inbox import Inbox
 from postroom.operations import Operations, Selection
 from postroom.retry import Backoff
-from postroom.store import Kept
+from postroom.store import Kept, periodic_route
 from postroom.stores.memory import MemoryStore
 from postroom.testing.clock import ManualClock
 from postroom.web import Console, User
@@ -245,6 +245,46 @@ async def test_a_tick_that_was_skipped_just_before_a_crash_stays_skipped(open_re
         await reports.drain()
 
         assert (reports.hours, await reports.skips()) == ([], [])
+
+
+@pytest.mark.parametrize("cause", ["successor", "pause"])
+async def test_a_skipped_tick_without_an_inbox_does_not_run_after_a_refused_settle(
+    clock, monkeypatch, cause
+):
+    store = MemoryStore(clock=clock)
+    app = Postroom(Settings(broker="memory:"), store=store, observers=())
+    consumer = app.consumer("tasks", broker=None, begin=store.begin, poll=0.02, lease=1)
+    settle, runs = store.settle, []
+
+    @app.periodic("1h", name="report", inbox=False)
+    async def report(at: datetime):
+        runs.append(at)
+
+    async def refuse_once(*_, **__):
+        monkeypatch.setattr(store, "settle", settle)
+        await store.resume(periodic_route("tasks", "report"), actor="tester", reason="")
+        return frozenset()
+
+    async def is_empty():
+        clock.advance(0.1)
+        return not await store.find(UNFINISHED, limit=1)
+
+    monkeypatch.setattr(Scheduler, "run", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(store, "settle", refuse_once)
+    async with app:
+        scheduler = Scheduler(consumer, Observers([]))
+        await scheduler.catch_up()
+        clock.advance(HOUR)
+        await scheduler.catch_up()
+        if cause == "pause":
+            await store.pause(periodic_route("tasks", "report"), actor="tester", reason="")
+        else:
+            clock.advance(1.5 * HOUR)
+        async with app.running_consumer(consumer):
+            await until(is_empty)
+
+        assert [record.action for record in await store.audit(limit=9)].count("skip") == 1
+        assert runs == []
 
 
 async def test_a_tick_that_cannot_be_audited_runs(open_reports, clock, monkeypatch):

@@ -32,8 +32,8 @@ class _Task:
 
     audited: set[Row] = field(default_factory=set)
     """The queued ticks that the last audit record covers."""
-    awaits_successor: bool = False
-    """Whether its last tick was skipped for one that had not been put yet."""
+    awaits_successor_of: datetime | None = None
+    """Its last tick, if that was skipped for one that had not been put yet."""
     recovered_in: Lane | None = None
     """The lane, with its epoch, in which a dead owner's call was last repeated."""
 
@@ -84,7 +84,7 @@ class StaleTicks:
         if tick is None:
             return False
         if row not in task.audited and not await self._audit_if_stale(row, rules, tick, admission):
-            task.awaits_successor = False
+            task.awaits_successor_of = None
             return False
         if await self._database.run(self._mark(row)):
             self._stats.note(message, f"{rules.name} skipped this tick, and did not run")
@@ -98,7 +98,10 @@ class StaleTicks:
         try:
             policy = await self._policy(rules, tick)
             if not policy.skips(tick):
-                return False
+                if self._handlers.uses_inbox(row.entry.message):
+                    return False
+                # Its attempt would not see the inbox row of a skip whose settle was lost.
+                return not await self._database.executor.dry_run(self._mark(row))
             if not await self._database.executor.dry_run(self._mark(row)):
                 return True  # it has run or was skipped, and only its settle is missing
             # Without admission, its attempt is refused too.
@@ -113,7 +116,7 @@ class StaleTicks:
             self._warn(error)
             return False
         task.audited = set(stale)
-        task.awaits_successor = policy.latest is None
+        task.awaits_successor_of = times[-1] if policy.latest is None else None
         if policy.pause is None:
             self._emit(skip_warning(self._consumer, rules.name, times))
         return True
@@ -141,7 +144,8 @@ class StaleTicks:
                 following = cast("Schedule", rules.schedule).next_after(record.covered_until)
                 is_due = following is not None and following <= now
                 # Behind a lasting backlog, each tick has a due successor when its turn comes.
-                has_waited = self._tasks[rules.name].awaits_successor
+                skipped = self._tasks[rules.name].awaits_successor_of
+                has_waited = skipped is not None and tick > skipped
                 may_wait = self._handlers.puts_ticks and not has_waited
                 latest = None if is_due and may_wait else record.last_tick or tick
                 return replace(policy, latest=latest)
