@@ -348,3 +348,24 @@ async def test_a_row_that_the_previous_owner_has_locked_frees_its_slot(billing, 
 
     assert billing.effects() == [("key-1", 1), ("key-1", 3), ("key-1", 5)]
     assert billing.query("select max(attempts) from postroom_outbox") == [(0,)]
+
+
+async def test_a_slow_write_of_a_batch_is_not_taken_for_a_lock(billing, monkeypatch):
+    monkeypatch.setattr("postroom.consumer.transactions.locks._LOCK_TIMEOUT", 0.1)
+    delay = f"{billing.place.path}.delay()"
+
+    async with running(billing, batch=4, concurrency=2):
+        store(billing, orders(1, keys=1))  # the first rows of a lane may be its last owner's
+        await drained(billing)
+        billing.events.clear()
+        billing.query(
+            f"create function {delay} returns trigger language plpgsql as "
+            "'begin perform pg_sleep(0.3); return null; end'; "
+            f"create trigger delay before insert on postroom_inbox execute function {delay}"
+        )
+        ids = store(billing, orders(4, keys=1))
+        await drained(billing)
+
+    transactions = "select distinct xmin::text from postroom_inbox where message_id = any(%s)"
+    assert billing.count(events.LockWait) == 0
+    assert len(billing.place.query(transactions, ids)) == 1

@@ -144,7 +144,7 @@ class Batches:
             if item is None or item.message.id in items:
                 return Split(index)
             items[item.message.id] = item
-        may_be_locked = bool(recovered) or (is_head and options.mode != "broker")
+        may_be_locked = bool(recovered) or (is_head and self._database.locks.may_have_peer(items))
         first = next(iter(items.values()))
         attempt = Attempt(first.message, first.registration, 1, admission, is_batch=True)
         batch = _Batch([*items.values()], admission, is_head, may_be_locked, attempt)

@@ -3,7 +3,7 @@
 import asyncio
 import math
 import time
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from datetime import timedelta
@@ -98,9 +98,14 @@ class LockWaits:
             else:
                 write.block.interrupt(LockTimeoutError(f"a message waits, because {LOCKED}"))
 
+    def may_have_peer(self, message_ids: Iterable[str]) -> bool:
+        """Return whether another process may be handling one of these stored messages."""
+        return any(
+            message_id in self.since or message_id in self.contested for message_id in message_ids
+        )
+
     def _is_likely_locked(self, write: _LimitedWrite) -> bool:
-        message_id = write.message_id
-        return write.may_be_locked or message_id in self.since or message_id in self.contested
+        return write.may_be_locked or self.may_have_peer([write.message_id])
 
     def postpone(self, message: Message) -> timedelta:
         """Report that the message's row is locked; return the delay before its next try."""
