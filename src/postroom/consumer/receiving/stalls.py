@@ -106,6 +106,7 @@ class StallMonitor:
             return False  # they keep waiting; the inbox worker reports an outage
         for delivery in waiting:
             self._acks.observers.emit(stored_event(self._options.name, delivery))
+        for delivery in waiting:
             await self._acks.ack(delivery)
         return True
 

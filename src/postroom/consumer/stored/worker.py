@@ -163,6 +163,8 @@ class InboxWorker(RouteWorker):
         """Settle, sweep and read as needed."""
         await asyncio.sleep(0)  # a store in memory never yields to the tasks
         async with self._store_lock:
+            # The shared poll covers the other lanes of an idle worker.
+            new_lanes = self.wakeup.lanes if self.idle and self.sweeper.is_deferred else None
             self.wakeup.clear()
             if time.monotonic() >= self._settle_at:
                 await self._settle_finished()
@@ -178,6 +180,8 @@ class InboxWorker(RouteWorker):
             await self._database.fence.start()
             self._start_tasks()
             ready = await self.sweeper.sweep(lanes, self._lanes_with_rows)
+            if new_lanes is not None and not ready:
+                lanes = [lane for lane in lanes if lane.number in new_lanes]
             await self._read(lanes)
             return Step(ready=ready)
 

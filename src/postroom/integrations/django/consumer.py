@@ -1,6 +1,7 @@
 """A consumer whose handlers use the ORM."""
 
 from dataclasses import dataclass, field
+from functools import cache
 
 from django.db import DEFAULT_DB_ALIAS
 
@@ -12,6 +13,9 @@ from postroom.integrations.django.outbox import get_postroom
 from postroom.store import Writer
 from postroom.tasks import DEFAULT_CONSUMER
 
+_begin_of = cache(django_transactions)
+"""Idle consumers with the same `begin` share its probe."""
+
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
 class _DjangoOptions(ConsumerOptions):
@@ -21,7 +25,7 @@ class _DjangoOptions(ConsumerOptions):
     store: Writer = field(init=False)
 
     def __post_init__(self) -> None:
-        object.__setattr__(self, "begin", django_transactions(self.using))
+        object.__setattr__(self, "begin", _begin_of(self.using))
         super().__post_init__()
 
 

@@ -103,7 +103,9 @@ class FlaskPostroom(DeclaresTasks):
                 # The factory may have used this application before it declared the consumer again.
                 outdated = {declared.handlers for declared in declarations.values()}
                 remove_consumers(postroom, outdated)
-                bound = replace(consumer, begin=transactions(flask, self._db), store=postroom.store)
+                # Idle consumers with the same `begin` share its probe.
+                begin = flask.extensions.setdefault("postroom.begin", transactions(flask, self._db))
+                bound = replace(consumer, begin=begin, store=postroom.store)
                 postroom.add_consumer(bound.within(postroom.routes))
         return postroom
 
