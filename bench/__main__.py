@@ -1,4 +1,4 @@
-"""Measure: `python -m bench [--store STORE] [--broker BROKER | --workers] [--only NAME]`."""
+"""Run `python -m bench [--store STORE] [--broker BROKER | --workers | --growth] [--only NAME]`."""
 
 import argparse
 import sys
@@ -14,6 +14,7 @@ from bench import (
 )
 from bench.brokers import servicebus, sqs
 from bench.brokers import suite as brokers
+from bench.growth import suite as growth
 from bench.report import Measure, Result
 from bench.workers import suite as workers
 
@@ -51,6 +52,10 @@ def _opened(arguments: argparse.Namespace) -> Iterator[tuple[str, Measurements]]
             yield opened
         return
     store = "postgresql" if arguments.store == "sqlite" else arguments.store
+    if arguments.growth:
+        with growth.opened(store, arguments.directory, quick=quick) as opened:
+            yield opened
+        return
     if arguments.workers:
         options = workers.Options(
             contestants=arguments.contestant, messages=arguments.messages, rounds=arguments.rounds
@@ -99,6 +104,11 @@ def _arguments() -> argparse.Namespace:
             "measure only that driver on a stand-in"
         ),
     )
+    parser.add_argument(
+        "--growth",
+        action="store_true",
+        help="count the work of `postroom run` at two sizes, by default on PostgreSQL",
+    )
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the results as a list")
     parser.add_argument(
         "--markdown", type=Path, metavar="FILE", help="write them as a page, with the machine"
@@ -112,6 +122,7 @@ def _arguments() -> argparse.Namespace:
             f"on PostgreSQL {', '.join(suite.POSTGRESQL)}; "
             f"on MySQL and MariaDB {', '.join(suite.MYSQL)}; "
             f"with --workers {', '.join(workers.NAMES)}; "
+            f"with --growth {', '.join(growth.NAMES)}; "
             f"of sqs {', '.join(sqs.NAMES)}; "
             f"of another broker {', '.join(brokers.NAMES)})"
         ),
@@ -124,6 +135,16 @@ def _arguments() -> argparse.Namespace:
     )
     _add_worker_arguments(parser)
     arguments = parser.parse_args()
+    if arguments.growth and (arguments.workers or arguments.broker):
+        parser.error("--growth: it runs without --workers and --broker")
+    names = _names(parser, arguments)
+    if unknown := set(arguments.only or ()) - set(names):
+        parser.error(f"--only: {', '.join(unknown)}: there are {', '.join(names)}")
+    return arguments
+
+
+def _names(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> Collection[str]:
+    """Return the measurements of the chosen suite."""
     store = arguments.store
     scheme = store if store.startswith("sqlite") else store.partition(":")[0]  # SQLite takes no URL
     if scheme not in suite.BY_SCHEME:
@@ -147,9 +168,7 @@ def _arguments() -> argparse.Namespace:
                 "the address of one of those"
             )
         names = brokers.names(benchmark)
-    if unknown := set(arguments.only or ()) - set(names):
-        parser.error(f"--only: {', '.join(unknown)}: there are {', '.join(names)}")
-    return arguments
+    return growth.NAMES if arguments.growth else names
 
 
 def _add_worker_arguments(parser: argparse.ArgumentParser) -> None:

@@ -28,16 +28,14 @@ _SHOWN = (*_SETTINGS, "log_bin", "sync_binlog", "performance_schema")
 
 
 @contextmanager
-def server(address: str, folder: Path | None) -> Iterator[tuple[str, str]]:
+def server(address: str, folder: Path | None, **settings: str) -> Iterator[tuple[str, str]]:
     """Yield the URL of the given server or of a new one, and where it comes from."""
     if "://" in address:
         yield address, f"at {redacted(address)}"
         return
     home = None if folder is None else Path(tempfile.mkdtemp(prefix=f"{address}-", dir=folder))
-    with serving(
-        address,
-        lambda: any_server(address, home=home, settings=_SETTINGS | _FLAVOUR_SETTINGS[address]),
-    ) as url:
+    settings = _SETTINGS | _FLAVOUR_SETTINGS[address] | settings
+    with serving(address, lambda: any_server(address, home=home, settings=settings)) as url:
         yield url, "started for this run"
 
 

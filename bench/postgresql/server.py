@@ -24,13 +24,13 @@ _SHOWN = (*_SETTINGS, "synchronous_commit")
 
 
 @contextmanager
-def server(address: str, folder: Path | None) -> Iterator[tuple[str, str]]:
+def server(address: str, folder: Path | None, **settings: str) -> Iterator[tuple[str, str]]:
     """Yield the address of a server and where it comes from: the one given, or one of our own."""
     if "://" in address:
         yield address, f"at {redacted(address)}"
         return
     home = None if folder is None else Path(tempfile.mkdtemp(prefix="postgresql-", dir=folder))
-    with serving(address, lambda: any_server(home=home, settings=_SETTINGS)) as url:
+    with serving(address, lambda: any_server(home=home, settings=_SETTINGS | settings)) as url:
         yield url, "started for this run, the newest version installed"
 
 
