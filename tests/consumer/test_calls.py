@@ -1,7 +1,9 @@
 """Handlers with transaction=False."""
 
 import asyncio
+import gc
 import threading
+import weakref
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
@@ -14,6 +16,8 @@ from postroom.inbox import Inbox
 from postroom.message import Message
 from postroom.operations import Operations
 from postroom.route import local_type
+from postroom.settings import Settings
+from postroom.stores.memory import MemoryStore
 from postroom.testing.harness import Harness
 from tests.connections.mysql import on_servers
 from tests.consumer.conftest import SHORT, Invoiced, OrderPlaced, _message
@@ -413,3 +417,26 @@ def test_the_harness_runs_the_handler(tmp_path):
         outbox.drain()
 
     assert sent == [message.id]
+
+
+@pytest.mark.parametrize("transaction", [True, False])
+async def test_a_finished_attempt_needs_no_garbage_collection(transaction):
+    app = Postroom(Settings(broker="memory:"), store=(memory := MemoryStore()), observers=())
+    consumer = app.consumer("tasks", broker=None, begin=memory.begin)
+    markers = []
+
+    @app.task(transaction=transaction)
+    def work(context):
+        context._scope.progress = threading.Event()
+        markers.append(weakref.ref(context._scope.progress))
+
+    gc.disable()
+    try:
+        async with app, app.running_consumer(consumer):
+            for count in (1, 2):
+                with memory.begin() as connection:
+                    work.defer(connection)
+                await until(lambda count=count: len(markers) == count)
+            await until(lambda: markers[0]() is None)
+    finally:
+        gc.enable()

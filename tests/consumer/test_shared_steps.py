@@ -66,9 +66,9 @@ async def test_a_store_without_groups_records_each_call(tmp_path, monkeypatch):
         assert not await database.store.unmarked(consumer.name, ids)
 
 
-def start(step, item):
+def start(step, item, linger=0):
     alone = partial(asyncio.sleep, 0, "alone")
-    return asyncio.create_task(step.run(item, success="shared", alone=alone))
+    return asyncio.create_task(step.run(item, success="shared", alone=alone, linger=linger))
 
 
 @pytest.mark.parametrize("turns", [1, 2], ids=["before the step", "during the step"])
@@ -96,3 +96,11 @@ async def test_a_stuck_group_does_not_stop_later_items():
     assert await start(step, 2) == "alone"
     released.set()
     assert await asyncio.gather(*stuck) == ["shared", "shared"]
+
+
+async def test_an_item_that_must_not_wait_starts_its_group():
+    step = SharedStep(lambda _items: asyncio.sleep(0, result=True))
+
+    tasks = [start(step, 0, linger=3600), start(step, 1)]
+
+    assert await asyncio.gather(*tasks) == ["shared", "shared"]

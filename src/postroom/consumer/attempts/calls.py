@@ -22,6 +22,7 @@ from postroom._internal.observers import Observers
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async
+from postroom.connections.await_check import AwaitCheck
 from postroom.connections.call_scope import CallScope, call_sessions_of
 from postroom.connections.outages import caused_by_data
 from postroom.connections.tracked_threads import working_for
@@ -60,7 +61,7 @@ _LOOKUP_SECONDS = 1.0
 """How long a lookup is valid. Only the lane's owner records a call, so a short wait is safe."""
 _QUICK = 0.02
 """A call of fewer seconds frees its slot before it is recorded, so that more share a commit."""
-_GROUP_SECONDS = 0.005
+_GROUP_SECONDS = 0.015
 _MAX_WITHOUT_SLOT = 32
 _UNKNOWN_COMMIT = "it is unknown whether the last call was recorded"
 _THREAD_FIX = (
@@ -107,9 +108,9 @@ class Calls:
         self._lookups = asyncio.Lock()
         self._awaiting_lookup: list[StoredRow] = []
         self._groups = options.store if isinstance(options.store, CallGroups) else None
-        self.max_without_slot = min(4 * options.concurrency, _MAX_WITHOUT_SLOT)
-        """How many calls may await their record without a slot; a crash repeats these too."""
-        self._without_slot: set[Attempt] = set()
+        self._max_without_slot = min(4 * options.concurrency, _MAX_WITHOUT_SLOT)
+        self.without_slot: set[Attempt] = set()
+        """The calls that await their record and have freed their slot; a crash repeats them."""
         self._shared_record = SharedStep(self._record_together)
         self.unrecorded = BoundedCache[tuple[int, str], Puts]()
         """By seq and id: calls that succeeded, so that a database error does not repeat them."""
@@ -160,7 +161,7 @@ class Calls:
                 raise CallFailedError from RetryAfter(0.01, _UNKNOWN_COMMIT, count_attempt=False)
             raise
         finally:
-            self._without_slot.discard(attempt)
+            self.without_slot.discard(attempt)
             if result is not Result.DONE:
                 self._emit(events.RolledBack(consumer=self._options.name, message=message))
         return result
@@ -170,9 +171,9 @@ class Calls:
         is_quick = time.monotonic() - attempt.started < _QUICK
         if not is_quick or attempt.backlog.waiting() < self._options.concurrency:
             return 0
-        if len(self._without_slot) >= self.max_without_slot:
+        if len(self.without_slot) >= self._max_without_slot:
             return 0
-        self._without_slot.add(attempt)
+        self.without_slot.add(attempt)
         attempt.backlog.free_slot()
         return _GROUP_SECONDS
 
@@ -316,7 +317,8 @@ class Calls:
         awaited = registration.is_async
         note = partial(self._note, asyncio.get_running_loop(), message)
         scope = attempt.scope = ContextScope(options.follow_up_ids)
-        state = scope.block = CallState(self._outbox, note, partial(self._run_sync, scope))
+        run_sync = partial(self._run_sync, scope.await_check)
+        state = scope.block = CallState(self._outbox, note, run_sync)
         context = (AsyncCallContext if awaited else CallContext)(
             consumer=options.name,
             message=private_copy(message),
@@ -353,7 +355,7 @@ class Calls:
             task = scope.runner = asyncio.create_task(self._in_task(call, state))
         else:
             sessions = self._sync_scope or await self._find_sync_scope()
-            work = partial(self._in_thread, call, scope, sessions)
+            work = partial(self._in_thread, call, scope.await_check, sessions)
             task = self._threads.start(ThreadJob(work, copy_context()))
         try:
             await self._supervise(task, state, registration, attempt)
@@ -377,10 +379,10 @@ class Calls:
             return self._sync_scope
 
     async def _in_thread(
-        self, call: _Call, scope: ContextScope, sessions: CallScope, job: ThreadJob
+        self, call: _Call, await_check: AwaitCheck, sessions: CallScope, job: ThreadJob
     ) -> object:
         self.running.add(job)
-        working_for[threading.get_ident()] = scope.await_check
+        working_for[threading.get_ident()] = await_check
         try:
             with sessions():
                 return await call()
@@ -389,12 +391,12 @@ class Calls:
             self.running.discard(job)
 
     def _run_sync(
-        self, scope: ContextScope, function: Callable[[], object], sessions: CallScope
+        self, await_check: AwaitCheck, function: Callable[[], object], sessions: CallScope
     ) -> Awaitable[object]:
         async def call() -> object:
             return function()
 
-        work = partial(self._in_thread, call, scope, sessions)
+        work = partial(self._in_thread, call, await_check, sessions)
         return self._threads.run(ThreadJob(work, copy_context()))
 
     async def _supervise(

@@ -349,8 +349,8 @@ class InboxWorker(RouteWorker):
             room = self._max_tasks - len(self._tasks)
             if self._database.executor.must_confirm:
                 room += _MAX_CONFIRMING
-            elif self._consumer.handlers.has_calls:
-                room += self._attempts.calls.max_without_slot
+            else:
+                room += len(self._attempts.calls.without_slot)
             for _ in range(min(len(self._ahead.ready), room)):
                 self._tasks.add(self._active.start(self._work()))
 
@@ -358,7 +358,7 @@ class InboxWorker(RouteWorker):
         """Take the next key whenever a slot is free, until no key is ready."""
         slot = Slot(self._slots)
         token = None if self._limiter is None else RateToken(self._limiter, self._take_token)
-        backlog = Backlog(self._count_waiting, slot.free)
+        backlog = Backlog(self._count_waiting, partial(self._pass_on, slot))
         try:
             while self._ahead.ready:
                 await slot.acquire()
@@ -375,6 +375,12 @@ class InboxWorker(RouteWorker):
         finally:
             slot.free()
             self._tasks.discard(asyncio.current_task())
+
+    def _pass_on(self, slot: Slot) -> None:
+        """Free the slot of a task that waits for a shared step, and have another task take it."""
+        slot.free()
+        if len(self._tasks) < self._max_tasks + len(self._attempts.calls.without_slot):
+            self._start_tasks()
 
     async def _handle(self, taken: list[Row], token: RateToken | None, backlog: Backlog) -> None:
         """Handle the rows in one transaction; if it fails, split them around the one at fault."""

@@ -17,6 +17,7 @@ _MAX_WAIT = 0.05
 class _Group(Generic[T]):
     items: list[T]
     ended: asyncio.Event = field(default_factory=asyncio.Event)
+    hurried: asyncio.Event = field(default_factory=asyncio.Event)
     succeeded: bool = False
 
 
@@ -33,16 +34,18 @@ class SharedStep(Generic[T]):
     ) -> R:
         """Return `success` if the step succeeded for a whole group, or else call `alone`.
 
-        A new group first waits `linger` seconds for more items.
+        A new group first waits `linger` seconds for more items, until one comes that must not wait.
         """
         group = self._waiting
         if group is not None:
             group.items.append(item)
+            if not linger:
+                group.hurried.set()
             await group.ended.wait()
             return success if group.succeeded else await alone()
         group = self._waiting = _Group([item])
         try:
-            await self._await_turn(linger)
+            await self._await_turn(group, linger)
             self._running = group
             if len(group.items) == 1:
                 return await alone()
@@ -51,12 +54,18 @@ class SharedStep(Generic[T]):
             group.ended.set()
         return success if group.succeeded else await alone()
 
-    async def _await_turn(self, linger: float) -> None:
+    async def _await_turn(self, group: _Group[T], linger: float) -> None:
         try:
-            await asyncio.sleep(linger)  # even at 0, calls that were woken together stay together
+            if linger:
+                await _wait(group.hurried, linger)
+            await asyncio.sleep(0)  # calls that were woken together stay together
             if self._running is not None and not self._running.ended.is_set():
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_MAX_WAIT):
-                        await self._running.ended.wait()
+                await _wait(self._running.ended, _MAX_WAIT)
         finally:
             self._waiting = None
+
+
+async def _wait(event: asyncio.Event, seconds: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()

@@ -71,6 +71,7 @@ class ThreadJob:
                 self.value = variables.run(at_once, self._work(self))
         except BaseException as error:
             self.error = error
+        del self._work  # it leads back to the job, so only the garbage collector would free them
         self.done = True
         self.notify(self.wake)
 
