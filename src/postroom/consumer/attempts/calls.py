@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context
 from functools import partial
 from operator import attrgetter
-from typing import cast
+from typing import Any, cast
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
@@ -329,24 +329,7 @@ class Calls:
             _call=state,
         )
         handler = self._middleware.around(registration.handler, awaited=awaited)
-        # Only `context.put` commits with the inbox row; it takes its ids from the scope.
-        as_cause = caused_by(message, options.follow_up_ids(message, own_transaction=True))
-
-        async def call() -> None:
-            self.running.add(scope)
-            try:
-                with as_cause, attempt.span.current(), scope.await_check as await_check:
-                    result = await handler(event, context) if awaited else handler(event, context)
-                    if result is not None:
-                        require_run(result)
-                    if awaited and (await_check.unfinished or await_check.failures):
-                        await await_check.finish(context)
-                    elif await_check.unfinished:
-                        await_check.require_started()
-            finally:
-                scope.ended = True
-                self.running.discard(scope)
-
+        call = partial(self._invoke, partial(handler, event), context, attempt, scope)
         name = registration.name
         self._emit(events.Handling(consumer=options.name, message=message, handler=name))
         attempt.started = time.monotonic()
@@ -365,6 +348,32 @@ class Calls:
             await asyncio.sleep(0.001)
         self._emit(events.Handled(consumer=options.name, message=message))
         return state.puts
+
+    async def _invoke(
+        self,
+        handler: Callable[[object], Any],
+        context: object,
+        attempt: Attempt,
+        scope: ContextScope,
+    ) -> None:
+        """Call the handler, in its task or thread; raise if it leaves a put unawaited."""
+        message = attempt.message
+        awaited = isinstance(context, AsyncCallContext)
+        # Only `context.put` commits with the inbox row; it takes its ids from the scope.
+        ids = self._options.follow_up_ids(message, own_transaction=True)
+        self.running.add(scope)
+        try:
+            with caused_by(message, ids), attempt.span.current(), scope.await_check as await_check:
+                result = await handler(context) if awaited else handler(context)
+                if result is not None:
+                    require_run(result)
+                if awaited and (await_check.unfinished or await_check.failures):
+                    await await_check.finish(context)
+                elif await_check.unfinished:
+                    await_check.require_started()
+        finally:
+            scope.ended = True
+            self.running.discard(scope)
 
     async def _in_task(self, call: _Call, state: CallState) -> BaseException | None:
         try:

@@ -11,7 +11,6 @@ from typing import Any
 from unittest.mock import patch
 from weakref import WeakKeyDictionary, finalize
 
-from postroom.consumer.attempts.calls import Calls
 from postroom.statement import Statement
 from postroom.testing.effects.recorder import (
     Scope,
@@ -117,8 +116,6 @@ def _executed(transactions: list[Transaction], sql: str, parameters: object, cur
 
 
 def _patch_handlers(undo: ExitStack) -> None:
-    running = Calls._running
-
     @contextmanager
     def with_transaction(*_: object, **__: object) -> Iterator[None]:
         transaction = Transaction(None, wrote=True)  # whichever client wrote the inbox row
@@ -129,12 +126,12 @@ def _patch_handlers(undo: ExitStack) -> None:
             _end([transaction])
 
     @contextmanager
-    def without_transaction(*args: Any) -> Iterator[None]:
-        with running(*args), scoped(Scope(is_durable=True)):
+    def without_transaction(*_: object) -> Iterator[None]:
+        with scoped(Scope(is_durable=True)):
             yield
 
     surround(undo, "postroom.consumer.transactions.executor:Transaction.call", with_transaction)
-    undo.enter_context(patch.object(Calls, "_running", without_transaction))
+    surround(undo, "postroom.consumer.attempts.calls:Calls._invoke", without_transaction)
 
 
 def _patch_sqlalchemy(undo: ExitStack) -> None:
