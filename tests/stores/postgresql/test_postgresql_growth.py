@@ -58,6 +58,17 @@ async def test_rows_that_are_due_together_keep_their_order(sandbox, has_index):
     assert await sandbox.sql(in_order, "ready") == expected
 
 
+async def test_counting_a_backlog_reads_each_page_once(sandbox, seen):
+    await sandbox.sql(rows(3_000, state="ready"))
+    await sandbox.sql(rows(3_000, state="scheduled", due=LATER))
+    store = await sandbox.store()
+
+    stats = await store.quick_stats()
+
+    assert stats.counts["default"][State.READY] == 3_000
+    assert sum(map(buffers, [*seen["count-rows"], *seen["due-since"]])) < 600
+
+
 async def test_a_caller_keeps_no_plan_from_when_the_tables_were_small(sandbox):
     store = await sandbox.store()
     await sandbox.sql("analyze postroom_unique, postroom_outbox")

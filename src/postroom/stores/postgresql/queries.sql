@@ -739,15 +739,16 @@ where entry.seq = any (array(select unnest(seqs) from given));
 -- name: promote-scheduled
 with {due},
 placed as materialized (
-    select due.seq,
-        case when pg_current_xact_id() is not null then nextval('postroom_place') end as place
+    select array_agg(due.seq) as seqs, array_agg(
+        case when pg_current_xact_id() is not null then nextval('postroom_place') end
+    ) as places
     from due
 ),
 freed as (
     update postroom_outbox as entry
-    set seq = (select placed.place from placed where placed.seq = entry.seq), state = 'ready',
+    set seq = (select places[array_position(seqs, entry.seq)] from placed), state = 'ready',
         blocks = false, due_at = null
-    where entry.seq = any (array(select seq from placed))
+    where entry.seq = any (array(select unnest(seqs) from placed))
     returning entry.seq
 )
 select count(*) from freed;
@@ -965,12 +966,12 @@ cross join lateral (
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;
 
+-- name: ready-or-waiting
+-- A bitmap of both indexes reads each page once; a scan in the order of lanes, once for each row.
+postroom_outbox where state = 'ready' or (due_at is not null and state = 'waiting');
+
 -- name: count-rows
-select route, 'ready', count(*), min(created_at)
-from postroom_outbox where state = 'ready' group by route
-union all
-select route, 'waiting', count(*), min(created_at)
-from postroom_outbox where due_at is not null and state = 'waiting' group by route;
+select route, state, count(*), min(created_at) from {ready-or-waiting} group by route, state;
 
 -- name: scheduled-rows
 postroom_outbox where {by-due-order-index} and state = 'scheduled';
@@ -999,12 +1000,9 @@ from unnest(cast(:numbers as smallint[])) as lanes (number) cross join lateral (
 -- name: due-since
 -- Only the first row of each lane is read: rows are numbered in the order in which they became due.
 select route, min(greatest(deliver_at, created_at))
-from postroom_outbox where seq in (
-    select min(seq) from postroom_outbox where state = 'ready' group by route, lane
-    union all
-    select min(seq) from postroom_outbox
-    where due_at is not null and state = 'waiting' group by route, lane
-) group by route;
+from postroom_outbox
+where seq = any (array(select min(seq) from {ready-or-waiting} group by route, lane, state))
+group by route;
 
 -- name: allow-bitmaps
 set local enable_bitmapscan = on;

@@ -72,16 +72,20 @@ async def _backlog(
     If the dialect has `count-stuck`, only that reads the dead and held rows. If it has
     `scheduled-routes`, those four leave out the scheduled rows.
     """
-    rows, due_since = list(await tx.rows("count-rows")), list(await tx.rows("due-since"))
+    rows: list[Any] = []
+    due_since: list[Any] = []
     if "scheduled-routes" in tx.sql:
         for route, count in (await scheduled.read(tx)).items():
             rows.append((route, "scheduled", count, None))
             since = await tx.value("overdue-since", route=route, numbers=list(range(LANES)))
             due_since.append((route, since))
+    if "allow-bitmaps" in tx.sql:
+        await tx.script(tx.sql["allow-bitmaps"])
+    rows += await tx.rows("count-rows")
+    due_since += await tx.rows("due-since")
     if "count-stuck" not in tx.sql:
         blocked = dict(await tx.rows("count-blocked"))
         return rows, blocked, due_since, list(await tx.rows("dead-since"))
-    await tx.script(tx.sql["allow-bitmaps"])
     blocked, dead_since = {}, []
     for route, dead, died, held, created, due, keys in await tx.rows("count-stuck"):
         stuck = ((route, "held", held, created), (route, "dead", dead, None))
