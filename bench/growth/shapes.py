@@ -73,6 +73,7 @@ async def defers(deployment: Deployment, size: int, _window: int, *, unique: boo
 
     await defer(range(-5, 0))
     await deployment.start()
+    await asyncio.sleep(2)  # for the worker's first reads
     before = await deployment.counts()
     await defer(range(size))
     await asyncio.sleep(0.2)  # PostgreSQL counts a session's rows once it has ended

@@ -60,6 +60,7 @@ async def _growth(name: str, server: str, directory: Path, *, quick: bool) -> li
             goal=GOAL,
         )
         for unit in usual
+        if usual[unit]  # a plain defer reads no rows
     ]
 
 
@@ -85,11 +86,13 @@ async def _idle(server: str, directory: Path, *, quick: bool) -> list[Result]:
 
 
 async def _memory(server: str, directory: Path, *, quick: bool) -> list[Result]:
-    """Compare the peak after all calls with that after a tenth of them."""
+    """Compare the peak after all calls with that after a tenth; a fifth have a transaction."""
     tenth = 1_000 if quick else 20_000
     peaks = []
     async with deployed(server, directory) as deployment:
-        await deployment.load("flaky", 10 * tenth)
+        for _ in range(10):
+            await deployment.load("flaky", tenth // 5)
+            await deployment.load("flaky-call", tenth - tenth // 5)
         await deployment.start()
         for tenths in range(1, 11):
             await deployment.wait_for(deployment.handled, tenths * tenth)

@@ -52,6 +52,7 @@ def declare(
         await asyncio.Event().wait()
 
     tasks = {work.__name__: app.task(consumer=first)(work) for work in (quick, flaky, slow)}
+    tasks["flaky-call"] = app.task(consumer=first, name="flaky-call", transaction=False)(flaky)
     tasks["endless"] = app.task(consumer=first, transaction=False, timeout="1h")(endless)
     for consumer in others:
         app.task(consumer=consumer, name=f"quick-{consumer.name}")(quick)
