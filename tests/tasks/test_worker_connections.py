@@ -10,6 +10,7 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from postroom import Consumer
+from tests.stores.pgbouncer import pooled
 from tests.support.postgresql import sandbox
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
@@ -79,6 +80,13 @@ def url_of(place, client):
     return place.url.replace("postgresql:", f"postgresql+{client}:")
 
 
+def django_database(url):
+    server = {
+        name.upper().removeprefix("DB"): value for name, value in conninfo_to_dict(url).items()
+    }
+    return server | {"ENGINE": "django.db.backends.postgresql", "TIME_ZONE": "Asia/Tokyo"}
+
+
 @contextmanager
 def worker(place, program, client="psycopg", **values):
     url = f"{url_of(place, client)}?schema={place.schema}"
@@ -111,9 +119,7 @@ async def test_an_idle_worker_empties_its_pool(place, client):
 @pytest.mark.soak
 @pytest.mark.parametrize("max_age", [0, None])
 async def test_django_keeps_connections_only_through_a_backlog(place, max_age):
-    server = conninfo_to_dict(place.url)
-    database = {name.upper().removeprefix("DB"): value for name, value in server.items()}
-    database |= {"ENGINE": "django.db.backends.postgresql", "TIME_ZONE": "Asia/Tokyo"}
+    database = django_database(place.url)
     # With persistent connections, Django itself leaves the session as it is.
     change = CHANGE_SESSION if max_age == 0 else "select 1"
 
@@ -122,6 +128,20 @@ async def test_django_keeps_connections_only_through_a_backlog(place, max_age):
 
     assert 1 < len(place.query("select distinct pid from run")) <= 12
     assert place.query("select distinct settings from run") == [("5MB Asia/Tokyo",)]
+
+
+@pytest.mark.soak
+async def test_django_resets_no_session_of_a_pooler(place):
+    change = "select pg_advisory_lock_shared(4711)"
+    locked = "select distinct pid from pg_locks where locktype = 'advisory' and objid = 4711"
+
+    with pooled(place.url) as url:
+        with worker(place, DJANGO, change=change, database=django_database(url)):
+            await until(lambda: len(place.query("select 1 from run")) == 20)
+            await until(
+                lambda: not place.query("select 1 from postroom_outbox where state = 'ready'")
+            )
+        assert place.query(locked)
 
 
 async def test_an_embedded_consumer_leaves_the_pool_alone(place, monkeypatch):
