@@ -26,6 +26,7 @@ Counts = dict[str, float]
 
 CONSUMERS = 3
 _CHUNK = 10_000
+_STARTED_AT_ONCE = 5
 _TIMEOUT = 900.0
 _ROOT = Path(__file__).parents[2]
 
@@ -95,7 +96,8 @@ class Deployment:
         joined = "select count(*) from postroom_relay where routes like :route"
         for number in range(1, processes + 1):
             self._spawn(options, consumers)
-            await self._wait_for_count(joined, number, route=f"%{ROUTE}%")
+            if number % _STARTED_AT_ONCE == 0 or number == processes:
+                await self._wait_for_count(joined, number, route=f"%{ROUTE}%")
         await self._wait_for_count(owned, consumers * LANES)
 
     def _spawn(self, options: Sequence[str], consumers: int) -> None:
