@@ -12,9 +12,12 @@ class Writes:
         self.may_end = asyncio.Event()
         self._commit = GroupCommit()
 
+    def start(self, number):
+        return asyncio.create_task(self._commit.submit(number, self._write))
+
     async def submit(self, *numbers):
         self.started.clear()
-        tasks = [asyncio.create_task(self._commit.submit(n, self._write)) for n in numbers]
+        tasks = [self.start(number) for number in numbers]
         await self.started.wait()
         return tasks
 
@@ -25,7 +28,7 @@ class Writes:
         return [12 // number for number in numbers]
 
 
-async def test_a_group_neither_waits_for_nor_fails_with_an_earlier_one():
+async def test_a_group_neither_hangs_nor_fails_with_an_earlier_one():
     writes = Writes()
     failing = await writes.submit(0, 1)
     later = await writes.submit(2, 3)
@@ -36,6 +39,20 @@ async def test_a_group_neither_waits_for_nor_fails_with_an_earlier_one():
     assert [type(error) for error in errors] == [ZeroDivisionError] * 2
     assert await asyncio.gather(*later) == [6, 4]
     assert writes.groups == [[0, 1], [2, 3]]
+
+
+async def test_calls_during_a_write_form_the_next_group(monkeypatch):
+    monkeypatch.setattr("postroom.stores.sql.group_commit._MAX_WAIT", 3600)
+    writes = Writes()
+    tasks = await writes.submit(1)
+
+    for number in (2, 3):
+        tasks.append(writes.start(number))
+        await asyncio.wait(tasks, timeout=0.001)
+    writes.may_end.set()
+
+    assert await asyncio.gather(*tasks) == [12, 6, 4]
+    assert writes.groups == [[1], [2, 3]]
 
 
 async def test_a_cancelled_caller_waits_for_the_write_that_another_needs():

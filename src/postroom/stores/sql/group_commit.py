@@ -7,37 +7,34 @@ from typing import Generic, TypeVar
 
 Request = TypeVar("Request")
 Result = TypeVar("Result")
+_Write = Callable[[Sequence[Request]], Awaitable[Sequence[Result]]]
+
+_MAX_WAIT = 0.25
+"""Seconds for which a group waits for the previous one, whose connection may hang."""
 
 
 @dataclass(slots=True)
 class _Group(Generic[Request, Result]):
     requests: list[Request]
     task: asyncio.Task[Sequence[Result]]
+    is_open: bool = True
     cancellations: int = 0
 
 
 class GroupCommit(Generic[Request, Result]):
-    """Groups the calls that start together; a group never waits for an earlier one."""
+    """Groups the calls that start together, or while the previous group is being written."""
 
     def __init__(self) -> None:
-        self._open: dict[asyncio.AbstractEventLoop, _Group[Request, Result]] = {}
+        self._latest: dict[asyncio.AbstractEventLoop, _Group[Request, Result]] = {}
 
-    async def submit(
-        self, request: Request, write: Callable[[Sequence[Request]], Awaitable[Sequence[Result]]]
-    ) -> Result:
+    async def submit(self, request: Request, write: _Write[Request, Result]) -> Result:
         """Return this request's result of the first caller's `write`, or raise its error.
 
         A cancelled caller waits until the write has ended, so that its next call comes after it.
         """
-        loop = asyncio.get_running_loop()
-
-        async def collect_and_write() -> Sequence[Result]:
-            await asyncio.sleep(0)
-            return await write(self._open.pop(loop).requests)
-
-        group = self._open.get(loop)
-        if group is None or group.task.cancelling():
-            group = self._open[loop] = _Group([], loop.create_task(collect_and_write()))
+        group = self._latest.get(asyncio.get_running_loop())
+        if group is None or not group.is_open or group.task.cancelling():
+            group = self._start_group(write, previous=group)
         index = len(group.requests)
         group.requests.append(request)
         try:
@@ -48,3 +45,24 @@ class GroupCommit(Generic[Request, Result]):
                 group.task.cancel()
             await asyncio.wait((group.task,))
             raise
+
+    def _start_group(
+        self, write: _Write[Request, Result], previous: _Group[Request, Result] | None
+    ) -> _Group[Request, Result]:
+        loop = asyncio.get_running_loop()
+
+        async def collect_and_write() -> Sequence[Result]:
+            await asyncio.sleep(0)
+            if previous is not None:
+                await asyncio.wait((previous.task,), timeout=_MAX_WAIT)
+            group.is_open = False
+            return await write(group.requests)
+
+        def forget(_task: object) -> None:
+            if self._latest.get(loop) is group:
+                del self._latest[loop]
+
+        group = _Group[Request, Result]([], loop.create_task(collect_and_write()))
+        group.task.add_done_callback(forget)
+        self._latest[loop] = group
+        return group
