@@ -67,6 +67,17 @@ with transaction.atomic():
         for _ in range(10):
             task.defer(connection)
 """
+LONG_CALL = """
+import pathlib, time
+
+@app.task(transaction=False)
+def wait():
+    pathlib.Path("started").touch()
+    time.sleep(3600)
+
+with transaction.atomic():
+    wait.defer(connection)
+"""
 
 
 @pytest.fixture(params=needed(postgresql_servers()[-1:], "PostgreSQL"))
@@ -128,6 +139,13 @@ async def test_django_keeps_connections_only_through_a_backlog(place, max_age):
 
     assert 1 < len(place.query("select distinct pid from run")) <= 12
     assert place.query("select distinct settings from run") == [("5MB Asia/Tokyo",)]
+
+
+@pytest.mark.soak
+async def test_django_frees_a_consumers_connections_while_another_works(place):
+    with worker(place, DJANGO + LONG_CALL, change="select 1", database=django_database(place.url)):
+        await until(Path("started").exists)
+        await drained_and_released(place)
 
 
 @pytest.mark.soak

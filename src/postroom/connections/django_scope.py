@@ -11,7 +11,7 @@ from postroom._internal.replacement import owns_process
 from postroom.connections import psycopg
 from postroom.connections.call_scope import CallScope, CallSessions
 from postroom.connections.detect import unwrapped
-from postroom.connections.idle import thread_connections
+from postroom.connections.idle import after_backlog, thread_connections
 
 _OPEN_BLOCK = (
     "the handler left an atomic block on {alias!r} open, and its uncommitted changes were "
@@ -188,15 +188,24 @@ class _ThreadConnections:
             return False
         if connection.close_at != self._extended.get(alias):
             connection.close_at = self._extended[alias] = connection.close_at + _WORKER_MAX_AGE
+        after_backlog[self._thread_id] = _close_extended
         return True
 
     def __del__(self) -> None:
         thread_connections.pop(self._thread_id, None)
+        after_backlog.pop(self._thread_id, None)
         for connection in self.connections:
             # Django refuses this in another thread, which protects the parent of a fork.
             with suppress(Exception):
                 if not connection.in_atomic_block:  # or it is shared with a test
                     connection.close()
+
+
+def _close_extended() -> None:
+    for connection in used_connections():
+        if connection.settings_dict["CONN_MAX_AGE"] == 0:
+            connection.close_at = 0
+    recycle_connections()
 
 
 def _is_open_to_server(connection: Any) -> bool:

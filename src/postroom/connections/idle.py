@@ -49,3 +49,5 @@ class HandlerPools:
 handler_pools = HandlerPools()
 thread_connections: dict[int | None, int] = {}
 """By thread id: how many connections stay open until that thread ends, as Django's do."""
+after_backlog: dict[int, Callable[[], None]] = {}
+"""By thread id: closes the connections that the thread keeps only while it has more work."""

@@ -12,16 +12,18 @@ import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context, copy_context
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple
 
 from postroom.connections.at_once import at_once
-from postroom.connections.idle import PoolKind, handler_pools, thread_connections
+from postroom.connections.idle import PoolKind, after_backlog, handler_pools, thread_connections
 from postroom.connections.interrupts import Interruption, resolved
 from postroom.errors import HandlerTimeout
 
 _RETURN_WITHIN = 0.5
 """Seconds that an interrupted sync handler has to return."""
+_BACKLOG_GAP = 0.2
+"""Seconds without a job after which a thread's backlog has ended."""
 
 
 class Timeout(NamedTuple):
@@ -285,8 +287,18 @@ class ThreadPool:
         self._queue.put(job)
 
 
+def _next_job(queue: SimpleQueue[ThreadJob | None]) -> ThreadJob | None:
+    close_connections = after_backlog.get(threading.get_ident())
+    if close_connections is not None:
+        with suppress(Empty):
+            return queue.get(timeout=_BACKLOG_GAP)
+        with suppress(Exception):  # the thread must survive
+            close_connections()
+    return queue.get()
+
+
 def _serve(queue: SimpleQueue[ThreadJob | None]) -> None:
-    while (job := queue.get()) is not None:
+    while (job := _next_job(queue)) is not None:
         job.run()
         del job  # an idle thread must not keep the consumer alive
     queue.put(None)
