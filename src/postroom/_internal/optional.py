@@ -2,7 +2,6 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import cast
 
 from postroom._internal.browsing import Browsable, RangeSearchable
 from postroom._internal.positions import Positioned
@@ -122,38 +121,3 @@ class Abilities:
         if self.reconcilable is None:
             raise InvalidOperation(f"the {self.store.name} store driver does not support reconcile")
         return self.reconcilable
-
-
-async def quick_stats(store: Store) -> Stats:
-    """See `Abilities.quick_stats`."""
-    return await Abilities(store).quick_stats()
-
-
-async def pauses(store: object) -> dict[str, Pause]:
-    """See `Abilities.pauses`."""
-    return await Abilities(cast("Store", store)).pauses()
-
-
-async def is_known_handled(store: Store, message_id: str) -> bool:
-    """See `Abilities.handled`."""
-    return bool(await Abilities(store).handled(message_id))
-
-
-async def failures(store: Store, message_id: str) -> Sequence[Failure]:
-    """See `Abilities.failures`."""
-    return await Abilities(store).failures(message_id)
-
-
-async def schedules(store: Store) -> Sequence[ScheduleRecord]:
-    """See `Abilities.schedules`."""
-    return await Abilities(store).schedules()
-
-
-async def workers(store: Store) -> Sequence[Worker]:
-    """See `Abilities.workers`."""
-    return await Abilities(store).workers()
-
-
-def audit_writer(store: Store) -> AuditWriter:
-    """See `Abilities.require_audit_writer`."""
-    return Abilities(store).require_audit_writer()

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from postroom._internal import optional
+from postroom._internal.optional import Abilities
 from postroom.abilities.workers import running_in
 from postroom.errors import InvalidOperation, printable
 from postroom.message import Entry, State
@@ -27,7 +27,7 @@ async def running_rows(store: Store, query: Query) -> list[Entry]:
     states = [state for state in query.states if state in {State.READY, State.WAITING}]
     listed = {
         (inbox_route(worker.consumer), attempt.message_id)
-        for worker in (await optional.workers(store) if states else ())
+        for worker in (await Abilities(store).workers() if states else ())
         for attempt in worker.running
         if worker.is_alive and (not query.ids or attempt.message_id in query.ids)
     }

@@ -12,8 +12,8 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Protocol, cast
 
-from postroom._internal import optional
 from postroom._internal.observers import Observers
+from postroom._internal.optional import Abilities
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
 from postroom.abilities.workers import Worker
 from postroom.consumer import shared_schedules
@@ -118,7 +118,7 @@ class Scheduler:
                 await store.advance_schedule(retired, (), ())
         if self._periodic and (not self._compared_at or now - self._compared_at > _COMPARE_EVERY):
             self._compared_at = now
-            self._warn_of_other_services(await optional.workers(store))
+            self._warn_of_other_services(await Abilities(store).workers())
         return wait
 
     async def _advance(

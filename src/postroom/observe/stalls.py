@@ -16,7 +16,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import NamedTuple
 
-from postroom._internal import optional
+from postroom._internal.optional import Abilities
 from postroom._internal.reserved_rows import StallReport, stalls_id
 from postroom.errors import StoreError
 from postroom.store import FailureLog, Store, Writer
@@ -90,7 +90,7 @@ async def _read_rows(store: Store, consumer: str) -> Iterable[Stall]:
     stalls = {}
     # The history is optional, and so is the right to read it.
     with suppress(StoreError, ValueError, TypeError):
-        rows = await optional.failures(store, stalls_id(consumer))
+        rows = await Abilities(store).failures(stalls_id(consumer))
         now = (await store.now()).timestamp() if rows else 0
         for report in map(StallReport.of, rows):
             if abs(now - report.timestamp) < _LIFETIME:

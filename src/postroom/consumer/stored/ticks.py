@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import cast
 
-from postroom._internal import optional
+from postroom._internal.optional import Abilities
 from postroom.abilities.tasks import is_replayed, skip_detail, tick_time
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
@@ -110,7 +110,7 @@ class StaleTicks:
             stale = _stale_run([row, *self._ahead.queued_behind(row)], policy)
             times = sorted(stale.values())
             detail = skip_detail(rules.name, times)
-            audit = optional.audit_writer(self._store)
+            audit = Abilities(self._store).require_audit_writer()
             await audit.record("skip", actor=self._consumer, detail=detail, count=len(times))
         except StoreError as error:
             self._warn(error)

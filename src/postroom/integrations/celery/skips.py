@@ -14,8 +14,8 @@ from uuid import UUID, uuid5
 from celery import Task
 from kombu.utils import json
 
-from postroom._internal import optional
 from postroom._internal.cache import BoundedCache
+from postroom._internal.optional import Abilities
 from postroom.errors import StoreError, StoreUnavailable, Undecodable
 from postroom.integrations.celery.recording import Publication, record
 from postroom.message import Message, made_at
@@ -114,7 +114,7 @@ async def _exists(store: Store, message_id: str) -> bool:
         # In this order, because the inbox row is written before the message's row is deleted.
         if await store.find(Query(ids=[message_id]), limit=1):
             return True
-        return await optional.is_known_handled(store, message_id)
+        return bool(await Abilities(store).handled(message_id))
     except StoreUnavailable:
         raise
     except StoreError:

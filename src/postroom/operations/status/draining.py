@@ -3,8 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
+from typing import cast
 
-from postroom._internal import optional
+from postroom._internal.optional import Abilities
 from postroom._internal.running_rows import running_rows
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, Keeper
@@ -28,7 +29,7 @@ def outbox_empty(postroom: Postroom) -> Empty:
 
     async def empty() -> bool:
         store = postroom.store
-        pauses = await optional.pauses(store)
+        pauses = await Abilities(store).pauses()
         for route in postroom.routes:
             if route.name in pauses:
                 continue
@@ -87,7 +88,7 @@ async def paused_routes(postroom: Postroom) -> list[Pause]:
     """Return the pauses that keep this relay's routes from becoming empty."""
     return [
         pause
-        for route, pause in (await optional.pauses(postroom.store)).items()
+        for route, pause in (await Abilities(postroom.store).pauses()).items()
         if postroom.routes.named(route) and await _has_work(postroom.store, route)
     ]
 
@@ -103,7 +104,8 @@ async def paused_consumers(postroom: Postroom, consumers: Sequence[Consumer]) ->
 
 
 async def _pause_of(consumer: Consumer) -> Pause | None:
-    return (await optional.pauses(consumer.store)).get(inbox_route(consumer.name))
+    store = cast("Store", consumer.store)  # a mere `Writer` may have pauses too
+    return (await Abilities(store).pauses()).get(inbox_route(consumer.name))
 
 
 def queues_empty(

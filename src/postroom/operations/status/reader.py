@@ -10,7 +10,6 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from postroom._internal import optional
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
 from postroom._internal.running_rows import is_handed_over
@@ -287,10 +286,11 @@ class StatusReader:
         if postroom is not self.host:
             await postroom.__aenter__()
         await postroom.open_store(store, wait=False)
-        stats = await (optional.quick_stats(store) if self.monitoring else store.stats())
-        pauses = await optional.pauses(store)
+        abilities = database.abilities
+        stats = await (abilities.quick_stats() if self.monitoring else store.stats())
+        pauses = await abilities.pauses()
         paused = filter(None, map(consumer_of, pauses))
-        workers = await optional.workers(store)
+        workers = await abilities.workers()
         working = (worker.consumer for worker in workers if worker.is_alive)
         known = {*known_consumers(stats), *sources.homes, *paused, *working}
         stalls = await read_stalls(store, known)

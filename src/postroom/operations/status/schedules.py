@@ -7,8 +7,8 @@ from datetime import datetime
 from functools import partial
 from typing import Literal
 
-from postroom._internal import optional
 from postroom._internal.clock import span
+from postroom._internal.optional import Abilities
 from postroom.abilities.tasks import ScheduleRecord, is_replayed, tick_time
 from postroom.abilities.workers import Worker, running_in
 from postroom.consumer import Consumer
@@ -35,7 +35,7 @@ async def read_schedules(
 ) -> tuple[Sequence[ScheduleRecord], list[StatusFinding]]:
     """Return the records; without their table, a problem for each consumer that needs it."""
     try:
-        return tuple(await optional.schedules(store)), []
+        return tuple(await Abilities(store).schedules()), []
     except SchemaMismatch as error:
         problem = f"its periodic tasks do not run: {error.reason}"
         return (), [
