@@ -11,6 +11,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from postroom import Consumer
 from tests.stores.pgbouncer import pooled
+from tests.support.postgresql import database as empty_database
 from tests.support.postgresql import sandbox
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
@@ -160,6 +161,38 @@ async def test_django_resets_no_session_of_a_pooler(place):
                 lambda: not place.query("select 1 from postroom_outbox where state = 'ready'")
             )
         assert place.query(locked)
+
+
+@pytest.mark.soak
+async def test_an_idle_django_worker_has_three_connections(place):
+    Path("shop").mkdir()
+    Path("shop/__init__.py").touch()
+    Path("shop/tasks.py").write_text(
+        "from postroom.integrations.django import task\n@task\ndef work(): pass\n"
+    )
+    command = [sys.executable, "-m", "django"]
+
+    with empty_database(place.url) as url:
+        server = django_database(url)
+        Path("config.py").write_text(
+            "INSTALLED_APPS = ['shop', 'postroom.integrations.django']\n"
+            f"DATABASES = dict(default={server!r})\n"
+        )
+        sessions = f"select pid from pg_stat_activity where datname = '{server['NAME']}'"  # noqa: S608
+        migrating = await asyncio.create_subprocess_exec(*command, "migrate", "--settings=config")
+        assert await migrating.wait() == 0
+        process = await asyncio.create_subprocess_exec(
+            *command, "postroom", "run", "--settings=config", stderr=subprocess.PIPE
+        )
+        try:
+            for _ in ("relay", "consumer"):
+                await process.stderr.readuntil(b"lanes-taken")
+            await asyncio.sleep(2)  # the read connection opens in the background
+
+            await until(lambda: 0 < len(place.query(sessions)) <= 3, within=30)
+        finally:
+            process.kill()
+            await process.communicate()
 
 
 async def test_an_embedded_consumer_leaves_the_pool_alone(place, monkeypatch):

@@ -12,6 +12,7 @@ import traceback
 from collections.abc import (
     AsyncIterator,
     Awaitable,
+    Callable,
     Container,
     Coroutine,
     Iterable,
@@ -52,6 +53,7 @@ from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings, suggestion
+from postroom.store import Store
 
 T = TypeVar("T")
 
@@ -86,6 +88,8 @@ class GlobalOptions:
     debug: bool = False
     given: Settings | None = None
     """The settings of a framework that runs the command line, in place of a file."""
+    given_store: Callable[[], Store | None] = lambda: None
+    """Returns the store of those settings that the framework's consumers use."""
     program: str = "postroom"
     """How suggested commands start."""
     app_path: str | None = None
@@ -211,7 +215,13 @@ async def opened(
             application = application_on(resources)
         else:
             brokers = None if app is None else app.brokers
-            application = Postroom(settings, brokers=brokers, observers=observers, patient=patient)
+            options = global_options(context)
+            # On one store, the relay and the consumers share their connections and heartbeat.
+            is_shared = service and consumers and settings is options.given
+            store = options.given_store() if is_shared else None
+            application = Postroom(
+                settings, store=store, brokers=brokers, observers=observers, patient=patient
+            )
         runner_of(application).undeclared_consumers = [*map(sample_of, consumers)]
         monitoring = (
             _monitoring(context, application, health, consumers) if service else nullcontext()

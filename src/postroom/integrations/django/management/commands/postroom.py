@@ -18,10 +18,12 @@ from postroom.cli.output import rewording
 from postroom.cli.runtime import GlobalOptions
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
-from postroom.integrations.django.conf import command_settings, consumer_paths
+from postroom.integrations.django.conf import command_settings, consumer_paths, databases
 from postroom.integrations.django.declared_tasks import declared_consumers
+from postroom.integrations.django.outbox import get_postroom
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
 from postroom.settings import Settings
+from postroom.store import Store
 
 _WITHOUT_SETTINGS = {"--help", "--version"}
 _INIT = re.compile(r"`postroom (?:--outbox (\S+) )?init`")
@@ -81,7 +83,10 @@ class Command(BaseCommand):
         """Run the command; under `call_command`, an exit code becomes a CommandError."""
         settings = _settings() if args and _WITHOUT_SETTINGS.isdisjoint(args) else None
         given = GlobalOptions(
-            given=settings, consumers=_consumers() if settings else (), program=self._program
+            given=settings,
+            given_store=lambda: _shared_store(settings),
+            consumers=_consumers() if settings else (),
+            program=self._program,
         )
         args = ("--debug", *args) if options.get("traceback") else args
         with ExitStack() as stack:
@@ -120,6 +125,12 @@ def _launcher(script: str) -> Sequence[str]:
     if Path(script).name in {"__main__.py", "python -m django"}:
         return "python", "-m", "django"
     return ("python", script) if script.endswith(".py") else (Path(script).name,)
+
+
+def _shared_store(settings: Settings | None) -> Store | None:
+    """Return the store of the first database, unless the settings name another."""
+    postroom = get_postroom(next(iter(databases())))
+    return postroom.store if settings and settings.store == postroom.settings.store else None
 
 
 def _consumers() -> tuple[str | Consumer, ...]:
