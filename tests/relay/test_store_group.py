@@ -15,6 +15,7 @@ from postroom.drivers import open_store
 from postroom.errors import StoreUnavailable
 from postroom.relay import Relay, RelayOptions
 from postroom.stores.sql import leases
+from tests.support.servers import mysql_servers, needed
 from tests.support.waiting import until
 from tests.tasks.conftest import DATABASES, engine_url, store_url  # noqa: F401
 
@@ -181,6 +182,17 @@ async def test_idle_routes_do_not_read(process):
     await process.wait_for_polls(8)
 
     assert process.reads.total() < 8
+
+
+@pytest.mark.parametrize("store_url", needed(mysql_servers(), "MySQL"), indirect=True)
+async def test_a_held_row_makes_only_its_own_route_sweep(process):
+    store, minute = process.store, timedelta(minutes=1)
+    lanes = await store.lease("r", routes={"a": True, "b": True}, lease=minute, renewal=minute)
+    await process.commit("a", key="k")
+
+    await store.hold(lanes, await store.read(lanes, limit=1, per_lane=1, max_bytes=999))
+
+    assert (await store.pending_work(lanes)).needs_sweeps == {"a"}
 
 
 @on_servers

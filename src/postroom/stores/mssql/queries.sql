@@ -436,6 +436,13 @@ select {now},
     (select top (1) 1 from {in-state} = 'held'),
     (select top (1) 1 from postroom_outbox with (index(by_state)) where state = 'dead');
 
+-- name: look-by-route
+select own.route,
+    (select top (1) 1 from {in-state} = 'scheduled' and route = own.route),
+    (select top (1) 1 from {in-state} = 'waiting' and route = own.route),
+    (select top (1) 1 from {in-state} = 'held' and route = own.route)
+from postroom_lane as own where own.number = 0;
+
 -- name: first-due
 select own.number,
     (select top (1) due_at from {in-state} = 'waiting' {first-of-lane}),

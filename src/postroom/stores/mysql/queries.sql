@@ -476,6 +476,13 @@ select {now},
     (select 1 from {in-state} = 'held' limit 1),
     (select 1 from postroom_outbox force index (by_state) where state = 'dead' limit 1);
 
+-- name: look-by-route
+select own.route,
+    (select 1 from {in-state} = 'scheduled' and route = own.route limit 1),
+    (select 1 from {in-state} = 'waiting' and route = own.route limit 1),
+    (select 1 from {in-state} = 'held' and route = own.route limit 1)
+from postroom_lane as own where own.number = 0;
+
 -- name: first-due
 select own.number,
     (select due_at from {in-state} = 'waiting' {first-of-lane}),

@@ -240,9 +240,14 @@ class PollingStore(ServerStore):
 
         async def look(tx: Transaction) -> PendingWork:
             ((now, has_delayed, has_held, *_),) = await tx.raw("look")
-            pending = PendingWork(now, needs_sweeps=set(routes if has_held else ()))
-            for route, numbers in routes.items() if has_delayed else ():
-                rows = await tx.raw("first-due", route=route, numbers=numbers)
+            pending = PendingWork(now)
+            flags = await tx.rows("look-by-route") if has_delayed or has_held else ()
+            for route, is_scheduled, is_waiting, is_held in flags:
+                if is_held:
+                    pending.needs_sweeps.add(route)
+                if route not in routes or not (is_scheduled or is_waiting):
+                    continue
+                rows = await tx.raw("first-due", route=route, numbers=routes[route])
                 if due_times := [time for _, *times in rows for time in times if time is not None]:
                     pending.next_due[route] = min(due_times)
             return pending

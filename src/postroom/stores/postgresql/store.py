@@ -441,7 +441,10 @@ class PostgresqlStore(ServerStore):
         await place_overdue(self._dialect, lanes)
         found = await self._look(lanes, orphans=orphans)
         if found.incomplete:
-            await self._database.read(
+            # Pages of dead rows would keep the read connection busy.
+            is_large = any(tasks.check_dead or tasks.expired for tasks in found.routes.values())
+            run = self._database.read if is_large else self._query_once
+            await run(
                 lambda tx: sweeping.search(
                     tx, self._marks, lanes, self._progress, found, limit=limit
                 )
