@@ -94,7 +94,11 @@ async def test_only_the_messages_that_kill_their_process_become_dead(site, batch
     assert len(site.rows("select 1 from postroom_outbox where state = 'dead'")) == 3
 
 
-@pytest.mark.parametrize("release", [ROOT / "tests/compat/releases/0.2.0"], ids=["0.2.0"])
+@pytest.mark.parametrize(
+    "release",
+    [ROOT / "tests/compat/releases" / version for version in ("0.2.0", "0.4.0")],
+    ids=lambda path: path.name,
+)
 async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_source):
     kinds = {"old": (old_source, 1), "single": (ROOT / "src", 1), "batch": (ROOT / "src", 20)}
 
