@@ -341,7 +341,8 @@ class Tenant:
             elif consumer != LEDGER and key not in parked:
                 put = self.journal.puts.get(row.message.id)
                 unfinished.add(f"{put.label if put else 'an unknown message'} in {row.route}")
-                if row.state is State.READY and not self._may_expire_in_gap(consumer, row.message):
+                is_ready = row.state is State.READY and not _follows_gap(row, rows)
+                if is_ready and not self._may_expire_in_gap(consumer, row.message):
                     has_ready_rows.add(consumer)
         for letter in await self.world.broker.dead_letters(limit=_ALL):
             self.leaks.search("a dead letter's reason", letter.reason)
@@ -517,3 +518,14 @@ class Tenant:
             await self._tasks.note_schedule()
         if self.plan.sensitive:
             await self.leaks.search_records(self._archive)
+
+
+def _follows_gap(row, rows):
+    """Return whether a lower version of its key waits for a missing one, so that it cannot run."""
+    return any(
+        other.state is State.WAITING
+        and "waits for version" in (other.error or "")
+        and (other.route, other.message.key) == (row.route, row.message.key)
+        and other.message.version < (row.message.version or 0)
+        for other in rows
+    )
