@@ -99,6 +99,18 @@ def django_database(url):
     return server | {"ENGINE": "django.db.backends.postgresql", "TIME_ZONE": "Asia/Tokyo"}
 
 
+def write_django_project(server):
+    Path("shop").mkdir()
+    Path("shop/__init__.py").touch()
+    Path("shop/tasks.py").write_text(
+        "from postroom.integrations.django import task\n@task\ndef work(): pass\n"
+    )
+    Path("config.py").write_text(
+        "INSTALLED_APPS = ['shop', 'postroom.integrations.django']\n"
+        f"DATABASES = dict(default={server!r})\n"
+    )
+
+
 @contextmanager
 def worker(place, program, client="psycopg", **values):
     url = f"{url_of(place, client)}?schema={place.schema}"
@@ -165,19 +177,11 @@ async def test_django_resets_no_session_of_a_pooler(place):
 
 @pytest.mark.soak
 async def test_an_idle_django_worker_has_three_connections(place):
-    Path("shop").mkdir()
-    Path("shop/__init__.py").touch()
-    Path("shop/tasks.py").write_text(
-        "from postroom.integrations.django import task\n@task\ndef work(): pass\n"
-    )
     command = [sys.executable, "-m", "django"]
 
     with empty_database(place.url) as url:
         server = django_database(url)
-        Path("config.py").write_text(
-            "INSTALLED_APPS = ['shop', 'postroom.integrations.django']\n"
-            f"DATABASES = dict(default={server!r})\n"
-        )
+        write_django_project(server)
         sessions = f"select pid from pg_stat_activity where datname = '{server['NAME']}'"  # noqa: S608
         migrating = await asyncio.create_subprocess_exec(*command, "migrate", "--settings=config")
         assert await migrating.wait() == 0
