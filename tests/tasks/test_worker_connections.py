@@ -68,6 +68,39 @@ with transaction.atomic():
         for _ in range(10):
             task.defer(connection)
 """
+OWN_STATE = """
+import contextlib, contextvars
+
+tenant = contextvars.ContextVar("tenant", default="")
+serial = app.consumer("serial", broker=None, concurrency=1, begin=django_transactions())
+
+def choose_tenant(connection, **_):
+    connection.cursor().execute("set app.tenant = %s", [tenant.get()])
+
+def note(sql):
+    connection.cursor().execute("insert into " + {table!r} + " select 0, " + sql)
+
+@app.task(consumer=serial, transaction=False)
+def as_tenant(name: str):
+    tenant.set(name)
+    note("current_setting('app.tenant')")
+
+@app.task(consumer=serial, transaction=False)
+def by_hand(context):
+    transaction.set_autocommit(False)
+    with transaction.atomic():
+        note("'write'")
+        transaction.on_commit(lambda: note("'hook'"))
+    if context.attempt == 1:
+        with contextlib.suppress(django.db.Error):
+            connection.cursor().execute("select 1 / 0")
+
+connection_created.connect(choose_tenant)
+with transaction.atomic():
+    for name in "abcd":
+        as_tenant.defer(connection, name)
+    by_hand.defer(connection)
+"""
 LONG_CALL = """
 import pathlib, time
 
@@ -159,6 +192,21 @@ async def test_django_frees_a_consumers_connections_while_another_works(place):
     with worker(place, DJANGO + LONG_CALL, change="select 1", database=django_database(place.url)):
         await until(Path("started").exists)
         await drained_and_released(place)
+
+
+@pytest.mark.soak
+async def test_a_django_call_has_its_own_tenant_and_loses_no_manual_transaction(place):
+    values = {
+        "change": "select 1",
+        "database": django_database(place.url),
+        "table": f"{place.path}.run",
+    }
+    query = "select settings from run where pid = 0 order by 1"
+
+    with worker(place, DJANGO + OWN_STATE, **values):
+        await until(lambda: len(place.query(query)) == 6)
+
+    assert [note for (note,) in place.query(query)] == [*"abcd", "hook", "write"]
 
 
 @pytest.mark.soak

@@ -11,15 +11,18 @@ from postroom._internal.replacement import owns_process
 from postroom.connections import psycopg
 from postroom.connections.call_scope import CallScope, CallSessions
 from postroom.connections.detect import unwrapped
+from postroom.connections.django_reuse import SessionReuse, may_reuse
 from postroom.connections.idle import after_backlog, thread_connections
 
 _OPEN_BLOCK = (
     "the handler left an atomic block on {alias!r} open, and its uncommitted changes were "
     "discarded; use `with transaction.atomic():`, and finish any generator that contains one"
 )
+_FAILED = (
+    "the handler's own transaction on {alias!r} has failed, and its changes were discarded; let "
+    "the database error propagate, or call transaction.rollback()"
+)
 _MYSQL_IN_TRANSACTION = 1
-_WORKER_MAX_AGE = 5.0
-"""Seconds for which a worker resets and reuses a connection whose CONN_MAX_AGE is 0."""
 _thread = threading.local()
 
 
@@ -111,6 +114,8 @@ def _end_transactions(outer_blocks: Mapping[str, int]) -> None:
         for connection in connections:
             if len(connection.atomic_blocks) > outer_blocks.get(connection.alias, 0):
                 raise RuntimeError(_OPEN_BLOCK.format(alias=connection.alias))  # noqa: TRY301
+            if _has_failed_manual_transaction(connection):
+                raise RuntimeError(_FAILED.format(alias=connection.alias))  # noqa: TRY301
         for connection in connections:
             _end_manual_transaction(connection, "commit")
     except BaseException:
@@ -135,9 +140,20 @@ def _end_manual_transaction(connection: Any, verb: str) -> None:
         return
     if not connection.autocommit:
         getattr(connection, verb)()
+        if connection.run_on_commit and connection.settings_dict["AUTOCOMMIT"]:
+            connection.set_autocommit(True)  # runs the hooks; a rollback has dropped them
     elif _has_run_begin(connection):
         with connection.cursor() as cursor:
             cursor.execute(verb)
+
+
+def _has_failed_manual_transaction(connection: Any) -> bool:
+    """PostgreSQL would answer its COMMIT with a rollback, and no error."""
+    if connection.in_atomic_block or connection.connection is None:
+        return False
+    if connection.vendor != "postgresql":
+        return False
+    return bool(unwrapped(connection.connection).info.transaction_status == psycopg.IN_ERROR)
 
 
 def _has_run_begin(connection: Any) -> bool:
@@ -162,38 +178,29 @@ class _ThreadConnections:
     def __init__(self) -> None:
         self.connections: list[Any] = []
         self._thread_id = threading.get_ident()
-        self._extended: dict[str, float] = {}
-        """By alias: the `close_at` that `extend` has set."""
-        self._has_pooler: dict[str, bool] = {}
+        self._reuses: dict[Any, SessionReuse] = {}
 
     def keep(self, connections: list[Any]) -> None:
         """Record the thread's connections."""
         self.connections = connections
         thread_connections[self._thread_id] = sum(map(_is_open_to_server, connections))
 
-    def extend(self, connection: Any) -> bool:
-        """Put off the end of a connection that `_reset_session` can clean; return whether so."""
-        settings = connection.settings_dict
-        if settings["CONN_MAX_AGE"] != 0 or settings["OPTIONS"].get("pool"):
-            return False
-        # Another backend may keep state of its own, such as a tenant's search path.
-        if connection.vendor != "postgresql" or not settings["ENGINE"].startswith("django."):
-            return False
-        if connection.connection is None or not connection.autocommit or not owns_process():
-            return False
-        alias = connection.alias
-        if alias not in self._has_pooler:
-            self._has_pooler[alias] = _has_pooler(connection)
-        if self._has_pooler[alias]:  # the reset could reach the session of another client
-            return False
-        if connection.close_at != self._extended.get(alias):
-            connection.close_at = self._extended[alias] = connection.close_at + _WORKER_MAX_AGE
-        after_backlog[self._thread_id] = _close_extended
-        return True
+    def keep_session(self, connection: Any) -> None:
+        """Keep the session for the thread's next handler, until its backlog ends."""
+        if connection not in self._reuses:
+            self._reuses[connection] = SessionReuse(connection)
+        self._reuses[connection].detach()
+        after_backlog[self._thread_id] = _close_sessions
+
+    def close_sessions(self) -> None:
+        """Close what `keep_session` has kept."""
+        for reuse in self._reuses.values():
+            reuse.close_spare()
 
     def __del__(self) -> None:
         thread_connections.pop(self._thread_id, None)
         after_backlog.pop(self._thread_id, None)
+        self.close_sessions()
         for connection in self.connections:
             # Django refuses this in another thread, which protects the parent of a fork.
             with suppress(Exception):
@@ -201,32 +208,12 @@ class _ThreadConnections:
                     connection.close()
 
 
-def _close_extended() -> None:
-    for connection in used_connections():
-        if connection.settings_dict["CONN_MAX_AGE"] == 0:
-            connection.close_at = 0
-    recycle_connections()
+def _close_sessions() -> None:
+    _thread.owned.close_sessions()
 
 
 def _is_open_to_server(connection: Any) -> bool:
     return connection.connection is not None and connection.vendor != "sqlite"
-
-
-def _has_pooler(connection: Any) -> bool:
-    """A pooler makes up the process id that it gives to its client."""
-    with connection.connection.cursor() as cursor:
-        cursor.execute("select pg_backend_pid()")
-        return bool(cursor.fetchone()[0] != unwrapped(connection.connection).info.backend_pid)
-
-
-def _reset_session(connection: Any) -> None:
-    """Drop the session's settings, locks and temporary tables, and set it up like a new one."""
-    from django.db.backends.signals import connection_created
-
-    with connection.connection.cursor() as cursor:
-        cursor.execute("discard all")
-    connection.init_connection_state()
-    connection_created.send(sender=type(connection), connection=connection)
 
 
 def recycle_connections(*, after_handler: bool = False) -> list[Any]:
@@ -239,11 +226,8 @@ def recycle_connections(*, after_handler: bool = False) -> list[Any]:
     for connection in used:
         if connection.in_atomic_block:
             continue
-        try:
-            if after_handler and owned is not None and owned.extend(connection):
-                _reset_session(connection)
-        except Exception:  # noqa: BLE001 - closing it also ends the session
-            connection.close_at = 0
+        if after_handler and owned is not None and owns_process() and may_reuse(connection):
+            owned.keep_session(connection)
         connection.queries_log.clear()
         with suppress(django_db().Error):  # must not turn a commit into a failure
             connection.close_if_unusable_or_obsolete()
