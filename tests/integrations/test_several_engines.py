@@ -170,6 +170,18 @@ def test_a_statement_with_its_own_bind_is_refused(shop):
     assert counts(shop) == (0, 0)
 
 
+@pytest.mark.parametrize("key_share", [False, True])
+def test_a_row_lock_is_no_business_write(shop, key_share):
+    with Session(shop.writer, binds={Order: shop.elsewhere}) as session:
+        session.begin()
+        assert Inbox(shop.place.store, "billing").first(session, event().id)
+        session.execute(sa.select(Audit).with_for_update(key_share=key_share))
+        session.add(Order(id=1))
+        with pytest.raises(PutRefused, match="second connection"):
+            session.commit()
+    assert counts(shop) == (0, 0)
+
+
 def test_additional_writes_to_another_database_only_warn(shop, commit, caplog):
     commit(Session(shop.writer, binds={Audit: shop.elsewhere}), Order(id=1), Audit(id=1))
     assert counts(shop) == (1, 1)

@@ -4,13 +4,23 @@ import gc
 import weakref
 
 import pytest
-from sqlalchemy import create_engine, text
-from sqlalchemy.orm import Session
+from sqlalchemy import create_engine, event, select, text
+from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.util import greenlet_spawn
 
 from postroom import Postroom
+from postroom.connections.commit_guard import guard_transaction
 from postroom.connections.sqlalchemy import begin_immediately
+from postroom.connections.transaction import join, join_async
+from postroom.sessions.handler_scope import _sync_call
 from postroom.sessions.uncommitted import UsedSessions, _is_write
+from postroom.statement import Statement
 from postroom.stores.sqlite import SqliteStore
+from tests.integrations.conftest import SERVERS, TABLE, Order
+from tests.support.postgresql import sandbox
+
+INSERT = "insert into orders values ('a', 'placed', 0)"
 
 
 @pytest.fixture
@@ -75,3 +85,95 @@ def test_a_session_that_has_put_is_freed(engine):
     gc.collect()
 
     assert reference() is None
+
+
+@pytest.fixture
+def with_order(engine):
+    with engine.begin() as connection:
+        connection.exec_driver_sql(TABLE)
+        connection.exec_driver_sql(INSERT)
+    return engine
+
+
+def test_a_reused_session_reads_current_values(with_order):
+    scoped = scoped_session(sessionmaker(with_order))
+    with UsedSessions():
+        order = scoped.get(Order, "a")
+    with with_order.begin() as connection:
+        connection.exec_driver_sql("update orders set version = 100")
+
+    with UsedSessions():
+        assert scoped.get(Order, "a") is order
+        assert order.version == 100
+
+
+async def test_a_reused_async_session_reads_current_values(simple):
+    engine = simple.async_engine()
+    session = AsyncSession(engine)
+    orders, versions = [], []
+    for sql in (INSERT, "update orders set version = 100"):
+        async with engine.begin() as connection:
+            await connection.exec_driver_sql(sql)
+        async with UsedSessions():
+            orders.append(await session.get(Order, "a"))
+            versions.append(orders[-1].version)
+    await engine.dispose()
+
+    assert versions == [0, 100]
+
+
+@pytest.mark.parametrize("is_scoped", [False, True])
+def test_objects_of_a_session_that_ends_with_the_run_stay_readable(with_order, is_scoped):
+    sessions = sessionmaker(with_order)
+    factory = scoped_session(sessions) if is_scoped else sessions
+    with _sync_call(factory):
+        order = factory().scalars(select(Order)).one()
+
+    assert vars(order)["state"] == "placed"
+
+
+@pytest.mark.parametrize("has_listener", [False, True])
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_the_guard_flushes_without_autoflush(simple, is_async, has_listener):
+    engine = simple.async_engine() if is_async else simple.engine()
+    sessions = (async_sessionmaker if is_async else sessionmaker)(engine, autoflush=False)
+    Postroom.from_engine(sessions, broker="memory:")
+    session = sessions()
+    inner = getattr(session, "sync_session", session)
+    if has_listener:
+        event.listen(inner, "before_commit", lambda _: None)
+    session.add(Order("a"))
+    joined = (join_async if is_async else join)(session)
+    mark = Statement("select 1", [{}])
+    guard = await guard_transaction(joined, mark, lambda: mark, simple.store)
+
+    await guard.require()
+
+    is_pending = bool(session.new)
+    await greenlet_spawn(inner.close)
+    await greenlet_spawn(inner.bind.dispose)
+    assert is_pending == has_listener
+    assert not session.autoflush
+
+
+@pytest.mark.parametrize("server", SERVERS)
+async def test_a_discarded_copy_is_logged_and_a_row_lock_is_not(server, caplog):
+    with sandbox(server.url, TABLE, INSERT) as place:
+        engine, async_engine = place.engine("psycopg"), place.async_engine("asyncpg")
+        session, async_session = Session(engine), AsyncSession(async_engine)
+        with UsedSessions():
+            session.execute(select(Order).with_for_update())
+        assert "discarded" not in caplog.text
+
+        with UsedSessions():
+            cursor = session.connection().connection.cursor()
+            with cursor, cursor.copy("copy orders from stdin") as copy:
+                copy.write_row(("b", "placed", 0))
+        async with UsedSessions():
+            await async_session.execute(select(Order))
+            raw = await (await async_session.connection()).get_raw_connection()
+            await raw.driver_connection.copy_records_to_table("orders", records=[("b", "", 0)])
+        engine.dispose()
+        await async_engine.dispose()
+
+    assert caplog.text.count("writes to orders were discarded") == 2

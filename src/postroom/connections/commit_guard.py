@@ -147,6 +147,21 @@ class CommitGuard:
 
     async def _has_marker(self) -> bool | None:
         """Return whether this is still the same transaction; None if that cannot be tested."""
+        connection = self.joined.connection
+        if getattr(connection, "autoflush", True) is False and is_sqlalchemy(connection):
+            from postroom.connections.sqlalchemy_sessions import has_commit_listener
+
+            # The handler's timeout does not cover the commit's flush. But a listener may need
+            # to see the pending objects.
+            if not has_commit_listener(connection):
+                connection.autoflush = True
+                try:
+                    return await self._test_marker()
+                finally:
+                    connection.autoflush = False
+        return await self._test_marker()
+
+    async def _test_marker(self) -> bool | None:
         await self.joined.require()
         if self.expected is not None:
             self._autoflush()

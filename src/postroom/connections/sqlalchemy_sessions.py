@@ -24,6 +24,7 @@ INTERNAL = "postroom_statement"
 _log = logging.getLogger("postroom.connections.sessions")
 _WRITE = update(table("postroom_outbox"))
 _DML = re.compile(r"\b(insert|update|delete|merge|replace|call|copy)\b", re.IGNORECASE)
+_ROW_LOCK = re.compile(r"\bfor\s+(?:no\s+key\s+)?update\b", re.IGNORECASE)
 _IDENTITY = {
     "postgresql": "select current_database(), extract(epoch from pg_postmaster_start_time())::text",
     "sqlite": "select file from pragma_database_list where name = 'main'",
@@ -50,7 +51,7 @@ class _Usage:
 
     def note(self, *, statement: str, context: Any, **_: object) -> None:
         if not self.written and not (context and context.execution_options.get(INTERNAL)):
-            self.written = _DML.search(statement) is not None
+            self.written = _DML.search(_ROW_LOCK.sub("", statement)) is not None
 
 
 _joined: WeakKeyDictionary[SessionTransaction, dict[Connection, _Usage]] = WeakKeyDictionary()
@@ -112,6 +113,13 @@ def check_unless_guarded(session: Session) -> None:
 
 def _last_commit_listener(session: Session) -> object:
     return [None, *session.dispatch.before_commit][-1]
+
+
+def has_commit_listener(session: Any) -> bool:
+    """Return whether the application listens to the session's `before_commit`."""
+    listeners = _sync_target(session).dispatch.before_commit
+    modules = (str(getattr(listener, "__module__", "")) for listener in listeners)
+    return any(not module.startswith("postroom.") for module in modules)
 
 
 def joined_before(session: Session) -> Connection | None:

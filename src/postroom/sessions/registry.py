@@ -20,7 +20,13 @@ from sqlalchemy.util import ScopedRegistry
 from postroom.connections.await_check import running_task_or_thread
 from postroom.errors import NoTransaction
 from postroom.sessions.targets import sync_session
-from postroom.sessions.uncommitted import changes_in, current_worker, has_finished, note_dropped
+from postroom.sessions.uncommitted import (
+    changes_in,
+    closed_after_run,
+    current_worker,
+    has_finished,
+    note_dropped,
+)
 
 _current = ContextVar["OwnSessions | None"]("postroom_own_sessions", default=None)
 _wrapping = threading.Lock()
@@ -72,6 +78,7 @@ class OwnSessions(ScopedRegistry[Any]):
         """Return the scope's session."""
         session = super().__call__()
         self.last_users[sync_session(session)] = current_worker(self._handler)
+        closed_after_run.add(sync_session(session))
         return session
 
     @contextmanager

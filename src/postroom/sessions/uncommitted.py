@@ -2,10 +2,12 @@
 
 import asyncio
 import inspect
+import logging
 import re
 import threading
+from collections.abc import Mapping
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Self
@@ -43,6 +45,14 @@ _UNCOMMITTED = (
     "transaction=False, call commit() or rollback() where you made them; in a transaction, write "
     "only on `context.connection`, or Flask's `db.session` outside a nested application context"
 )
+_WRITTEN_TABLES = (
+    "select relname from pg_locks join pg_class on pg_class.oid = relation "
+    "where pid = pg_backend_pid() and mode = 'RowExclusiveLock' and relkind = 'r' "
+    "and relpersistence <> 't' and relnamespace <> 'pg_catalog'::regnamespace"
+)
+_log = logging.getLogger("postroom.connections.sessions")
+closed_after_run = WeakSet[Session]()
+"""Scoped sessions that belong to one run."""
 _current = ContextVar["UsedSessions | None"]("postroom_used_sessions", default=None)
 _users = WeakKeyDictionary[Session, set[int]]()
 """The `id` of each unfinished `UsedSessions` that has the session."""
@@ -99,6 +109,21 @@ class UsedSessions:
 
     def _end_transactions(self, *, can_await: bool) -> None:
         """End those that nothing else uses; `can_await` means that this is in `greenlet_spawn`."""
+        readers = self._end_unshared(can_await=can_await)
+        # This frees the sessions that no later run can reuse, whose objects must stay readable.
+        self._last_users.clear()
+        for session, busy in readers.items():
+            if busy is None:
+                _expire_for_reuse(session)
+            elif busy.acquire(blocking=False):
+                try:
+                    _expire_for_reuse(session)
+                finally:
+                    busy.release()
+
+    def _end_unshared(self, *, can_await: bool) -> "Mapping[Session, threading.Lock | None]":
+        """Return the sessions without changes, weakly, each with the lock of its thread."""
+        readers: WeakKeyDictionary[Session, threading.Lock | None] = WeakKeyDictionary()
         for session, user in list(self._last_users.items()):
             users = _users[session]
             users.discard(id(self))
@@ -117,11 +142,20 @@ class UsedSessions:
                     session.rollback()
             elif busy is None and not isinstance(user, Future):
                 end_reading(session)
+                readers[session] = None
             elif busy is not None and busy.acquire(blocking=False):
                 try:
                     end_reading(session)
+                    readers[session] = busy
                 finally:
                     busy.release()
+        return readers
+
+
+def _expire_for_reuse(session: Session) -> None:
+    """Expire its objects as a commit would, or the next run's queries would return old values."""
+    if session.expire_on_commit and not (session.in_transaction() or session in closed_after_run):
+        session.expire_all()
 
 
 def current_worker(handler: object) -> object:
@@ -196,8 +230,28 @@ def end_reading(session: Session) -> None:
     if transaction is None or session.in_nested_transaction() or joins_connection(session):
         return
     if not changes_in(session):
+        for connection in connections_of(session):
+            if tables := _written_tables(connection):
+                _log.warning(
+                    "a handler's uncommitted writes to %s were discarded; call commit() after "
+                    "writing with COPY, the driver's cursor or a function in a SELECT",
+                    ", ".join(tables),
+                )
         with suppress(SQLAlchemyError):
             transaction.close()
+
+
+def _written_tables(connection: Connection) -> list[str]:
+    """Ask PostgreSQL, on the driver's cursor, so that it does not count as a use of the session."""
+    if connection.dialect.name != "postgresql":
+        return []
+    # The transaction may have failed, or the connection may be lost.
+    with suppress(Exception), closing(connection.connection.cursor()) as cursor:
+        cursor.execute("select txid_current_if_assigned()")
+        if cursor.fetchall()[0][0] is not None:  # a row lock assigns an id too
+            cursor.execute(_WRITTEN_TABLES)
+            return sorted(row[0] for row in cursor.fetchall())
+    return []
 
 
 def watch_sqlite_readers(engine: Engine) -> None:
