@@ -333,7 +333,8 @@ async def test_a_key_is_ordered_across_both_kinds_of_handler(simple):
         await contexts[0].put(Invoiced("ann", 2))
 
 
-async def test_a_key_waits_for_the_thread_of_a_cancelled_coroutine(simple):
+@pytest.mark.parametrize("offload", [None, asyncio.to_thread])
+async def test_a_key_waits_for_the_thread_of_a_cancelled_coroutine(simple, offload):
     release, cancelled, ended = threading.Event(), asyncio.Event(), []
 
     def slow():
@@ -343,7 +344,7 @@ async def test_a_key_waits_for_the_thread_of_a_cancelled_coroutine(simple):
     async def call(order, context):
         if not cancelled.is_set():
             try:
-                await context.run_sync(slow)
+                await (offload or context.run_sync)(slow)
             finally:
                 cancelled.set()
         ended.append(order.number)
@@ -356,6 +357,70 @@ async def test_a_key_waits_for_the_thread_of_a_cancelled_coroutine(simple):
         await until(lambda: len(ended) == 3)
 
     assert ended == ["thread", 0, 1]
+
+
+async def test_the_wait_for_a_failed_coroutines_thread_ends_with_a_warning(simple, monkeypatch):
+    monkeypatch.setattr("postroom.consumer.attempts.calls._POOL_THREAD_WAIT", 0.01)
+    started, release, background = threading.Event(), threading.Event(), []
+
+    def listen():
+        started.set()
+        release.wait(60)
+
+    async def call(_order):
+        if not background:
+            background.append(asyncio.create_task(asyncio.to_thread(listen)))
+            await until(started.is_set)
+            raise ValueError
+
+    await simple.publish(*orders(1, keys=1))
+    await simple.consume(caller(simple, call), until=lambda: simple.count(events.Committed))
+    release.set()
+    await background[0]
+
+    assert "continues beside its thread" in str(simple.events)
+
+
+async def test_a_timeout_drops_queued_functions_but_not_the_cleanup(simple):
+    release, steps = threading.Event(), []
+
+    async def call(_order, context):
+        if release.is_set():
+            return
+        try:
+            blocking = context.run_sync(release.wait, 60)
+            queued = context.run_sync(steps.append, "queued")
+            await asyncio.gather(blocking, queued)
+        finally:
+            release.set()
+            await context.run_sync(steps.append, "cleanup")
+
+    await simple.publish(*orders(1, keys=1))
+    consumer = caller(simple, call, timeout=0.05, concurrency=1)
+    await simple.consume(consumer, until=lambda: errors(simple))
+
+    assert steps == ["cleanup"]
+
+
+async def test_run_sync_leaves_threads_for_sync_handlers(simple):
+    release, started, released = threading.Event(), [], []
+
+    def block():
+        started.append(True)
+        released.append(release.wait(10))
+
+    async def call(_order, context):
+        await asyncio.gather(context.run_sync(block), context.run_sync(block))
+
+    consumer = caller(simple, call, concurrency=2)
+    consumer.on(Invoiced, transaction=False)(lambda _invoice: release.set())
+    await simple.publish(OrderPlaced("ann", 1))
+    async with running(simple, consumer):
+        await until(lambda: len(started) == 2)
+        await simple.publish(_message(Invoiced("bob", 1)))
+        await until(lambda: len(released) == 2)
+
+    assert released == [True, True]
 
 
 @pytest.mark.parametrize("mistake", ["put", "run_sync", "return", "group"])

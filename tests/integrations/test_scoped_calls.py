@@ -8,6 +8,7 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from postroom import Consumer, Postroom, Route, events
+from postroom.connections.tracked_threads import TrackingExecutor
 from tests.integrations.conftest import Changed, Order, OrderPlaced
 from tests.integrations.test_app_put import engine, on_sqlite  # noqa: F401
 from tests.support.waiting import until
@@ -80,6 +81,29 @@ async def test_the_next_message_does_not_commit_a_failed_write(place, engine, se
     handler = {"run_sync": in_thread, "loop": on_loop}.get(kind, save)
     await handle(app, engine, handler, "ab", added=kind != "not_added")
 
+    assert place.orders() == ["good"]
+
+
+@on_sqlite
+@pytest.mark.parametrize("is_registered", [True, False])
+async def test_an_uncommitted_write_in_the_workers_executor_fails(
+    place, engine, sessions, is_registered
+):
+    app = application(place, sessions if is_registered else engine)
+    names = ["forgotten", "good"]
+
+    def save():
+        sessions.add(Order(names.pop(0)))
+        if not names:
+            sessions.commit()
+
+    async def call(_order):
+        await asyncio.get_running_loop().run_in_executor(executor, save)
+
+    with TrackingExecutor(max_workers=1) as executor:
+        (error,) = await handle(app, engine, call, "ab")
+
+    assert "uncommitted changes" in error
     assert place.orders() == ["good"]
 
 

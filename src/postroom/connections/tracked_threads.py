@@ -5,7 +5,7 @@ import threading
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextvars import Context
+from contextvars import Context, copy_context
 from types import FrameType
 from typing import ParamSpec, TypeVar
 
@@ -14,6 +14,8 @@ from postroom.connections.await_check import AwaitCheck, check_of_context, curre
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_SESSION_VARIABLES = ("postroom_own_sessions", "postroom_used_sessions")
+"""The context variables of `postroom.sessions`, a higher layer that needs SQLAlchemy."""
 working_for: dict[int, AwaitCheck] = {}
 """By thread id: the check of a handler's scope, which identifies the handler in its context."""
 
@@ -35,7 +37,10 @@ def _context_run_by(frame: FrameType) -> object:
         return None
     module = frame.f_globals.get("__name__")
     if module == "anyio._backends._asyncio":
-        return frame.f_locals.get("context")
+        worker = frame.f_locals.get("self")
+        # In older versions, an idle worker keeps the context of its last function.
+        is_idle = worker in tuple(getattr(worker, "idle_workers", ()))
+        return None if is_idle else frame.f_locals.get("context")
     if module == "concurrent.futures.thread":
         item = frame.f_locals.get("self")
         # `to_thread` submits `partial(context.run, ...)`; Python 3.14 keeps it in `task`.
@@ -56,11 +61,19 @@ class TrackingExecutor(ThreadPoolExecutor):
         if check is None:
             return super().submit(fn, *args, **kwargs)
 
+        # `run_in_executor` passes no context. A full copy would also change the ids of the
+        # function's puts, and share the application's own variables between threads.
+        context = copy_context()
+        inherited = [variable for variable in context if variable.name in _SESSION_VARIABLES]
+
         def tracked() -> T:
+            tokens = [variable.set(context[variable]) for variable in inherited]
             working_for[threading.get_ident()] = check
             try:
                 return fn(*args, **kwargs)
             finally:
                 working_for.pop(threading.get_ident(), None)
+                for token in tokens:
+                    token.var.reset(token)
 
         return super().submit(tracked)

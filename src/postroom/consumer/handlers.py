@@ -196,9 +196,19 @@ class AsyncCallContext(_BaseCallContext):
 
     @must_await
     async def _run_sync(self, function: Callable[[], T]) -> T:
-        thread = asyncio.ensure_future(self._call.in_thread(function, self._call.thread_scope))
-        self._call.threads.append(thread)
-        result: T = await asyncio.shield(thread)
+        call = self._call
+        is_awaited = True
+
+        def run_unless_cancelled() -> T | None:
+            # The error alone is not enough: a handler may await its cleanup after a timeout.
+            return function() if is_awaited or call.error is None else None
+
+        thread = asyncio.ensure_future(call.in_thread(run_unless_cancelled, call.thread_scope))
+        call.threads.append(thread)
+        try:
+            result: T = await asyncio.shield(thread)
+        finally:
+            is_awaited = False
         return result
 
 

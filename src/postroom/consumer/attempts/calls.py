@@ -63,6 +63,8 @@ _QUICK = 0.02
 """A call of fewer seconds frees its slot before it is recorded, so that more share a commit."""
 _GROUP_SECONDS = 0.015
 _MAX_WITHOUT_SLOT = 32
+_POOL_THREAD_WAIT = 300.0
+"""Seconds to wait for a failed coroutine's pool threads; one may be meant to run forever."""
 _UNKNOWN_COMMIT = "it is unknown whether the last call was recorded"
 _THREAD_FIX = (
     "give its client a timeout, call context.raise_if_cancelled() between its steps, or set "
@@ -104,6 +106,8 @@ class Calls:
         self._sessions = call_sessions_of(options.begin) or options.handlers.app_sessions
         self._sync_scope: CallScope | None = None
         self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")
+        self._run_sync_threads = ThreadPool(options.concurrency, f"postroom-{options.name}-sync")
+        """Separate, or a sync handler would use up its timeout while it waits for a thread."""
         self._inbox = options.store if isinstance(options.store, InboxLookup) else None
         self._lookups = asyncio.Lock()
         self._awaiting_lookup: list[StoredRow] = []
@@ -120,6 +124,7 @@ class Calls:
     def close(self) -> None:
         """Stop the threads."""
         self._threads.close()
+        self._run_sync_threads.close()
 
     async def apply(self, attempt: Attempt, registration: Registration) -> Result:
         """Call the handler unless its message is a duplicate, and commit its inbox row and puts.
@@ -406,7 +411,7 @@ class Calls:
             return function()
 
         work = partial(self._in_thread, call, await_check, sessions)
-        return self._threads.run(ThreadJob(work, copy_context()))
+        return self._run_sync_threads.run(ThreadJob(work, copy_context()))
 
     async def _supervise(
         self, task: CallTask, state: CallState, registration: Registration, attempt: Attempt
@@ -423,6 +428,8 @@ class Calls:
                 self._emit(warning(self._options.name, problem, _THREAD_FIX))
             if state.error or state.threads:
                 await _wait_unless_abandoned(task, state, attempt)
+            if registration.is_async and (state.error or task.result()):
+                await self._wait_for_pool_threads(attempt, registration.name)
         except asyncio.CancelledError:
             state.error = LeaseLostError()
             for work in (task, *state.threads):
@@ -438,6 +445,19 @@ class Calls:
             await asyncio.wait((task,), timeout=_POLL)
         if error is not None:
             raise CallFailedError from (attempt.forced or error)
+
+    async def _wait_for_pool_threads(self, attempt: Attempt, handler: str) -> None:
+        """Wait for the `to_thread` and `sync_to_async` calls that a failed coroutine has left."""
+        deadline = time.monotonic() + _POOL_THREAD_WAIT
+        delay = _POLL
+        while not attempt.is_abandoned and attempt.scope and threads_of(attempt.scope):
+            if attempt.forced is None and time.monotonic() >= deadline:
+                problem = f"handler {handler} has failed, and its key continues beside its thread"
+                fix = "give the thread's client a timeout, or set `time_limit`"
+                self._emit(warning(self._options.name, problem, fix))
+                return
+            await asyncio.sleep(delay)
+            delay = min(2 * delay, _LEASE_CHECK)  # each check reads the stacks of all threads
 
     async def _wait_while_allowed(
         self, task: CallTask, state: CallState, timeout: Timeout, attempt: Attempt
