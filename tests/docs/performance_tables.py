@@ -14,6 +14,7 @@ RESULTS = ROOT / "bench/results"
 PAGE = ROOT / "docs/explain/performance.md"
 LAYOUT = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
 UNITS = {"messages/s": "/s", "us/transaction": " µs", "us/message": " µs", "messages": ""}
+UNITS |= {"/s": "/s", "per message": "", "per scrape": "", "at most": ""}
 
 
 class Result(NamedTuple):
