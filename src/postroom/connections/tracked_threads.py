@@ -23,7 +23,10 @@ working_for: dict[int, AwaitCheck] = {}
 def threads_working_for(check: AwaitCheck) -> set[int]:
     """Return the ids of the pool threads that are running a function of this handler."""
     threads = {thread for thread, owner in working_for.copy().items() if owner is check}
-    for thread, innermost in sys._current_frames().items():  # noqa: SLF001 - documented
+    by_thread = sys._current_frames()  # noqa: SLF001 - documented
+    # A frame that refers to itself would keep its callers' variables until a collection.
+    by_thread.pop(threading.get_ident(), None)
+    for thread, innermost in by_thread.items():
         for frame, _ in traceback.walk_stack(innermost):
             context = _context_run_by(frame)
             if isinstance(context, Context) and check_of_context(context) is check:
