@@ -48,9 +48,7 @@ from postroom.stores.intervals import Intervals
 from postroom.stores.rows import queued_row, seen_key
 from postroom.stores.sql import (
     admin,
-    archiving,
     browsing,
-    erasing,
     history,
     leases,
     migrations,
@@ -407,6 +405,8 @@ class SqlStore(SqlWriter):
 
     async def prune_rows(self, seqs: Sequence[int], *, before: datetime, actor: str) -> int:
         """Delete these rows if they were sent before then, and the failures of that age."""
+        from postroom.stores.sql import archiving  # noqa: PLC0415 - not for a put
+
         horizon = await self._confirmed_horizon(actor=actor, dry_run=False)
         cutoffs = Cutoffs(sent_before=before, inbox_before=None, actor=actor, horizon=horizon)
         deleted, size = 0, archiving.BATCH
@@ -422,6 +422,8 @@ class SqlStore(SqlWriter):
         return deleted
 
     async def _prune_positions(self) -> None:
+        from postroom.stores.sql import archiving  # noqa: PLC0415 - not for a put
+
         seqs = await self._dialect.read(positions.unused, admin=True)
         for start in range(0, len(seqs), archiving.BATCH):
             delete = partial(positions.delete, seqs=seqs[start : start + archiving.BATCH])
@@ -429,6 +431,8 @@ class SqlStore(SqlWriter):
 
     async def restore(self, rows: Sequence[Entry], *, actor: str) -> int:
         """Add the rows as ready replays, except those that the outbox has; return how many."""
+        from postroom.stores.sql import archiving  # noqa: PLC0415 - not for a put
+
         write = partial(archiving.restore, rows=rows, actor=actor)
         return await self._dialect.write(write, admin=True) if rows else 0
 
@@ -631,11 +635,15 @@ class SqlStore(SqlWriter):
 
     async def key_rows(self, key: str, *, actor: str, dry_run: bool) -> Sequence[KeyRow]:
         """Return the key's rows, newest first."""
+        from postroom.stores.sql import erasing  # noqa: PLC0415 - not for a put
+
         horizon = await self._confirmed_horizon(actor=actor, dry_run=dry_run)
         return await self._dialect.read(lambda tx: erasing.key_rows(tx, key, horizon), admin=True)
 
     async def erase_rows(self, subject: Subject, query: Query, *, actor: str) -> int:
         """Discard the rows with the query's route and ids; return how many."""
+        from postroom.stores.sql import erasing  # noqa: PLC0415 - not for a put
+
         return await self._dialect.write(
             lambda tx: erasing.erase_rows(tx, self._dialect, subject, query, actor), admin=True
         )
@@ -644,6 +652,8 @@ class SqlStore(SqlWriter):
         self, subject: Subject, *, only_by_id: bool, actor: str, dry_run: bool
     ) -> Counter[Trace]:
         """Erase and count what other records hold about the key."""
+        from postroom.stores.sql import erasing  # noqa: PLC0415 - not for a put
+
         find = partial(erasing.find_edits, subject=subject, only_by_id=only_by_id)
         edits = await self._dialect.read(find, admin=True)
         chosen = [edit for edit in edits if subject.mentions or edit.trace != "mentions"]

@@ -30,7 +30,6 @@ from postroom.stores.sql.statements import Values
 from postroom.stores.sql.store import SqlStore
 from postroom.stores.sqlite import reading
 from postroom.stores.sqlite.dialect import SqliteDialect, SqliteTransaction, run
-from postroom.stores.sqlite.drift import find_drift
 from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.setup import keep_wal, require_library, use_wal
@@ -142,6 +141,8 @@ class SqliteStore(SqlStore):
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from what the applied migrations create."""
         applied = await self._applied()
+        from postroom.stores.sqlite.drift import find_drift  # noqa: PLC0415 - not for a put
+
         return await self._file.run(lambda session: find_drift(session, applied))
 
     # Methods for the relay
