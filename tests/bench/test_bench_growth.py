@@ -4,6 +4,7 @@ import pytest
 
 from bench.growth import suite
 from postroom.lab.servers.postgresql import ServerMissing
+from tests.support.servers import missing
 
 pytestmark = [pytest.mark.soak, pytest.mark.xdist_group("growth")]
 
@@ -19,8 +20,8 @@ def server(request):
     try:
         with suite.opened(request.param, None, quick=True) as (_, measurements):
             yield JUDGED[request.param], measurements
-    except ServerMissing as error:
-        pytest.skip(str(error))
+    except ServerMissing:
+        missing(request.param)
 
 
 @pytest.mark.parametrize(
