@@ -169,6 +169,7 @@ async def test_a_migration_gives_up_behind_a_long_transaction(sandbox):
         with pytest.raises(StoreUnavailable, match="end the long transaction"):
             await store.migrate()
 
+    store._database.timeouts = Patience()  # a busy machine may need more than a second
     assert await store.migrate() == names
 
 

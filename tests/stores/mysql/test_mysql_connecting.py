@@ -4,6 +4,7 @@ import asyncio
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import timedelta
+from unittest.mock import patch
 from urllib.parse import urlsplit
 
 import asyncmy
@@ -78,12 +79,16 @@ async def test_a_commit_without_an_answer_is_not_repeated(url, monkeypatch):
     assert len(commits) == 1
 
 
+def short_timeout(store):
+    """Shorten the timeout only for calls that must fail; on a busy machine, others would too."""
+    return patch.object(store._pool, "_timeouts", Timeouts(statement=timedelta(milliseconds=100)))
+
+
 async def test_a_silent_server_times_out_and_the_store_recovers(url):
-    short = timedelta(milliseconds=300)
     with proxied(url) as (proxy, through):
-        async with stage_on(through, timeouts=Timeouts(statement=short)) as stage:
+        async with stage_on(through, timeouts=Timeouts()) as stage:
             proxy.silence()
-            with pytest.raises(StoreUnavailable, match="timed out"):
+            with short_timeout(stage.store), pytest.raises(StoreUnavailable, match="timed out"):
                 await stage.store.now()
             proxy.refuse()
             with pytest.raises(StoreUnavailable, match=r"could not be reached|was lost"):
@@ -106,13 +111,13 @@ async def test_a_failure_leaves_no_socket_waiting_for_the_end_of_tls(url, failur
     monkeypatch.setattr(loop, "create_connection", record)
     with proxied(url) as (proxy, through):
         if failure == "timeout":
-            store = MysqlStore(through, timeouts=Timeouts(statement=timedelta(milliseconds=100)))
+            store = MysqlStore(through)
             await store.open()
             proxy.silence()
         else:
             proxy.slow(0.02)
             store = MysqlStore(f"{through}_missing")
-        with pytest.raises(StoreUnavailable):
+        with short_timeout(store), pytest.raises(StoreUnavailable):
             await (store.now() if failure == "timeout" else store.open())
         await asyncio.sleep(0)  # an aborted transport closes its socket in the next iteration
 
