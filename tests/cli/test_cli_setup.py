@@ -68,6 +68,7 @@ def test_init_leaves_a_file_of_the_user_alone(empty_shop: Shop) -> None:
     done = empty_shop.cli("init", "--config", "shop.toml", "--json")
 
     assert done.json == {
+        "needs_broker": True,
         "config": {"path": "shop.toml", "written": False},
         "store": "sqlite:///mine.db",
         "migrations": MIGRATIONS,

@@ -399,8 +399,12 @@ class Postroom(DeclaresTasks):
 
         If this process has put messages, the relay first sends those that are ready, for at most
         five seconds or `grace`. With `retention.automatic`, it also prunes every hour.
+        With only tasks and local routes and no configured broker, the relay starts when a message
+        needs it.
         """
-        await self._runner.run_relay(lambda: relay or self.relay(), stop or asyncio.Event())
+        await self._runner.run_relay(
+            lambda: relay or self.relay(), self.consumers, stop or asyncio.Event()
+        )
 
     async def run_consumer(self, consumer: Consumer, stop: asyncio.Event | None = None) -> None:
         """Consume from the consumer's broker until `stop` is set, or forever.

@@ -11,17 +11,18 @@ import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a la
 from postroom._internal.observers import Observers
 from postroom._internal.replacement import effective_grace, replaceable
 from postroom._internal.signals import stopped_by_signals
-from postroom._internal.tasks import cancel_until_done, task_group
+from postroom._internal.tasks import cancel_until_done, task_group, unless_stopped
 from postroom._internal.watchdog import watching_loop
 from postroom.app.resources import Resources
+from postroom.app.standby import Standby
 from postroom.broker import Broker
-from postroom.checks.broker import uses_default_broker
+from postroom.checks.broker import needs_broker, uses_default_broker
 from postroom.checks.consumer import FirstEffect, at_start, grace_exceeded, mismatch_after_commit
 from postroom.checks.finding import Finding
 from postroom.checks.store import server_findings
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.events import Committed, Event, Observer, Published
+from postroom.events import Committed, Event, Observer, Paused, Published
 from postroom.observe.stalls import report_stalls
 from postroom.outbox import put_count
 from postroom.relay import Relay
@@ -51,6 +52,7 @@ class Runner:
         """Whether a stopping relay first sends what this process has put."""
         self._resources = resources
         self._drained_puts = resources.earlier_puts
+        self._standbys: set[Standby] = set()
 
     def new_relay(
         self, name: str | None, consumers: Sequence[Consumer], broker_warning: Finding | None
@@ -61,7 +63,7 @@ class Runner:
         if uses_default_broker(resources.settings, [*consumers, *self.undeclared_consumers]):
             resources.warn(broker_warning)
         elif broker_warning is not None:
-            observers.append(self._warning_at_first_publish(broker_warning))
+            observers.append(self._warning_at_first_use(broker_warning))
         return Relay(
             resources.store,
             resources.broker,
@@ -73,8 +75,10 @@ class Runner:
             outbox=resources.name,
         )
 
-    async def run_relay(self, get_relay: Callable[[], Relay], stop: asyncio.Event) -> None:
-        """Run the relay and prune, until `stop` is set and the relay has drained."""
+    async def run_relay(
+        self, get_relay: Callable[[], Relay], consumers: Sequence[Consumer], stop: asyncio.Event
+    ) -> None:
+        """Prune, and run the relay once it is needed, until `stop` is set and it has drained."""
         relay = get_relay()
         drained = asyncio.Event()
 
@@ -88,10 +92,25 @@ class Runner:
             draining = group.create_task(drain_at_stop(), name="drain")
             pruning = group.create_task(self._prune_hourly(), name="prune")
             checking = group.create_task(self._warn_of(findings), name="check")
-            await relay.run(drained)
+            if not self._needs_broker(consumers):
+                await unless_stopped(self._stand_by(consumers), drained)
+            if not drained.is_set():
+                await relay.run(drained)
             draining.cancel()
             cancel_until_done(checking)
             cancel_until_done(pruning)
+
+    def _needs_broker(self, consumers: Sequence[Consumer]) -> bool:
+        known = [*consumers, *self.undeclared_consumers]
+        return needs_broker(self._resources.settings, self._resources.brokers, known)
+
+    async def _stand_by(self, consumers: Sequence[Consumer]) -> None:
+        standby = Standby(self._resources, partial(self._needs_broker, consumers))
+        self._standbys.add(standby)
+        try:
+            await standby.wait_until_needed()
+        finally:
+            self._standbys.remove(standby)
 
     async def drain(self, send_all: Callable[[], Awaitable[bool]]) -> None:
         """Wait for `send_all` if this process has put messages: no other relay may follow."""
@@ -99,6 +118,8 @@ class Runner:
         if not self.drains or puts == self._drained_puts:
             return
         self._drained_puts = puts
+        for standby in self._standbys:
+            standby.wake()
         grace = self._resources.settings.grace
         limit = _DRAIN if grace is None else min(grace, _DRAIN)
         with suppress(StoreError, TimeoutError):
@@ -167,11 +188,11 @@ class Runner:
             async for finding in findings:
                 self._resources.warn(finding)
 
-    def _warning_at_first_publish(self, finding: Finding) -> Observer:
+    def _warning_at_first_use(self, finding: Finding) -> Observer:
         pending = [finding]
 
         def observe(event: Event) -> None:
-            if pending and isinstance(event, Published) and event.route == "default":
+            if pending and isinstance(event, Published | Paused) and event.route == "default":
                 self._resources.warn(pending.pop())
 
         return observe
@@ -180,7 +201,12 @@ class Runner:
 class IdleRunner(Runner):
     """For tests: runs no relay, and a lifespan starts no consumer on it."""
 
-    async def run_relay(self, get_relay: Callable[[], Relay], stop: asyncio.Event) -> None:  # noqa: ARG002
+    async def run_relay(
+        self,
+        get_relay: Callable[[], Relay],  # noqa: ARG002
+        consumers: Sequence[Consumer],  # noqa: ARG002
+        stop: asyncio.Event,
+    ) -> None:
         """Only wait: a relay would send a development database's messages into memory."""
         await stop.wait()
 

@@ -1,6 +1,7 @@
 """Checks of a broker: its limits, its retention and its queues."""
 
 import math
+import os
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from datetime import datetime, timedelta
 
@@ -164,6 +165,24 @@ def uses_default_broker(
     ):
         return True
     return not (settings.routes or consumers)
+
+
+def needs_broker(
+    settings: Settings,
+    brokers: Mapping[str, Broker],
+    consumers: Collection[Consumer],
+    routes_with_rows: Collection[str] = (),
+) -> bool:
+    """Return False for an application with only tasks and local routes, and no sign of a broker."""
+    file = file_of(brokers[DEFAULT_BROKER])
+    if len(brokers) > 1 or not settings.broker_is_implicit or file is None:
+        return True
+    # With another name, it was passed as an instance. `Path.exists` raises without access.
+    if not settings.broker.endswith(f"/{file.name}") or os.access(file, os.F_OK):
+        return True
+    if routes_with_rows or Routes(settings.routes).external:
+        return True
+    return uses_default_broker(settings, consumers)
 
 
 def external_broker(settings: Settings, brokers: Mapping[str, Broker]) -> Finding | None:

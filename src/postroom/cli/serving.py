@@ -32,7 +32,7 @@ async def run_together(host: AnyApp, consumers: Sequence[AnyConsumer], stop: asy
     subscribed, stop_relay = AllSubscribed(host, consumers), asyncio.Event()
     async with task_group() as group:
         consuming = group.create_task(run_consumers(host, consumers, stop))
-        with host.observing(subscribed), host.health.part("relay", "waits for the consumers"):
+        with host.observing(subscribed), host.health.part("startup", "waits for the consumers"):
             with suppress(TimeoutError):
                 async with asyncio.timeout(_SUBSCRIBE_TIMEOUT):
                     await unless_stopped(subscribed.wait(), stop)

@@ -23,6 +23,7 @@ from postroom._internal.observers import Observers, Subscribers
 from postroom._internal.tasks import task_group
 from postroom.app import Postroom, applications, in_background, require_unique_names
 from postroom.app.runner import run_until_signal
+from postroom.app.wiring import runner_of
 from postroom.broker import Broker
 from postroom.checks.broker import implicit_broker, uses_default_broker
 from postroom.consumer import Consumer
@@ -337,6 +338,7 @@ class Outboxes:
         """Relay every outbox, also those discovered later, until `stop` is set, or forever."""
 
         async def relay(postroom: Postroom, stop: asyncio.Event) -> None:
+            runner_of(postroom).undeclared_consumers = self._known_consumers()
             with self._checking_broker(postroom):
                 await postroom.run_relay(stop, relay=postroom.relay(name=name))
 
@@ -487,10 +489,12 @@ class Outboxes:
             if isinstance(event, events.Published) and event.route == "default":
                 warn()
 
-        consumers = [*map(sample_of, self.consumers), *self._started.values()]
-        if uses_default_broker(self.settings, consumers):
+        if uses_default_broker(self.settings, self._known_consumers()):
             warn()
         return postroom.observing(warn_at_publish)
+
+    def _known_consumers(self) -> list[Consumer]:
+        return [*map(sample_of, self.consumers), *self._started.values()]
 
 
 def sample_of(consumer: Consumer | TenantConsumer) -> Consumer:

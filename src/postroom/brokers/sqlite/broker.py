@@ -142,7 +142,7 @@ class EmbeddedBroker:
     async def ping(self) -> None:
         """Raise BrokerUnavailable if the file is not writable now; never creates the file."""
         check_library(self.path)
-        if not await self._is_unused():
+        if not await self._is_unused(os.W_OK | os.X_OK):
             await self._change(_test_write)
 
     async def publish(
@@ -292,10 +292,10 @@ class EmbeddedBroker:
         self._subscriptions = tuple(others)
         return _wrapped(subscription.leave())
 
-    async def _is_unused(self) -> bool:
-        """Return whether the file is absent but creatable; read-only calls do not create it."""
+    async def _is_unused(self, access: int = os.X_OK) -> bool:
+        """Return whether the file is absent from a folder with this access; it is not created."""
         self._get_worker()
-        return await asyncio.to_thread(_is_creatable, self.path)
+        return await asyncio.to_thread(_is_absent, self.path, access)
 
     async def _read(self, work: Work[T]) -> T:
         return await _wrapped(self._get_worker().read(work, lock_timeout=self._lock_timeout))
@@ -381,8 +381,8 @@ def _wrapped(job: "Future[T]") -> "asyncio.Future[T]":
     return future
 
 
-def _is_creatable(path: Path) -> bool:
-    return not path.exists() and os.access(path.parent, os.W_OK | os.X_OK)
+def _is_absent(path: Path, access: int) -> bool:
+    return os.access(path.parent, access) and not path.exists()
 
 
 def _test_write(connection: Connection) -> None:

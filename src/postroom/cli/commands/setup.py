@@ -10,6 +10,7 @@ import typer
 from postroom._internal.optional import Abilities
 from postroom._internal.redact import redacted
 from postroom.app import Postroom, driver_url
+from postroom.checks.broker import needs_broker
 from postroom.checks.store import alembic
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.outboxes import on_each
@@ -32,6 +33,7 @@ from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.doctor import fix_for
 from postroom.outboxes.member import location_of
+from postroom.outboxes.outboxes import sample_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
 from postroom.store import Store
@@ -76,7 +78,7 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
     async def work() -> dict[str, object]:
         async with opened(context) as postroom:
             await _migrate_inboxes([postroom], chosen_consumers(context, ()), report)
-            return await _prepare(postroom, report)
+            return await _prepare(context, postroom, report)
 
     try:
         done = run(work())
@@ -152,7 +154,7 @@ async def _init_many(context: typer.Context, *, as_json: bool) -> None:
     report = (lambda _: None) if as_json else echo
     if not covers_all(context):
         async with opened(context) as postroom:
-            done = await _prepare(postroom, report)
+            done = await _prepare(context, postroom, report)
         if as_json:
             print_json(done)
         return
@@ -166,7 +168,7 @@ async def _init_many(context: typer.Context, *, as_json: bool) -> None:
             [outboxes[name] for name in outboxes], chosen_consumers(context, ()), report
         )
         try:
-            brokers = await _ping(outboxes, report)
+            brokers = await _ping(context, outboxes, report)
         except BrokerError as error:
             brokers = {}
             results.others.append(CommandFailed(exit_code_for(error), redacted(error.reason)))
@@ -211,8 +213,10 @@ def _urls(file: Path) -> tuple[str, str]:
     return settings.store, settings.broker
 
 
-async def _prepare(postroom: Postroom, report: Callable[[str], None]) -> dict[str, object]:
-    return {**await _migrate(postroom, report), **await _ping(postroom, report)}
+async def _prepare(
+    context: typer.Context, postroom: Postroom, report: Callable[[str], None]
+) -> dict[str, object]:
+    return {**await _migrate(postroom, report), **await _ping(context, postroom, report)}
 
 
 async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[str, object]:
@@ -227,10 +231,14 @@ async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     return {"store": store, "migrations": migrations}
 
 
-async def _ping(postroom: AnyApp, report: Callable[[str], None]) -> dict[str, object]:
+async def _ping(
+    context: typer.Context, postroom: AnyApp, report: Callable[[str], None]
+) -> dict[str, object]:
     urls = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
+    consumers = [sample_of(consumer) for consumer in chosen_consumers(context, ())]
+    is_needed = needs_broker(postroom.settings, postroom.brokers, consumers)
     missing = []
-    for name, broker in postroom.brokers.items():
+    for name, broker in postroom.brokers.items() if is_needed else ():
         try:
             await broker.ping()
         except TopologyMissing as error:
@@ -240,6 +248,7 @@ async def _ping(postroom: AnyApp, report: Callable[[str], None]) -> dict[str, ob
         else:
             report(f"{urls[name]}: ready")
     return {
+        "needs_broker": is_needed,
         "broker": urls.pop(DEFAULT_BROKER),
         "brokers": urls,
         "topology_missing": missing,

@@ -11,7 +11,7 @@ from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table
 from postroom.cli.views.status import (
     attempt_lines,
-    broker_line,
+    broker_lines,
     problem_lines,
     status_document,
     tables,
@@ -22,7 +22,8 @@ from postroom.operations.status.model import Overview
 from postroom.operations.status.totals import totals
 
 _COLUMNS = ("outbox", "health", "unsent", "oldest", "queued", "stored", "dead", "relays")
-_SHARED = ("consumers", "broker", "brokers", "warnings", "notes")
+_LOCAL_COLUMNS = ("outbox", "health", "stored", "dead")
+_SHARED = ("consumers", "needs_broker", "broker", "brokers", "warnings", "notes")
 
 
 def overview_document(overview: Overview) -> dict[str, Any]:
@@ -50,9 +51,11 @@ def overview_screen(overview: Overview, program: Program) -> RenderableType:
         ),
     ]
     return Group(
-        *map(broker_line, overview.shared.brokers),
+        *broker_lines(overview.shared),
         Text(),
-        build_table(_COLUMNS, rows) if rows else Text("there is no outbox"),
+        _table(rows, needs_broker=overview.shared.needs_broker)
+        if rows
+        else Text("there is no outbox"),
         Text(),
         *(
             line
@@ -76,6 +79,11 @@ def _document(name: str, status: Status | str) -> dict[str, Any]:
     if isinstance(status, str):
         return {"health": "unhealthy", "error": with_outbox_option(status, name)}
     return {**status_document(status, name), "error": None}
+
+
+def _table(rows: list[tuple[object, ...]], *, needs_broker: bool) -> RenderableType:
+    columns = _COLUMNS if needs_broker else _LOCAL_COLUMNS
+    return build_table(columns, [[row[_COLUMNS.index(name)] for name in columns] for row in rows])
 
 
 def _row(name: str, status: Status | str) -> tuple[object, ...]:

@@ -65,6 +65,7 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
             for consumer in status.consumers
         },
         "periodic": [_schedule_document(status, schedule) for schedule in status.schedules],
+        "needs_broker": status.needs_broker,
         "broker": _broker_document(status.brokers[0]),
         "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
         "problems": [finding.sentence(outbox) for finding in status.findings],
@@ -117,13 +118,13 @@ def attempt_lines(status: Status, outbox: str | None = None) -> list[Text]:
 
 def status_screen(status: Status, outbox: str | None, program: Program) -> RenderableType:
     """Render the status for the terminal; suggested commands name `outbox`."""
+    routes = _outbox_table(status) if status.routes else Text("the outbox is empty")
     return Group(
         *([] if outbox is None else [Text(f"outbox  {outbox}")]),
         Text(f"store   {status.store}, schema version {status.schema_version}"),
-        *map(broker_line, status.brokers),
+        *broker_lines(status),
         Text(),
-        _outbox_table(status) if status.routes else Text("the outbox is empty"),
-        Text(),
+        *([routes, Text()] if status.needs_broker else []),
         *tables(status),
         *problem_lines(status, [finding.sentence(outbox, program) for finding in status.findings]),
     )
@@ -181,8 +182,12 @@ def _broker_document(broker: BrokerStatus) -> dict[str, Any]:
     }
 
 
-def broker_line(broker: BrokerStatus) -> Text:
-    """Render a broker's URL and state."""
+def broker_lines(status: Status) -> list[Text]:
+    """Render each broker's URL and state, unless the application needs none."""
+    return [_broker_line(broker) for broker in status.brokers] if status.needs_broker else []
+
+
+def _broker_line(broker: BrokerStatus) -> Text:
     name = "" if broker.name == DEFAULT_BROKER else f" ({broker.name})"
     state = "" if broker.error is None else ": not ready" if broker.reachable else ": unreachable"
     return Text(f"broker  {broker.url}{name}{state}")

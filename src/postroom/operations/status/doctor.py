@@ -9,7 +9,6 @@ from typing import Self
 from postroom._internal.in_memory import CANNOT_OPEN
 from postroom._internal.redact import redacted
 from postroom._internal.store_clock import StoreClock
-from postroom.app import Postroom
 from postroom.broker import Broker, Keeper, TopicsIntroduced
 from postroom.checks import broker as broker_checks
 from postroom.checks import consumer as consumer_checks
@@ -82,12 +81,12 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
             return ""
 
 
-def _skipped(postroom: Postroom, consumers: Sequence[Consumer]) -> Iterator[Finding]:
+def _skipped(brokers: Mapping[str, Broker], consumers: Sequence[Consumer]) -> Iterator[Finding]:
     """Yield the checks that a passive run leaves out."""
     checks = []
     if consumers:
         checks.append("whether each consumer's `begin` uses the database of its store")
-    for name, broker in postroom.brokers.items():
+    for name, broker in brokers.items():
         if not broker.features.read_only_ping:
             checks.append(f"whether broker {name} accepts messages")
         if isinstance(broker, Keeper) and not can_browse(broker):
@@ -183,7 +182,11 @@ class Checker:
         ):
             self._add(postroom.implicit_broker())
         self._add(broker_checks.external_broker(postroom.settings, postroom.brokers))
-        for name, broker in postroom.brokers.items():
+        is_needed = broker_checks.needs_broker(
+            postroom.settings, postroom.brokers, sources.consumers, self._routes_with_rows
+        )
+        brokers = postroom.brokers if is_needed else {}
+        for name, broker in brokers.items():
             suffix = "" if name == DEFAULT_BROKER else f"S__{name.upper()}"
             own = [consumer for consumer in sources.consumers if consumer.broker == name]
             findings = self._broker_findings(name, broker, own)
@@ -191,7 +194,7 @@ class Checker:
             with self._clock.as_current():
                 await self._collect(f"broker {name}", findings, variable=f"{PREFIX}BROKER{suffix}")
         if self._passive:
-            self._findings += _skipped(postroom, sources.consumers)
+            self._findings += _skipped(brokers, sources.consumers)
         return self
 
     async def _check_stores(self) -> None:

@@ -173,6 +173,8 @@ class Status:
     """The periodic tasks that a process has started, by consumer and name."""
     periodic: Mapping[tuple[str, str], PeriodicStatus] = field(default_factory=dict)
     """The runs of the `schedules`, by consumer and name."""
+    needs_broker: bool = True
+    """False with only tasks and local routes; `brokers` then has the default one, unread."""
 
     def runs_of(self, schedule: ScheduleRecord) -> PeriodicStatus:
         """Return what has become of the task's ticks."""

@@ -16,7 +16,7 @@ from postroom._internal.running_rows import is_handed_over
 from postroom.abilities.workers import Worker
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus
-from postroom.checks.broker import implicit_broker, uses_default_broker
+from postroom.checks.broker import implicit_broker, needs_broker, uses_default_broker
 from postroom.checks.consumer import database_mismatch
 from postroom.checks.finding import Finding
 from postroom.checks.store import replication_status, server_findings
@@ -166,8 +166,8 @@ class StatusReader:
         read_at = time.monotonic()
         others = root.databases[1:]
         reading = asyncio.gather(*(self._latest(root, database) for database in others))
-        (outboxes, brokers), readings = await asyncio.gather(
-            self._read_outboxes_and_brokers(root, tenants, reading), reading
+        (outboxes, brokers, is_broker_needed), readings = await asyncio.gather(
+            self._read_outboxes_and_brokers(status, root, tenants, reading), reading
         )
         status = _with_databases(status, root, dict(zip(others, readings, strict=True)))
         now = status.at + timedelta(seconds=time.monotonic() - read_at)
@@ -176,6 +176,10 @@ class StatusReader:
         status = replace(status, at=max(times, default=now))
         self._unnamed = _unnamed_groups(sources, [(None, status), *outboxes.items()])
         brokers = await asyncio.gather(*map(self._with_unnamed, brokers))
+        if not is_broker_needed:
+            status = _without_broker(status)
+            for name, outbox in outboxes.items():
+                outboxes[name] = outbox if isinstance(outbox, str) else _without_broker(outbox)
         parts = _divide(brokers, sources, outboxes)
         shared = parts(None) if self.many else tuple(brokers)
         for name, outbox in outboxes.items():
@@ -230,9 +234,7 @@ class StatusReader:
         self, sources: Collection[Sources], statuses: Iterable[Status | str]
     ) -> Sequence[Notice]:
         consumers = [consumer for own in sources for consumer in own.consumers]
-        readable = (status for status in statuses if isinstance(status, Status))
-        routes = {route.name for status in readable for route in status.routes}
-        if not uses_default_broker(self.host.settings, consumers, routes):
+        if not uses_default_broker(self.host.settings, consumers, _routes_with_rows(statuses)):
             return []
         root, finding = self.root, self.root.implicit_broker()
         for tenant in (own for own in sources if own.postroom is not root):
@@ -247,16 +249,27 @@ class StatusReader:
                 await outbox.retire()  # a reading may have opened it again
 
     async def _read_outboxes_and_brokers(
-        self, root: Sources, tenants: Mapping[str, Sources], inboxes: asyncio.Future[Any]
-    ) -> tuple[dict[str, Status | str], Sequence[BrokerStatus]]:
-        """Read in this order, because some brokers must be told the groups in the databases."""
+        self,
+        status: Status,
+        root: Sources,
+        tenants: Mapping[str, Sources],
+        inboxes: asyncio.Future[Any],
+    ) -> tuple[dict[str, Status | str], Sequence[BrokerStatus], bool]:
+        """Return the outboxes, the brokers, and whether a broker is needed.
+
+        They are read in this order, because some brokers must be told the groups in the databases.
+        """
         self._slots = Slots(self.timeout / 10 if self.timeout else _SLOT)
         outboxes = await asyncio.gather(*(self._latest(own, own.main) for own in tenants.values()))
         await asyncio.wait([inboxes], timeout=_SLOT if self.monitoring else None)
         consumers = [consumer for own in (root, *tenants.values()) for consumer in own.consumers]
         introduce(self.root, (consumer.group for consumer in consumers))
-        brokers = (self._read_broker(name, consumers) for name in self.host.brokers)
-        return dict(zip(tenants, outboxes, strict=True)), await asyncio.gather(*brokers)
+        routes = _routes_with_rows([status, *outboxes])
+        is_needed = needs_broker(self.host.settings, self.host.brokers, consumers, routes)
+        brokers = (
+            self._read_broker(name, consumers, is_needed=is_needed) for name in self.host.brokers
+        )
+        return dict(zip(tenants, outboxes, strict=True)), await asyncio.gather(*brokers), is_needed
 
     async def _latest(self, sources: Sources, database: Database) -> Status | str:
         """Return the reading of a database that may fail or hang, or why there is none."""
@@ -365,7 +378,9 @@ class StatusReader:
             return None
         return with_code(ProblemCode.NO_WORKER, mismatch)
 
-    async def _read_broker(self, name: str, consumers: Sequence[Consumer]) -> BrokerStatus:
+    async def _read_broker(
+        self, name: str, consumers: Sequence[Consumer], *, is_needed: bool
+    ) -> BrokerStatus:
         broker, url = self.host.brokers[name], redacted(self.host.settings.by_broker.get(name, ""))
         consumers = [consumer for consumer in consumers if consumer.broker == name]
         introduce_topics(broker, consumers)
@@ -377,6 +392,8 @@ class StatusReader:
             queues=None,
             counts_in_flight=broker.features.counts_in_flight,
         )
+        if not is_needed:
+            return replace(status, queues=())
         try:
             async with asyncio.timeout(_BROKER_TIMEOUT if self.monitoring else None):
                 await ping(broker, probe=self.probe and self.probe_brokers, passive=self.passive)
@@ -433,6 +450,17 @@ class StatusReader:
         except BrokerError:
             return None
         return queues
+
+
+def _routes_with_rows(statuses: Iterable[Status | str]) -> set[str]:
+    readable = (status for status in statuses if isinstance(status, Status))
+    return {route.name for status in readable for route in status.routes}
+
+
+def _without_broker(status: Status) -> Status:
+    """Leave out the relays that were killed, which no other needs to replace."""
+    alive = tuple(relay for relay in status.relays if relay.alive)
+    return replace(status, needs_broker=False, relays=alive)
 
 
 def _unnamed_groups(

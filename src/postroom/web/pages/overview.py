@@ -47,7 +47,7 @@ async def overview(context: Context) -> Response:
         status, charts = f"cannot read the database: {error.reason}", []
     else:
         status = await history.read()
-        charts = _charts(history)
+        charts = _charts(history, _unused_series(status))
     if isinstance(status, str):
         return context.render(
             "overview.html", health="unhealthy", reasons=[Reason(redacted(status))], charts=charts
@@ -97,19 +97,26 @@ async def navigation_counts(context: Context) -> Response:
     return JSONResponse(counts, headers=HEADERS)
 
 
-def _charts(history: History) -> Sequence[Chart]:
+def _unused_series(status: Status | Overview | str) -> set[str]:
+    parts = status.shared if isinstance(status, Overview) else status
+    return set() if isinstance(parts, str) or parts.needs_broker else {"unsent", "queued", "sent"}
+
+
+def _charts(history: History, unused: set[str]) -> Sequence[Chart]:
+    stages = {name: label for name, label in _STAGES.items() if name not in unused}
+    outcomes = {name: label for name, label in _RATES.items() if name not in unused}
     counts, ages = {}, {}
     for sample in history.samples:
         # A sample has 0 for a stage that could not be read, which must not be drawn.
-        known = [name for name in _STAGES if sample.complete[name] or sample.counts[name]]
+        known = [name for name in stages if sample.complete[name] or sample.counts[name]]
         counts[sample.at] = {name: sample.counts[name] for name in known}
         ages[sample.at] = {name: age for name, age in sample.ages.items() if name in known}
     rates = history.throughput.rates
     draw = partial(chart, axis=time_axis([*counts, *rates]))
     return [
-        draw("Backlog", counts, _STAGES, text=number, round_up=round_count),
-        draw("Age of the oldest message", ages, _STAGES, text=seconds, round_up=round_seconds),
-        draw("Messages per second", rates, _RATES, text=number, round_up=round_count),
+        draw("Backlog", counts, stages, text=number, round_up=round_count),
+        draw("Age of the oldest message", ages, stages, text=seconds, round_up=round_seconds),
+        draw("Messages per second", rates, outcomes, text=number, round_up=round_count),
     ]
 
 
