@@ -28,6 +28,7 @@ from postroom.connections import django as on_django
 from postroom.errors import PutRefused
 from postroom.sessions.uncommitted import current_worker, has_finished
 from postroom.stores.mysql import connection as mysql_store
+from postroom.stores.postgresql.home import tolerate_unreadable_home
 from postroom.testing.effects import clients, recorder
 from postroom.webhooks import views
 from tests.connections.conftest import SERVERS
@@ -240,3 +241,11 @@ def test_an_http_client_with_other_inner_parts_still_runs_in_the_testing_tools(m
     clients._aiohttp(SimpleNamespace(headers={}), "POST", "/orders")
 
     assert urls == ["/orders", "/orders"]
+
+
+def test_asyncpg_is_left_alone_without_its_function_for_the_home_folder(monkeypatch):
+    monkeypatch.delattr(asyncpg.connect_utils, "_dot_postgresql_path")
+
+    tolerate_unreadable_home.__wrapped__()
+
+    assert not hasattr(asyncpg.connect_utils, "_dot_postgresql_path")

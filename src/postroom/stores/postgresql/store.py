@@ -35,6 +35,7 @@ from postroom.stores.postgresql import reading, replication, settling, statement
 from postroom.stores.postgresql.database import Database, Patience
 from postroom.stores.postgresql.dialect import PostgresqlDialect
 from postroom.stores.postgresql.drift import find_drift
+from postroom.stores.postgresql.home import tolerate_unreadable_home
 from postroom.stores.postgresql.listener import Listener
 from postroom.stores.postgresql.low_water_marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
@@ -114,6 +115,7 @@ class PostgresqlStore(ServerStore):
         self._progress = Progress()
         self._pending = PendingSearch()
         self._password = password
+        tolerate_unreadable_home()
         self._database = Database(
             dsn,
             self._sql,
