@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -14,6 +15,8 @@ from postroom._internal.replacement import note_stop_signal
 
 _DUPLICATE_WINDOW = 1.0
 """Seconds within which a second signal counts as a duplicate of the first."""
+_STOPPING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGINT", "SIGBREAK"}]
+"""SIGBREAK is Windows' Ctrl-Break, with which one program stops another there."""
 _Handler = Callable[[int, FrameType | None], object]
 _own_handlers = WeakSet[_Handler]()
 _forking = threading.local()
@@ -23,6 +26,13 @@ def install(kind: signal.Signals, handler: _Handler) -> _Handler | int | None:
     """Like `signal.signal`, but a forked child gets Python's default action back."""
     _own_handlers.add(handler)
     return signal.signal(kind, handler)
+
+
+def deliver(number: int) -> None:
+    """Raise a signal in this process."""
+    if sys.platform == "win32" and signal.getsignal(number) is signal.SIG_DFL:
+        os._exit(128 + number)  # the default action exits with 3, which means something else here
+    signal.raise_signal(number)
 
 
 @contextmanager
@@ -49,9 +59,9 @@ def stopped_by_signals(
         elif time.monotonic() - first[0] > _DUPLICATE_WINDOW:
             earlier = signal.SIG_DFL if kill_on_repeat else before[signal.Signals(number)]
             signal.signal(number, earlier)
-            signal.raise_signal(number)
+            deliver(number)
 
-    before = {kind: install(kind, on_signal) for kind in (signal.SIGTERM, signal.SIGINT)}
+    before = {kind: install(kind, on_signal) for kind in _STOPPING}
     try:
         yield
     finally:

@@ -3,12 +3,10 @@
 import asyncio
 import sys
 import warnings
-from collections.abc import Callable
 from enum import StrEnum
 
+from postroom._internal.loops import LoopFactory, for_handlers
 from postroom.cli.exit_codes import InvalidUsage
-
-LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 
 
 class Loop(StrEnum):
@@ -27,7 +25,9 @@ def loop_factory(choice: Loop) -> LoopFactory | None:
         import uvloop  # noqa: PLC0415 - not available on every platform
     except ImportError as error:
         if choice is Loop.AUTO:
-            return None
+            return for_handlers()
+        if sys.platform == "win32":
+            raise InvalidUsage("uvloop does not run on Windows", fix="leave out --loop") from error
         fix = "pip install uvloop, or leave out --loop"
         raise InvalidUsage("uvloop is not installed", fix=fix) from error
     factory: LoopFactory = uvloop.new_event_loop

@@ -28,6 +28,7 @@ from typing import Annotated, TypeVar
 import typer
 
 from postroom._internal import signals
+from postroom._internal.loops import LoopFactory, for_databases
 from postroom._internal.tasks import unless_stopped
 from postroom.app import Postroom
 from postroom.app.wiring import application_on, resources_of, runner_of
@@ -38,7 +39,6 @@ from postroom.cli.application import (
     observers_of,
 )
 from postroom.cli.confirmation import confirm
-from postroom.cli.event_loop import LoopFactory
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.loader import add_working_directory, load_consumer
 from postroom.cli.outbox_choice import settings_of_one
@@ -67,7 +67,8 @@ _APP = "postroom.app"
 APP_IS_NAMED = "postroom.app_is_named"
 """A key of `context.meta`: whether the application is known without consumer arguments."""
 _TICK = 1.0
-_TERMINATING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP"}]
+_COMMAND_LOOP = for_databases()
+_TERMINATING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP", "SIGBREAK"}]
 _DUPLICATE_WINDOW = 1.0
 """Seconds in which a second signal is ignored: `timeout` signals the process and its group."""
 _SERVICES = frozenset({"run", "dev", "relay", "consume", "monitor"})
@@ -425,7 +426,7 @@ async def logging_summaries(observer: LogObserver) -> AsyncIterator[None]:
             await task
 
 
-def run(work: Coroutine[object, object, T], loop: LoopFactory | None = None) -> T:
+def run(work: Coroutine[object, object, T], loop: LoopFactory | None = _COMMAND_LOOP) -> T:
     """Run a command's work on an event loop of its own.
 
     Ctrl-C, SIGTERM and SIGHUP cancel it, so that it cleans up; the exit code is 128 + the signal.
@@ -481,4 +482,4 @@ class _Interruption:
             self._task.get_loop().call_soon_threadsafe(lambda: None)  # wakes the selector
         elif time.monotonic() - self._at > _DUPLICATE_WINDOW:
             signal.signal(number, signal.SIG_DFL)
-            signal.raise_signal(number)
+            signals.deliver(number)

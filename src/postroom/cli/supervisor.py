@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from postroom._internal.replacement import SHUTDOWN
 from postroom._internal.tasks import task_group, unless_stopped
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
-from postroom.cli.worker_process import Launcher, WorkerProcess
+from postroom.cli.worker_process import Launcher, Process, WorkerProcess
 from postroom.consumer import Consumer
 from postroom.drivers import MEMORY
 from postroom.events import Observer
@@ -39,7 +39,15 @@ _REPLACE_TIMEOUT = 30.0
 _MAX_OVERLAP = 3
 """The most processes for one worker, including replaced ones whose handlers still run."""
 _START_ERRORS = (Exit.USAGE, Exit.UNREACHABLE, Exit.BUG)
-_STOPPED = (0, -signal.SIGTERM, -signal.SIGINT, 128 + signal.SIGTERM, 128 + signal.SIGINT)
+_WINDOWS_CTRL_C = 0xC000_013A
+_STOPPED = (
+    0,
+    -signal.SIGTERM,
+    -signal.SIGINT,
+    128 + signal.SIGTERM,
+    128 + signal.SIGINT,
+    _WINDOWS_CTRL_C,
+)
 """The exit codes after a stop request, also of a worker that was still starting."""
 _PARTITIONS = "add partitions=12 to the broker's URL and run `postroom topology --apply`"
 _ORDER_FIXES = {
@@ -99,7 +107,7 @@ class Supervisor:
     ) -> None:
         crashes = 0
         runs: set[asyncio.Task[None]] = set()
-        processes: list[asyncio.subprocess.Process] = []
+        processes: list[Process] = []
         while not self._stop.is_set():
             started_at = time.monotonic()
             started = asyncio.Future[WorkerProcess]()
@@ -215,7 +223,8 @@ def sharing_metrics(launcher: Launcher) -> Iterator[None]:
         launcher.environ[_METRICS_DIRECTORY] = os.environ[_METRICS_DIRECTORY]
         yield
         return
-    with TemporaryDirectory(prefix="postroom-metrics-") as directory:
+    # Windows does not delete a file that this process has mapped.
+    with TemporaryDirectory(prefix="postroom-metrics-", ignore_cleanup_errors=True) as directory:
         launcher.environ[_METRICS_DIRECTORY] = os.environ[_METRICS_DIRECTORY] = directory
         try:
             yield

@@ -12,6 +12,7 @@ from typing import Self
 from postroom import events
 from postroom._internal.replacement import request_replacement
 from postroom._internal.settings_reader import size
+from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.worker_process import Launcher, Parent
 
@@ -36,8 +37,6 @@ class WorkerLimits:
             limits = cls(messages=messages, memory=None if memory is None else size(memory))
         except ValueError as error:
             raise InvalidUsage(f"--max-memory: {error}") from error
-        if limits.memory is not None and os.name != "posix":
-            raise InvalidUsage("--max-memory needs Linux or macOS")
         if limits.memory is not None and limits.memory < _MIB:
             raise InvalidUsage(f"--max-memory: {memory} is too small", fix="add a unit: 500MiB")
         if limits.option and until_empty:
@@ -113,7 +112,9 @@ class _LimitWatch:
 
 
 def resident_bytes() -> int:
-    """Return the resident size of this process; without `/proc`, its peak."""
+    """Return the resident size of this process; on macOS, its peak."""
+    if sys.platform == "win32":
+        return windows.working_set()
     with suppress(OSError, IndexError, ValueError):
         pages = int(Path("/proc/self/statm").read_bytes().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")

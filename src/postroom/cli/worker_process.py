@@ -14,8 +14,15 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Self
 
+from postroom._internal import signals
+from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.observe.health import Health, Report
+
+if sys.platform == "win32":
+    Process = windows.Process
+else:
+    Process = asyncio.subprocess.Process
 
 _VARIABLE = "_POSTROOM_WORKER"
 """Marks a worker; its value is the arguments of `Parent` as JSON."""
@@ -36,9 +43,6 @@ class Launcher:
 
     def __init__(self, argument: str) -> None:
         """Refuse unless this process's command line has the `argument` that asks for workers."""
-        if os.name != "posix":
-            fix = "use `postroom run`, once for each process"
-            raise InvalidUsage(f"`{argument}` needs Linux or macOS", fix=fix)
         if all(word.partition("=")[0] != argument for word in sys.orig_argv):
             reason = f"`{argument}` repeats the command line of this process, which is another one"
             raise InvalidUsage(reason, fix="run it from a shell or as a subprocess")
@@ -59,14 +63,8 @@ class Launcher:
             with worker_end, worker_requests:
                 descriptors = [worker_end.fileno(), worker_requests.fileno()]
                 parent = json.dumps([os.getpid(), descriptors[0], options, descriptors[1]])
-                process = await asyncio.create_subprocess_exec(
-                    sys.executable,
-                    *sys.orig_argv[1:],
-                    cwd=self._directory,
-                    env={**self.environ, _VARIABLE: parent},
-                    pass_fds=[*descriptors, *inherited],
-                )
-            worker = WorkerProcess(process)
+                process = await self._start(parent, [*descriptors, *inherited])
+            worker = WorkerProcess(process, requests_writer)
             readers = [
                 asyncio.create_task(worker.read_heartbeats(reader)),
                 asyncio.create_task(worker.read_requests(requests)),
@@ -74,7 +72,7 @@ class Launcher:
             try:
                 yield worker
             finally:
-                worker.send(signal.SIGKILL)
+                worker.kill()
                 await process.wait()
                 # A process that a handler has forked may keep the socket open.
                 await asyncio.wait(readers, timeout=_INTERVAL)
@@ -84,12 +82,28 @@ class Launcher:
             writer.close()
             requests_writer.close()
 
+    async def _start(self, parent: str, sockets: Sequence[int]) -> Process:
+        command = [sys.executable, *sys.orig_argv[1:]]
+        environ = {**self.environ, _VARIABLE: parent}
+        if sys.platform == "win32":
+            return Process(command, self._directory, environ, sockets)
+        return await asyncio.create_subprocess_exec(
+            *command, cwd=self._directory, env=environ, pass_fds=sockets
+        )
+
+
+async def _lines(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
+    with suppress(ConnectionError):  # Windows resets the sockets of a process that ends
+        while (line := await reader.readline()).endswith(b"\n"):
+            yield line
+
 
 class WorkerProcess:
     """A worker process, as its parent sees it."""
 
-    def __init__(self, process: asyncio.subprocess.Process) -> None:
+    def __init__(self, process: Process, requests: asyncio.StreamWriter) -> None:
         self.process = process
+        self._requests = requests
         self.counts: Mapping[str, int] = {}
         self.last_report: Report | None = None
         self.was_ready = False
@@ -99,19 +113,19 @@ class WorkerProcess:
 
     async def read_heartbeats(self, reader: asyncio.StreamReader) -> None:
         """Keep the latest health and counts, until the worker closes its socket."""
-        while (line := await reader.readline()).endswith(b"\n"):
+        async for line in _lines(reader):
             report, self.counts = json.loads(line)
             self.last_report, self._reported_at = Report(**report), time.monotonic()
             self.was_ready |= self.last_report.ready
 
     async def read_requests(self, reader: asyncio.StreamReader) -> None:
         """Note its requests for a replacement, and kill it if it misses their deadline."""
-        while (line := await reader.readline()).endswith(b"\n"):
+        async for line in _lines(reader):
             self.is_replaced.set()
             if (timeout := json.loads(line)) is not None:
                 # Its own timer needs the GIL, which the thread that hangs may hold.
                 loop = asyncio.get_running_loop()
-                loop.call_later(timeout + _KILL_MARGIN, self.send, signal.SIGKILL)
+                loop.call_later(timeout + _KILL_MARGIN, self.kill)
 
     def report(self) -> Report:
         """Return its health; the part `process` has what it cannot report itself."""
@@ -135,8 +149,20 @@ class WorkerProcess:
         code = self.process.returncode or 0
         return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
 
-    def send(self, number: int) -> None:
-        """Send it a signal, unless it has ended."""
+    def kill(self) -> None:
+        """End it at once, unless it has ended."""
+        if sys.platform == "win32":
+            self.process.kill()
+        else:
+            self._signal(signal.SIGKILL)
+
+    def _terminate(self) -> None:
+        if sys.platform != "win32":
+            self._signal(signal.SIGTERM)
+        elif not self._requests.is_closing():
+            self._requests.write(b"\n")  # there, SIGTERM from another process cannot be handled
+
+    def _signal(self, number: int) -> None:
         if self.process.returncode is None:
             with suppress(ProcessLookupError):  # `send_signal` may reap it before asyncio does
                 os.kill(self.process.pid, number)
@@ -146,8 +172,9 @@ class WorkerProcess:
         # Ctrl-C and systemd signal the workers too, and a late second signal would kill them.
         is_stopping = self.last_report is not None and self.last_report.stopping
         if self.is_replaced.is_set() or not is_stopping:
-            self.send(signal.SIGTERM)
-        self.send(signal.SIGCONT)
+            self._terminate()
+        if sys.platform != "win32":
+            self._signal(signal.SIGCONT)
         with suppress(TimeoutError):
             await asyncio.wait_for(self.process.wait(), timeout)
 
@@ -160,12 +187,24 @@ class Parent:
     ) -> None:
         """Make this process die with the parent; one from before an upgrade takes no `requests`."""
         self.options = options
-        self._socket = socket.socket(fileno=descriptor)
-        self._socket.set_inheritable(False)
-        self._requests = requests
-        if requests is not None:
-            os.set_inheritable(requests, False)  # noqa: FBT003 - positional only
-        _die_with(pid)
+        self._socket = _inherited_socket(descriptor)
+        self._requests = None if requests is None else _inherited_socket(requests)
+        _die_with_parent()
+        threading.Thread(
+            target=self._watch, args=(pid,), name="postroom-parent-watch", daemon=True
+        ).start()
+
+    def _watch(self, pid: int) -> None:
+        """Die when the parent ends; a graceful stop would wait for a handler that hangs."""
+        if sys.platform == "win32":
+            with suppress(OSError):
+                while self._requests is not None and self._requests.recv(1):
+                    signals.deliver(signal.SIGTERM)
+            os._exit(1)
+        else:
+            while os.getppid() == pid:
+                time.sleep(_INTERVAL)
+            os.kill(os.getpid(), signal.SIGKILL)
 
     @classmethod
     def of_this_process(cls) -> Self | None:
@@ -177,11 +216,7 @@ class Parent:
     def is_full(self) -> bool:
         """Whether a replacement would have to wait, because all predecessors are still running."""
         predecessors = self.options.get("waits_for", [])
-        with suppress(OSError):  # one has exited
-            for pid in predecessors:
-                os.kill(pid, 0)
-            return bool(predecessors)
-        return False
+        return bool(predecessors) and all(map(_is_running, predecessors))
 
     def has_standby(self) -> bool:
         """Return whether the supervisor would start a replacement at once."""
@@ -191,7 +226,7 @@ class Parent:
         """Ask for a new worker, and to be killed after `timeout` seconds; call it in any thread."""
         if self._requests is not None:
             with suppress(OSError):  # the parent has ended, and so will this process
-                os.write(self._requests, json.dumps(timeout).encode() + b"\n")
+                self._requests.sendall(json.dumps(timeout).encode() + b"\n")
 
     @asynccontextmanager
     async def reporting(
@@ -218,17 +253,30 @@ class Parent:
             writer.close()
 
 
-def _die_with(parent: int) -> None:
-    """Get SIGKILL when the parent ends; a graceful stop would wait for a handler that hangs."""
-    if sys.platform == "linux":  # unlike the thread, this works while frozen or holding the GIL
+def _inherited_socket(descriptor: int) -> socket.socket:
+    if sys.platform == "win32":
+        inherited = windows.shared_socket(descriptor)
+    else:
+        inherited = socket.socket(fileno=descriptor)
+    inherited.set_inheritable(False)
+    inherited.settimeout(None)  # the application may have set a default
+    return inherited
+
+
+def _is_running(pid: int) -> bool:
+    if sys.platform == "win32":  # there, signal 0 is Ctrl-C
+        return windows.is_running(pid)
+    try:
+        os.kill(pid, 0)
+    except OSError:
+        return False
+    return True
+
+
+def _die_with_parent() -> None:
+    """Unlike a thread, the kernel also ends a process that is frozen or holds the GIL."""
+    if sys.platform == "linux":
         with suppress(ImportError, OSError):
             import ctypes  # noqa: PLC0415 - missing in some builds of Python
 
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
-
-    def watch() -> None:
-        while os.getppid() == parent:
-            time.sleep(_INTERVAL)
-        os.kill(os.getpid(), signal.SIGKILL)
-
-    threading.Thread(target=watch, name="postroom-parent-watch", daemon=True).start()

@@ -10,6 +10,7 @@ from dataclasses import fields
 from typing import Any, cast
 from unittest.mock import patch
 
+from postroom._internal.loops import for_handlers
 from postroom.broker import Delivery
 from postroom.codecs import encode
 from postroom.connections.at_once import at_once
@@ -174,7 +175,7 @@ class HandlerCheck:
     def run_blocking(self, run: Run) -> None:
         """Deliver on one loop in another thread, and call `effects` in this one, as ORMs need."""
         __tracebackhide__ = True
-        runner = asyncio.Runner()
+        runner = asyncio.Runner(loop_factory=for_handlers())
         with ThreadPoolExecutor(1, "postroom-test") as pool:
 
             async def in_thread(work: Coroutine[Any, Any, Any]) -> Any:

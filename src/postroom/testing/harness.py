@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from unittest.mock import patch
 
 from postroom._internal.captures import captures
+from postroom._internal.loops import for_handlers
 from postroom.app import Postroom
 from postroom.app.runner import IdleRunner
 from postroom.app.wiring import installed, resources_of
@@ -359,8 +360,13 @@ class Harness(PutAssertions):
 def _run_in_thread(work: Coroutine[Any, Any, T]) -> T:
     """Leave the caller's event loop alone, whether it runs or not."""
     __tracebackhide__ = True
+
+    def run() -> T:
+        with asyncio.Runner(loop_factory=for_handlers()) as runner:
+            return runner.run(work)
+
     with ThreadPoolExecutor(1, "postroom-test") as pool:
-        return pool.submit(asyncio.run, work).result()
+        return pool.submit(run).result()
 
 
 async def _handle(consumer: Consumer, message: Message) -> None:

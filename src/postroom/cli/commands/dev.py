@@ -4,6 +4,7 @@ import asyncio
 import os
 import secrets
 import socket
+import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
@@ -74,15 +75,20 @@ def dev(
     launcher = Launcher("dev")
     config = context.ensure_object(GlobalOptions).config or os.environ.get(f"{PREFIX}CONFIG")
     # It owns the console's socket and token, so that the URL stays valid after a restart.
-    descriptor, token = None, secrets.token_urlsafe(32)
+    descriptor, bound, token = None, None, secrets.token_urlsafe(32)
     with ExitStack() as stack:
         if has_web_extra():
             listener = stack.enter_context(_listen(address))
-            descriptor = listener.fileno()
-            typer.echo(f"console: http://{_HOST}:{listener.getsockname()[1]}/?token={token}")
+            bound = f"{_HOST}:{listener.getsockname()[1]}"
+            if sys.platform == "win32":
+                listener.close()  # a socket stays tied to its first loop, so each worker binds anew
+            else:
+                descriptor = listener.fileno()
+            typer.echo(f"console: http://{bound}/?token={token}")
         else:
             eprint(_NO_CONSOLE)
-        run(_reload(launcher, Path(config).resolve() if config else None, descriptor, token))
+        watched = Path(config).resolve() if config else None
+        run(_reload(launcher, watched, descriptor, bound, token))
 
 
 def _listen(address: str) -> socket.socket:
@@ -96,7 +102,7 @@ def _listen(address: str) -> socket.socket:
 
 
 async def _reload(
-    launcher: Launcher, config: Path | None, descriptor: int | None, token: str
+    launcher: Launcher, config: Path | None, descriptor: int | None, address: str | None, token: str
 ) -> None:
     """Run one worker, and replace it after each change."""
     stop, changed = asyncio.Event(), asyncio.Event()
@@ -113,7 +119,7 @@ async def _reload(
             while not stop.is_set():
                 changed.clear()
                 async with launcher.started(
-                    inherited=inherited, descriptor=descriptor, token=token
+                    inherited=inherited, descriptor=descriptor, address=address, token=token
                 ) as worker:
                     code = await unless_stopped(worker.process.wait(), changed)
                     await worker.stop(_STOP_TIMEOUT)
@@ -163,11 +169,16 @@ async def _prepared(
     consumers: Sequence[AnyConsumer],
     descriptor: int | None,
     token: str,
+    address: str | None = None,
 ) -> AsyncIterator[None]:
-    """Create tables and topology, then serve the console on the parent's socket."""
+    """Create tables and topology, then serve the console on the parent's socket or address."""
     await create_tables(host, consumers)
     await create_topology(host, consumers)
-    if descriptor is None:
+    if descriptor is not None:
+        listener = socket.socket(fileno=descriptor)
+    elif address is not None:
+        listener = _listen(address)
+    else:
         yield
         return
     from postroom.web import Console, User, server  # noqa: PLC0415 - an extra
@@ -175,7 +186,7 @@ async def _prepared(
 
     login = TokenLogin(User(user_name() or "operator", role="operator"), token)
     console = Console(host, *consumers, authorize=login.authorize, allowed_hosts=[_HOST])
-    with socket.socket(fileno=descriptor) as listener:
+    with listener:
         listener.set_inheritable(False)
         async with in_background(partial(server.serve, console, listener)):
             yield

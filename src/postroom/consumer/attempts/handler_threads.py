@@ -107,6 +107,8 @@ def _cancel_django_statement(thread: int) -> None:
 
 def _kill_children(thread: Path, max_age: float) -> None:
     """Only Linux lists them; they would outlive the process, and run beside the retry."""
+    if sys.platform != "linux":
+        return
     with suppress(OSError):
         for child in (thread / "children").read_text().split():
             with suppress(OSError):  # it has ended

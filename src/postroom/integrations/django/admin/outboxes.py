@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from postroom._internal.in_memory import IN_MEMORY
+from postroom._internal.loops import for_databases
 from postroom.app import Postroom
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import databases, load_settings
@@ -36,7 +37,7 @@ class OutboxChoice:
         run = self._one_of_many if settings.has_many_outboxes else self._only
         # Sync views have a thread without a loop, also under ASGI. With a factory, the runner
         # leaves the thread's current event loop as it is.
-        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        with asyncio.Runner(loop_factory=for_databases() or asyncio.new_event_loop) as runner:
             return runner.run(run(settings, work))
 
     async def _only(self, settings: Settings, work: Callable[[Postroom], Awaitable[T]]) -> T:
