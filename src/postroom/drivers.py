@@ -3,6 +3,7 @@
 import json
 import logging
 import re
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -304,6 +305,7 @@ _WITH_TLS = {
     "redis+sentinel": "rediss+sentinel",
 }
 _MISTAKEN_URLS = (
+    (r"[a-z]:(\\|/(?!/))", "sqlite", "write a file's path as a URL: sqlite:///C:/data/shop.db"),
     (r"[\w+-]*sentinel:", "redis+sentinel", "write redis+sentinel://HOST,HOST,HOST/SERVICE"),
     ("sb:", "servicebus", "write servicebus://NAMESPACE, or the whole connection string"),
     (
@@ -528,6 +530,13 @@ def _path(what: str, rest: str) -> str:
             f"{what}: a sqlite URL has three slashes before a relative path and four before "
             f"an absolute one; did you mean 'sqlite:///{meant}'?"
         )
+    if sys.platform == "win32":
+        if re.search(r"[\x00-\x1f]", path):
+            raise SettingsError(
+                f"{what}: the path {path!r} has a control character; write it with forward "
+                "slashes, because a backslash in a string starts an escape"
+            )
+        return re.sub(r"^/(?=[A-Za-z]:)", "", path)  # four slashes before a drive
     return path
 
 

@@ -4,7 +4,7 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from types import MappingProxyType
 from typing import Any, TypeVar, cast, get_origin
@@ -34,8 +34,9 @@ def made_at(message_id: str) -> datetime | None:
     """Return the creation time in a UUIDv7 id; None for any other id."""
     try:
         number = UUID(message_id)
-        made = datetime.fromtimestamp((number.int >> 80) / 1000, UTC)
-    except ValueError:
+        # On Windows, `fromtimestamp` fails after the year 3000.
+        made = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=number.int >> 80)
+    except (ValueError, OverflowError):
         return None
     return made if number.version == _VERSION else None
 

@@ -357,7 +357,9 @@ def resolve_sqlite_url(url: str, folder: Path) -> str:
     path = unquote(rest.partition("?")[0])
     if scheme != "sqlite" or path in {"", ":memory:"} or path.startswith(("/", "~")):
         return url
-    return f"sqlite:///{quote(str(folder))}/{rest}"
+    if Path(path).anchor:  # a drive or a backslash on Windows
+        return url
+    return f"sqlite:///{folder.drive}{quote(folder.as_posix()[len(folder.drive) :])}/{rest}"
 
 
 def _with_resolved_paths(file: Path, settings: Settings, variables: Collection[str]) -> Settings:
@@ -466,7 +468,7 @@ def _document(file: Path) -> Mapping[str, Any]:
         # utf-8-sig: some editors write a byte order mark, which TOML rejects.
         return parse(file.read_text("utf-8-sig"), str(file))
     except UnicodeDecodeError as error:
-        raise SettingsError(f"{file}: not UTF-8: {error.reason}") from error
+        raise SettingsError(f"{file}: not UTF-8: {error.reason}; save it as UTF-8") from error
     except OSError as error:
         raise SettingsError(f"{file}: cannot be read: {error.strerror}") from error
 

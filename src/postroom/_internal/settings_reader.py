@@ -1,6 +1,7 @@
 """Build dataclasses from a TOML document and the environment, based on their fields."""
 
 import difflib
+import json
 import re
 import tomllib
 import unicodedata
@@ -289,20 +290,46 @@ _BARE = re.compile(
 _MISSPELLED_FLAG = re.compile(
     r"^[ \t]*[\w.]+\s*=\s*(?!true|false)(?i:true|false|yes|no|on|off)\b", re.MULTILINE
 )
+_ESCAPE_IN_PATH = re.compile(
+    r"(?:^sqlite:|(?:^|[=/])[a-z]:|\?.*(?:file|cert|key|creds)=)[^&]*[\b\t\n\f\r]", re.IGNORECASE
+)
+"""Matches a path with a control character, which TOML has made of a backslash and a letter."""
+_BACKSLASH_HINT = (
+    "between double quotes, a backslash starts an escape such as \\t: "
+    "write a path with forward slashes, or between single quotes"
+)
+
+
+def decoded(content: bytes) -> str:
+    """Decode a file as UTF-8, or as the UTF-16 that `>` writes in Windows PowerShell."""
+    return content.decode(json.detect_encoding(content), "replace")
 
 
 def parse(text: str, file: str) -> Mapping[str, Any]:
     """Parse TOML text, or raise SettingsError."""
     try:
-        return tomllib.loads(text)
+        document = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         hint = '; put strings in quotes: store = "sqlite:///shop.db"' if _BARE.search(text) else ""
         if _MISSPELLED_FLAG.search(text):
             hint = "; write true or false, in lower case"
         if position := re.search(r"at line (\d+), column (\d+)", str(error)):
             line, column = (int(number) - 1 for number in position.groups())
-            hint = _invisible(text.split("\n")[line][column : column + 1], quotes=True) or hint
+            written = text.split("\n")[line]
+            if "\\" in written:
+                hint = f"; {_BACKSLASH_HINT}"
+            hint = _invisible(written[column : column + 1], quotes=True) or hint
         raise SettingsError(f"{file}: not valid TOML: {error}{hint}") from error
+    _check_paths(document, f"{file}: ")
+    return document
+
+
+def _check_paths(table: Mapping[str, object], place: str) -> None:
+    for key, value in table.items():
+        if isinstance(value, dict):
+            _check_paths(value, f"{place}{key}.")
+        elif isinstance(value, str) and _ESCAPE_IN_PATH.search(value.strip()):
+            raise SettingsError(f"{place}{key} has a control character; {_BACKSLASH_HINT}")
 
 
 def _invisible(text: str, *, quotes: bool = False) -> str:

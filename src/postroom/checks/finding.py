@@ -1,10 +1,10 @@
 """`Finding`: the result of every check and health rule."""
 
-import shlex
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal, Self
 
+from postroom._internal import shell
 from postroom.broker import Broker
 from postroom.diagnostics import Diagnosable, Problem
 from postroom.store import Store
@@ -67,7 +67,7 @@ class Finding:
         if not self.command:
             return self
         if self.store is not None:
-            line = f"POSTROOM_STORE={shlex.quote(self.store)} {POSTROOM.line(self.command)}"
+            line = shell.with_variable("POSTROOM_STORE", self.store, POSTROOM.line(self.command))
         elif outbox:
             line = program.line(["--outbox", outbox, *self.command])
         else:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from postroom._internal.settings_reader import decoded
 from postroom.app import Postroom, applications, driver_url
 from postroom.app.wiring import resources_of
 from postroom.cli.exit_codes import InvalidUsage
@@ -107,7 +108,7 @@ def _from_pyproject() -> str | None:
 
 
 def _app_entry(file: Path) -> str | None:
-    text = file.read_text("utf-8-sig", errors="replace")
+    text = decoded(file.read_bytes())
     if "postroom" not in text:
         return None
     try:

@@ -1,5 +1,6 @@
 """The root command group: accept global options anywhere, and turn errors into exit codes."""
 
+import errno
 import traceback
 from collections.abc import Sequence
 from typing import Any
@@ -11,7 +12,7 @@ from postroom._internal.redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.filters import NAME_CONSUMER
 from postroom.cli.help import arrange_help
-from postroom.cli.output import eprint
+from postroom.cli.output import accept_any_character, eprint, is_closed_pipe
 from postroom.cli.runtime import GlobalOptions
 from postroom.errors import ConsumerNotFound, OperationError, PostroomError, StoreUnavailable
 from postroom.operations.status.doctor import fix_for
@@ -27,6 +28,12 @@ class RootGroup(TyperGroup):
         """Build the group, and arrange the help of all commands."""
         super().__init__(**options)
         arrange_help(self)
+
+    def main(self, *args: Any, **options: Any) -> Any:
+        """Run the command line."""
+        accept_any_character()
+        # Typer would replace a pattern such as `--outbox "*"` with the names of files.
+        return super().main(*args, **{**options, "windows_expand_args": False})
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the global options to the front, where they are declared."""
@@ -46,6 +53,8 @@ class RootGroup(TyperGroup):
                 if isinstance(usage := vars(error).get("message"), str):  # it quotes arguments
                     vars(error)["message"] = redacted(usage)
                 raise
+            if is_closed_pipe(error):
+                raise BrokenPipeError(errno.EPIPE, "the reader has ended") from error
             code, reason, fix = _describe(error)
             if isinstance(ctx.obj, GlobalOptions) and ctx.obj.debug:
                 eprint(redacted("".join(traceback.format_exception(error))))

@@ -1,6 +1,5 @@
 """The `postroom` command."""
 
-import shlex
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
@@ -8,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from postroom._internal import shell
 from postroom.cli.commands import (
     audit,
     cancel,
@@ -118,7 +118,7 @@ def options(
     if base.app is not None and (app_path or config):
         raise InvalidUsage(f"`{base.program}` takes no --app or --config after it")
     if app_path is not None:
-        base = replace(base, program=f"{base.program} --app {shlex.quote(app_path)}")
+        base = replace(base, program=f"{base.program} --app {shell.quote(app_path)}")
     if base.given is None:  # Django has its own rewording
         context.with_resource(rewording(lambda hint: for_program(hint, program_of(context))))
     context.obj = replace(

@@ -1,6 +1,10 @@
 """Write command output: results to standard output, everything else to standard error."""
 
+import codecs
+import errno
+import io
 import json
+import os
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
@@ -63,6 +67,25 @@ def out() -> Console:
 def err() -> Console:
     """Return standard error, for everything else."""
     return _console(stderr=True)
+
+
+def accept_any_character() -> None:
+    """Make the standard streams escape what they cannot encode; on Windows, make them UTF-8."""
+    # Windows gives pipes and files a legacy code page, which lacks most letters.
+    use_utf8 = sys.platform == "win32" and not os.environ.get("PYTHONIOENCODING")
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper) and codecs.lookup(stream.encoding).name != "utf-8":
+            stream.reconfigure(encoding="utf-8" if use_utf8 else None, errors="backslashreplace")
+
+
+def is_closed_pipe(error: Exception) -> bool:
+    """Return whether this is Windows' error for a write to standard output without a reader."""
+    if sys.platform == "win32" and isinstance(error, OSError) and error.errno == errno.EINVAL:
+        try:
+            os.write(sys.stdout.fileno(), b"\n")
+        except OSError as repeated:
+            return repeated.errno == errno.EINVAL
+    return False
 
 
 class _StderrConsole(Console):

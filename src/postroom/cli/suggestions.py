@@ -1,11 +1,11 @@
 """Build the commands that the output suggests, so that a shell runs them as they are printed."""
 
 import re
-import shlex
 from collections.abc import Iterable, Mapping
 
 import typer
 
+from postroom._internal import shell
 from postroom.checks.finding import POSTROOM, Program
 from postroom.cli.runtime import APP_IS_NAMED, GlobalOptions, global_options
 from postroom.operations import Repair
@@ -62,12 +62,12 @@ def command_line(
     """Return the command with this run's settings file and outbox, and the options with a value."""
     chosen, arguments = global_options(context), list(arguments)
     config = None if chosen.config is None else str(chosen.config)
-    words = [*shlex.split(chosen.program), *_option("--config", config)]
+    words = _option("--config", config)
     outbox = "*" if chosen.all_outboxes else chosen.outbox
     words += [*_option("--outbox", outbox if same_outbox else None), *command]
     words += [word for name, value in options for word in _option(name, value)]
     words += ["--"] if any(one.startswith("-") for one in arguments) else []
-    return " ".join(map(_quoted, [*words, *arguments]))
+    return f"{chosen.program} {shell.join([*words, *arguments])}"
 
 
 def repair_line(context: typer.Context, repair: Repair, paths: Mapping[str, str]) -> str:
@@ -85,17 +85,10 @@ def repair_line(context: typer.Context, repair: Repair, paths: Mapping[str, str]
     line = command_line(context, command, ids, options, same_outbox=repair.database_of is None)
     if repair.database_of is None:
         return line
-    return f"POSTROOM_STORE={_quoted(repair.store or 'URL')} {line}"
+    return shell.with_variable("POSTROOM_STORE", repair.store or "URL", line)
 
 
 def _option(name: str, value: str | None) -> list[str]:
     if value is None:
         return []
     return [f"{name}={value}"] if value.startswith("-") else [name, value]
-
-
-def _quoted(word: str) -> str:
-    if word.isprintable():
-        return shlex.quote(word)
-    # Control characters must not reach the terminal; Bash and Zsh decode this form.
-    return "$'" + "".join(f"\\x{byte:02x}" for byte in word.encode()) + "'"

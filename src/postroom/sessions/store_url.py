@@ -5,11 +5,11 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, unquote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 from sqlalchemy import Engine
 
-from postroom._internal.in_memory import IN_MEMORY
+from postroom._internal.in_memory import IN_MEMORY, path_of_uri
 from postroom.errors import SettingsError
 
 _CLIENT_ARGUMENTS = {
@@ -50,7 +50,7 @@ def store_url(engine: Engine, options: Mapping[str, object]) -> str:
 
 def _sqlite(name: str, query: Mapping[str, object]) -> str:
     if name.startswith("file:") and "uri" in query:
-        name = unquote(urlsplit(name).path)
+        name = path_of_uri(name)
     if name in {"", ":memory:"} or query.get("mode") == "memory":
         return IN_MEMORY
     return f"sqlite:///{quote(str(Path(name).absolute()))}"

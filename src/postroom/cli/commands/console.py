@@ -13,6 +13,7 @@ from typing import Annotated
 
 import typer
 
+from postroom._internal.settings_reader import decoded
 from postroom.app import Postroom
 from postroom.cli.confirmation import user_name
 from postroom.cli.exit_codes import InvalidUsage
@@ -157,7 +158,7 @@ def _option(name: str, fix: str) -> Iterator[None]:
 
 def _read_token(path: Path) -> str:
     try:
-        token = path.read_text("utf-8-sig", errors="replace").strip()
+        token = decoded(path.read_bytes()).strip()
     except OSError as error:
         raise InvalidUsage(f"cannot read {path}: {error.strerror}") from error
     if not _TOKEN.fullmatch(token):

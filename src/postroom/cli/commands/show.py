@@ -210,7 +210,7 @@ def _print_timeline(context: typer.Context, timeline: Timeline, paths: Mapping[s
         echo(f"! {route_title(wait.route)}: {wait.text}".replace("\n", "\\x0a"), "yellow")
         for repair in wait.repairs:
             line = repair_line(context, repair, paths)
-            advice = _advice(repair) if line.startswith("POSTROOM_STORE=") else repair.text
+            advice = _advice(repair) if "POSTROOM_STORE=" in line else repair.text
             echo(f"  -> {advice}:".replace("\n", "\\x0a"))
             echo(f"     {line}")
 

@@ -5,12 +5,12 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, unquote, urlencode, urlsplit
+from urllib.parse import quote, urlencode
 
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from postroom._internal.in_memory import IN_MEMORY
+from postroom._internal.in_memory import IN_MEMORY, path_of_uri
 from postroom.errors import SettingsError
 from postroom.integrations.django.mysql_url import mysql_url
 from postroom.stores.passwords import LoginSource, UrlWithLogin
@@ -64,8 +64,7 @@ def _credentials(alias: str) -> tuple[str, str]:
 def _sqlite(database: Mapping[str, Any]) -> str:
     name = os.fspath(database["NAME"] or "")
     if name.startswith("file:"):
-        uri = urlsplit(name)
-        name = "" if "mode=memory" in uri.query else unquote(uri.path)
+        name = path_of_uri(name)
     if name in {"", ":memory:"}:
         return IN_MEMORY
     return f"sqlite:///{quote(str(Path(name).absolute()))}"

@@ -1,6 +1,5 @@
 """`FlaskPostroom`: one `Postroom` for each Flask application, and its command."""
 
-import shlex
 import threading
 from collections.abc import Sequence
 from dataclasses import replace
@@ -13,6 +12,7 @@ from flask import Flask, current_app
 from flask.cli import ScriptInfo
 from flask_sqlalchemy import SQLAlchemy
 
+from postroom._internal import shell
 from postroom.app import Postroom, require_unique_names
 from postroom.app.wiring import remove_consumers, share_middleware
 from postroom.codecs import PutOptions
@@ -191,5 +191,5 @@ def _run_command(postroom: Postroom, arguments: tuple[str, ...]) -> None:
 
     info = click.get_current_context().find_object(ScriptInfo)
     path = None if info is None else info.app_import_path
-    program = shlex.join(["flask", *(["--app", path] if path else []), "postroom"])
+    program = shell.join(["flask", *(["--app", path] if path else []), "postroom"])
     app(list(arguments), prog_name=program, obj=GlobalOptions(app=postroom, program=program))

@@ -1,9 +1,9 @@
 """Tell a long attempt from a hung one, and from a backlog."""
 
-import shlex
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
 
+from postroom._internal import shell
 from postroom._internal.clock import span
 from postroom.message import Entry, State
 from postroom.operations.running import RunningMessage
@@ -32,7 +32,7 @@ def hung_attempts(
             about=about,
             problem=f"a handler has been running for {span(age)}{beyond}: "
             f"{attempt.handler} in {attempt.process}",
-            command=("cancel", *options, *separator, shlex.quote(attempt.message_id)),
+            command=("cancel", *options, *separator, shell.quote(attempt.message_id)),
             task=attempt.handler,
         )
     if inbox.unlisted_since and (age := now - inbox.unlisted_since) > default:

@@ -1,12 +1,12 @@
 """Read the records of periodic tasks, and report those that do not run."""
 
-import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from typing import Literal
 
+from postroom._internal import shell
 from postroom._internal.clock import span
 from postroom._internal.optional import Abilities
 from postroom.abilities.tasks import ScheduleRecord, is_replayed, tick_time
@@ -174,7 +174,7 @@ def schedule_findings(status: Status) -> Iterator[StatusFinding]:
             yield finding(
                 code=ProblemCode.OPERATOR_PAUSED,
                 problem=paused_by(runs.operator_pause),
-                command=("resume", schedule.consumer, "--task", shlex.quote(schedule.name)),
+                command=("resume", schedule.consumer, "--task", shell.quote(schedule.name)),
                 severity="warning",
             )
         if not status.is_late(schedule):
@@ -187,5 +187,5 @@ def schedule_findings(status: Status) -> Iterator[StatusFinding]:
             yield finding(
                 code=ProblemCode.TICK_LATE,
                 problem=f"{problem}, {_CAUSES[runs.activity]}",
-                command=("find", "--key", shlex.quote(schedule.name)),
+                command=("find", "--key", shell.quote(schedule.name)),
             )

@@ -88,7 +88,8 @@ class SqliteStore(SqlStore):
     def url(self) -> str:
         """The URL of this store, as the setting `store` takes it."""
         options = "" if self.prefix == "postroom_" else f"?prefix={self.prefix}"
-        return f"sqlite:///{quote(self._location)}{options}"
+        drive = self.path.drive
+        return f"sqlite:///{drive}{quote(self.path.as_posix()[len(drive) :])}{options}"
 
     # In the caller's transaction
 

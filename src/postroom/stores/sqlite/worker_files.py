@@ -5,6 +5,7 @@ directory is beside the database, and exists only while it has a file.
 """
 
 import json
+import time
 from collections.abc import Collection
 from contextlib import suppress
 from datetime import datetime
@@ -15,6 +16,8 @@ from postroom._internal.clock import nearest_moment, to_micros
 from postroom.abilities.workers import Worker, fingerprint
 from postroom.errors import StoreError
 from postroom.stores import worker_records
+
+_REPLACE_DELAYS = (0.01, 0.05, 0.2)
 
 
 class WorkerFiles:
@@ -72,9 +75,18 @@ class WorkerFiles:
             directory.mkdir(exist_ok=True)
             draft.touch(self._database.stat().st_mode & 0o666)  # as private as the database
             draft.write_text(text)
-            draft.replace(directory / name)
+            _replace(draft, directory / name)
         except OSError as error:
             raise StoreError(
                 f"cannot write to {directory}: {error.strerror}; use the worker's user, and make "
                 "the database's directory writable"
             ) from error
+
+
+def _replace(draft: Path, target: Path) -> None:
+    for delay in _REPLACE_DELAYS:
+        with suppress(PermissionError):  # on Windows, while another process reads the target
+            draft.replace(target)
+            return
+        time.sleep(delay)
+    draft.replace(target)

@@ -1,7 +1,6 @@
 """`manage.py postroom`: the `postroom` command with Django's settings."""
 
 import re
-import shlex
 from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import ExitStack, redirect_stderr, redirect_stdout
@@ -10,6 +9,7 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
+from postroom._internal import shell
 from postroom._internal.in_memory import IN_MEMORY
 from postroom.cli.exit_codes import Exit
 from postroom.cli.loader import IMPORT_CONSUMERS
@@ -65,7 +65,7 @@ class Command(BaseCommand):
 
     def print_help(self, prog_name: str, subcommand: str) -> None:
         """Print Postroom's help, for `manage.py help postroom`."""
-        self._program = shlex.join([*_launcher(prog_name), subcommand])
+        self._program = shell.join([*_launcher(prog_name), subcommand])
         self.handle("--help")
 
     def run_from_argv(self, argv: list[str]) -> None:
@@ -76,7 +76,7 @@ class Command(BaseCommand):
         for option in ("settings", "pythonpath"):
             if value := getattr(given, option):
                 words += [f"--{option}", value]
-        self._program = shlex.join(words)
+        self._program = shell.join(words)
         super().run_from_argv(argv)
 
     def handle(self, *args: str, **options: Any) -> None:
