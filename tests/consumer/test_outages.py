@@ -184,7 +184,7 @@ async def test_a_lost_acknowledgement_leads_to_a_copy_without_effect(simple: Bil
     assert simple.count(events.AcknowledgeFailed) == 2
 
 
-async def test_field_12_dead_letter_failed(simple: Billing) -> None:
+async def test_dead_letter_failed(simple: Billing) -> None:
     """The dead-letter step fails: the original is not acknowledged and comes again.
 
     What makes it fail on each broker is tried with the drivers, in `tests/brokers`.
@@ -304,7 +304,7 @@ asyncio.run(main())
 @pytest.mark.parametrize(
     ("moment", "count"), [("Handling", 1), ("Handled", 1), ("Committed", 1), ("Handled", 5)]
 )
-async def test_field_21_killed_at_every_point_and_handled_once(
+async def test_killed_at_every_point_and_handled_once(
     simple: Billing, tmp_path: Path, moment: str, count: int
 ) -> None:
     """A real process dies before or after its commit, of one or of many; the next one finishes."""

@@ -127,7 +127,7 @@ async def test_everything_can_be_stored_first(billing: Billing) -> None:
 
 
 async def test_a_type_that_nobody_knows_yet_waits_for_a_newer_worker(simple: Billing) -> None:
-    """Field 25: an old worker neither loses nor gives up what only a new one can take."""
+    """An old worker neither loses nor gives up what only a new one can take."""
     unknown = [
         replace(_message(OrderPlaced("ann", n)), type="shop.refunded", topic="shop.order-placed")
         for n in range(20)

@@ -255,7 +255,7 @@ async def test_a_reset_wire_is_nobodys_fault(own_kafka: OwnKafka, topic: str) ->
     assert ids(own_kafka.servers, topic) == ["0"] * 3 + [str(number) for number in range(1, 51)]
 
 
-async def test_field_13_offset_past_unfinished_work(
+async def test_offset_past_unfinished_work(
     own_kafka: OwnKafka, broker: KafkaBroker, topic: str
 ) -> None:
     """Of 1 to 10 the third is slow, the others are done; the process is killed."""

@@ -144,7 +144,7 @@ def test_a_message_that_always_fails(site: Site) -> None:
 
 @pytest.mark.soak_except("postgresql-rabbitmq")
 @everywhere
-def test_field_11_a_message_that_kills_the_process(site: Site) -> None:
+def test_a_message_that_kills_the_process(site: Site) -> None:
     """It is given up without running again; what was in flight beside it is not."""
     site.publish("a")
     site.publish("bad", payload=KILLS)

@@ -38,7 +38,7 @@ from generate_series(1, %s) as n
 @pytest.mark.soak_cases("deleted")
 @pytest.mark.parametrize("keep", [False, True], ids=["deleted", "kept"])
 @pytest.mark.parametrize("server", SERVERS)
-async def test_field_02_dead_tuples(server: Server, seen: Seen, *, keep: bool) -> None:
+async def test_dead_tuples(server: Server, seen: Seen, *, keep: bool) -> None:
     with sandbox(server.url) as place, psycopg.connect(server.url) as analyst:
         place.query(NO_AUTOVACUUM)
         analyst.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ

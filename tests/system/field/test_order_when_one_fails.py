@@ -29,7 +29,7 @@ async def together(stage: Stage, *, seconds: int) -> None:
         stage.clock.advance(1)
 
 
-async def test_field_18_order_kept_while_one_fails(stage: Stage) -> None:
+async def test_order_kept_while_one_fails(stage: Stage) -> None:
     a, b, c = note("A", "K"), note("B", "K"), note("C", "L")
     stage.broker.refuse(a.id, times=3)
     stage.commit(a, b, c)
@@ -42,7 +42,7 @@ async def test_field_18_order_kept_while_one_fails(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize(("policy", "follows"), [("continue", True), ("park", False)])
-async def test_field_18_after_the_last_failure_the_policy_decides(
+async def test_after_the_last_failure_the_policy_decides(
     stage: Stage, policy: str, follows: bool
 ) -> None:
     stage.route = replace(
@@ -63,7 +63,7 @@ async def test_field_18_after_the_last_failure_the_policy_decides(
     assert stats.blocked_keys == (0 if follows else 1), "an operator sees that a key waits"
 
 
-async def test_field_18_a_person_changes_their_mind(stage: Stage) -> None:
+async def test_a_person_changes_their_mind(stage: Stage) -> None:
     stage.route = replace(stage.route, on_dead="park")
     a, b = note("A", "K"), note("B", "K")
     stage.broker.refuse_for_good(a.id)

@@ -72,7 +72,7 @@ class Service:
             await self.store.close()
 
 
-async def test_field_22_a_prune_after_a_weekend_forgets_nothing_that_can_come_again(
+async def test_a_prune_after_a_weekend_forgets_nothing_that_can_come_again(
     shop: Shop,
 ) -> None:
     service = Service(shop)
@@ -93,7 +93,7 @@ async def test_field_22_a_prune_after_a_weekend_forgets_nothing_that_can_come_ag
     assert service.deliver(unacknowledged) == len(unacknowledged), "in the end they are forgotten"
 
 
-def test_field_22_an_old_dead_letter_is_replayed_only_by_force(directory: Directory) -> None:
+def test_an_old_dead_letter_is_replayed_only_by_force(directory: Directory) -> None:
     """Who handled a copy of it may have forgotten that."""
     old = (datetime.now(UTC) - timedelta(days=31)).timestamp()
     ancient = Message(

@@ -38,7 +38,7 @@ def fill(place: Sandbox, state: str, count: int) -> None:
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_field_03_wrong_plan(server: Server, seen: Seen) -> None:
+async def test_wrong_plan(server: Server, seen: Seen) -> None:
     with sandbox(server.url) as place:
         place.query("alter table postroom_outbox set (autovacuum_enabled = off)")
         fill(place, "ready", 2_000)

@@ -28,7 +28,7 @@ STARTS = 3
 @pytest.mark.parametrize(
     ("mode", "batch"), [("direct", 1), ("direct", 5), ("store-first", 1), ("broker", 1)]
 )
-async def test_field_11_a_message_that_kills_the_process(
+async def test_a_message_that_kills_the_process(
     small_shop: Shop, tmp_path: Path, mode: Mode, batch: int
 ) -> None:
     broker = EmbeddedBroker(tmp_path / "broker.db")

@@ -36,7 +36,7 @@ LEFT = pairs(
     ],
     indirect=["site"],
 )
-def test_field_14_a_short_outage_burns_no_delivery_budget(site: Site, mode: Mode) -> None:
+def test_a_short_outage_burns_no_delivery_budget(site: Site, mode: Mode) -> None:
     orders = {str(number) for number in range(IN_FLIGHT)}
 
     with site.database.weak() as database, site.life(mode=mode, **database.told) as life:

@@ -17,7 +17,7 @@ SECONDS = 30
 
 @pytest.mark.soak
 @pytest.mark.parametrize("server", BOTH)
-async def test_field_08_no_producer_waits_for_a_relay_or_a_pruner(server):
+async def test_no_producer_waits_for_a_relay_or_a_pruner(server):
     put, published, stop = set(), set(), asyncio.Event()
     soon = timedelta(milliseconds=50)
 

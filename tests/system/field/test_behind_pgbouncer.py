@@ -20,7 +20,7 @@ POLL = 0.2
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_field_06_behind_pgbouncer(server: Server, caplog: pytest.LogCaptureFixture) -> None:
+async def test_behind_pgbouncer(server: Server, caplog: pytest.LogCaptureFixture) -> None:
     with sandbox(server.url) as place, pooled(server.url) as url:
         async with relaying(place, url, poll=POLL) as relay:
             for number in range(20):

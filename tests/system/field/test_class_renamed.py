@@ -41,7 +41,7 @@ class OrderPlaced:
     note: str = ""
 
 
-async def test_field_24_class_renamed() -> None:
+async def test_class_renamed() -> None:
     store, broker = MemoryStore(), MemoryBroker()
     created, outbox = old_code(), Outbox(store)
     async with store.begin() as transaction:
@@ -83,7 +83,7 @@ def with_currency(old: dict[str, Any]) -> dict[str, Any]:
     return {"order": int(old["order_id"]), "currency": "EUR"}
 
 
-async def test_field_24_class_of_another_shape() -> None:
+async def test_class_of_another_shape() -> None:
     """Of one name after the other, in the broker and in the outbox."""
     store, broker = MemoryStore(), MemoryBroker()
     created, outbox = old_code(), Outbox(store)
@@ -112,7 +112,7 @@ async def test_field_24_class_of_another_shape() -> None:
     ]
 
 
-async def test_field_24_a_type_nobody_knows_is_kept_with_its_data() -> None:
+async def test_a_type_nobody_knows_is_kept_with_its_data() -> None:
     """The topic carries it to a consumer without a handler for it, where it waits for one."""
     store, broker = MemoryStore(), MemoryBroker()
     async with store.begin() as transaction:

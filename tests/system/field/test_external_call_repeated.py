@@ -73,9 +73,7 @@ async def charged_once(
     assert service.charged == dict.fromkeys(first, 1990)
 
 
-async def test_field_23_external_call_repeated(
-    small_shop: Shop, tmp_path: Path, service: Any
-) -> None:
+async def test_external_call_repeated(small_shop: Shop, tmp_path: Path, service: Any) -> None:
     broker = EmbeddedBroker(tmp_path / "broker.db")
     await broker.open()
     await small_shop.store.open()
@@ -87,7 +85,7 @@ async def test_field_23_external_call_repeated(
 @pytest.mark.soak
 @pytest.mark.parametrize("postgresql_shop", SERVERS, indirect=True)
 @pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ"))
-async def test_field_23_on_postgresql_and_rabbitmq(
+async def test_on_postgresql_and_rabbitmq(
     postgresql_shop: Shop, server: Server, service: Any
 ) -> None:
     """Where the broker keeps what has failed."""

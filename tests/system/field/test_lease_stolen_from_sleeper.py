@@ -68,7 +68,7 @@ OPTIONS = RelayOptions(
 # The lab's `late-verdict` runs on SQLite.
 @pytest.mark.soak_cases("sqlite")
 @pytest.mark.crash
-async def test_field_17_lease_stolen_from_sleeper(shop: Shop) -> None:
+async def test_lease_stolen_from_sleeper(shop: Shop) -> None:
     store: Store = shop.store
     await store.open()
     messages = [Message(type="t", payload=b"%d" % n, key="k") for n in range(3)]

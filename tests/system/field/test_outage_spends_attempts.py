@@ -16,7 +16,7 @@ __all__ = ["clock", "stage"]
 
 
 @pytest.mark.soak_except("sqlite")
-async def test_field_19_outage_spends_no_attempts(stage: Stage) -> None:
+async def test_outage_spends_no_attempts(stage: Stage) -> None:
     messages = [note(f"{n:03}", f"k{n % 20}") for n in range(500)]
     poison = note("poison", "poison")
     stage.commit(*messages[:250], poison, *messages[250:])

@@ -27,7 +27,7 @@ KEYS = [f"k{number}" for number in range(100)]
 LATE = "while the broker hangs"
 
 
-async def test_field_04_publish_outside_transaction(clock: ManualClock, tmp_path: Path) -> None:
+async def test_publish_outside_transaction(clock: ManualClock, tmp_path: Path) -> None:
     path = tmp_path / "outbox.db"
 
     def nothing_held() -> None:
@@ -39,10 +39,10 @@ async def test_field_04_publish_outside_transaction(clock: ManualClock, tmp_path
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_field_04_publish_outside_transaction_on_postgresql(
+async def test_publish_outside_transaction_on_postgresql(
     server: Server, clock: ManualClock
 ) -> None:
-    name = f"field-04-{uuid4().hex[:8]}"
+    name = f"outside-{uuid4().hex[:8]}"
     ours = "select xact_start from pg_stat_activity where application_name = %s"
 
     def nothing_held() -> None:

@@ -59,7 +59,7 @@ async def broker(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterato
         await rabbit.close()
 
 
-async def test_field_25_no_message_is_lost_or_given_up_by_an_old_worker(
+async def test_no_message_is_lost_or_given_up_by_an_old_worker(
     small_shop: Shop, broker: Broker
 ) -> None:
     happened: list[events.Event] = []

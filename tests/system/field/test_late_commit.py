@@ -18,7 +18,7 @@ __all__ = ["clock"]
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_field_01_late_commit(server: Server, clock: ManualClock) -> None:
+async def test_late_commit(server: Server, clock: ManualClock) -> None:
     with on_postgresql(clock, server.url) as stage, psycopg.connect(server.url) as late:
         await stage.store.open()
         relay, outbox = stage.relay(), SyncOutbox(stage.store)

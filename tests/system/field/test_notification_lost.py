@@ -20,7 +20,7 @@ POLL = 4.0
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_field_05_listener_ended(server: Server) -> None:
+async def test_listener_ended(server: Server) -> None:
     with sandbox(server.url) as place:
         async with relaying(place, server.url, poll=3600) as relay:
             listener = await relay.listener()
@@ -37,7 +37,7 @@ async def test_field_05_listener_ended(server: Server) -> None:
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_field_05_silent_wire(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_silent_wire(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener_module, "HEARTBEAT_INTERVAL", 0.2)
     monkeypatch.setattr(listener_module, "REPLY_TIMEOUT", 1.0)
     address = urlsplit(server.url)
