@@ -35,6 +35,7 @@ class Process:
         self.renewals = self.waits = 0
         self.stops = {}
         self._stack = stack
+        self._needs_idle_flag = False
         read, wait = store.read, store.wait
 
         async def counted_read(lanes, **options):
@@ -54,6 +55,7 @@ class Process:
             self.sent.append(event.entry.route)
 
     async def start(self, **options):
+        self._needs_idle_flag = options == NO_POLLS and self.engine.name == "postgresql"
         broker = MemoryBroker()
         await broker.open()
         for route in ROUTES:
@@ -77,7 +79,14 @@ class Process:
             with self.engine.begin() as connection:
                 self.put(connection, route, **fields)
 
+        if self._needs_idle_flag:
+            await until(lambda: asyncio.to_thread(self._is_idle_flag_set))
         await asyncio.to_thread(write)
+
+    def _is_idle_flag_set(self):
+        """A put before that sends no notification, and only a poll finds it if it commits late."""
+        with self.engine.connect() as connection:
+            return connection.scalar(sa.text("select last_value > 0 from postroom_asleep"))
 
     async def send(self, route, **fields):
         before = len(self.sent)
@@ -114,17 +123,17 @@ on_servers = pytest.mark.parametrize("store_url", DATABASES[1:], indirect=True)
 
 async def test_renewals_share_a_transaction(process, monkeypatch):
     await process.start(share="50ms")
-    transactions, renew = [], leases.renew
+    transactions, extend = [], leases.extend
 
     def counted(tx, *args, **options):
         transactions.append(tx)
-        return renew(tx, *args, **options)
+        return extend(tx, *args, **options)
 
-    monkeypatch.setattr(leases, "renew", counted)
+    monkeypatch.setattr(leases, "extend", counted)
     process.renewals = 0
     await until(lambda: process.renewals >= 10 * len(ROUTES))
 
-    assert len(transactions) < process.renewals / 2
+    assert 0 < len(transactions) < process.renewals / 2
 
 
 async def test_a_delayed_message_waits_for_no_sweep(process):
