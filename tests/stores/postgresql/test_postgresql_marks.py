@@ -247,8 +247,8 @@ async def test_what_becomes_ready_below_the_mark_is_sent(
 
 CARELESS_READ: Plant = (
     "read",
-    "case when lane.nudges = known.nudges then known.mark else lane.mark end",
-    "greatest(known.mark, lane.mark)",
+    "else mark end",
+    "else greatest((cast(:marks as bigint[]))[place], mark) end",
 )
 CARELESS_KEEPING: Plant = ("keep-marks", "and lane.nudges = known.nudges", "and true")
 

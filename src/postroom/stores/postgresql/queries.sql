@@ -408,14 +408,18 @@ select null where pg_is_in_recovery();
 -- Blockers are looked up once per key. No two results are joined, because the planner would
 -- estimate one row for each.
 with asked as materialized (
-    select known.place, lane.route, lane.number, lane.nudges,
-        case when lane.nudges = known.nudges then known.mark else lane.mark end as mark
-    from unnest(
-        cast(:routes as text[]), cast(:numbers as smallint[]),
-        cast(:marks as bigint[]), cast(:nudges as bigint[])
-    ) with ordinality as known (route, number, mark, nudges, place)
-    join postroom_lane as lane on lane.route = known.route and lane.number = known.number
-    where lane.route = any (cast(:served as text[]))
+    select place, route, number, nudges,
+        case when nudges = (cast(:nudges as bigint[]))[place]
+            then (cast(:marks as bigint[]))[place] else mark end as mark
+    from (
+        -- The arrays are grouped by route. With many routes, a join would look up each lane.
+        select route, number, nudges, mark, array_position(
+            cast(:numbers as smallint[]), cast(number as smallint),
+            array_position(cast(:routes as text[]), route)
+        ) as place
+        from postroom_lane where route = any (cast(:served as text[])) offset 0
+    ) as lane
+    where (cast(:routes as text[]))[place] = route
 ),
 found as materialized (
     select asked.place as lane_place, asked.mark, asked.nudges, ready.*

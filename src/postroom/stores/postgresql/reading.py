@@ -27,6 +27,7 @@ async def read(
     skip: Collection[int],
 ) -> list[Entry] | None:
     """Return entries, oldest first, or None if the sequence went back. Runs one statement."""
+    lanes = sorted(lanes, key=attrgetter("route"))
     known, highest = marks.of(lanes), marks.highest
     resets = marks.resets
     skip = frozenset(skip)
