@@ -112,6 +112,24 @@ async def test_a_frozen_renewal_does_not_stop_other_relays(sandbox, role, unsent
     assert f"ended session {pid} (role '{role}'" in logged(caplog)[0]
 
 
+@pytest.mark.soak
+async def test_a_relay_that_freezes_while_it_extends_its_lease(sandbox, caplog):
+    async with freezer(sandbox.url) as proxy:
+        frozen = await sandbox.store(url=proxy.url, impatient=True)
+        await lease(frozen, "frozen relay")
+        proxy.freeze_at(b"or number = 0")
+        with pytest.raises(StoreUnavailable):
+            await lease(frozen, "frozen relay")
+        pid = await waiting_session(sandbox)
+        store = await sandbox.store(impatient=True)
+        (blocked,) = await store.diagnose()
+
+        await take_over(sandbox, store)
+
+    assert f"session {pid} " in blocked.problem
+    assert f"ended session {pid} " in logged(caplog)[0]
+
+
 async def test_a_frozen_renewal_behind_a_pooler(sandbox, caplog):
     with pooled(sandbox.url) as url:
         async with frozen_renewal(sandbox, url) as pid:
@@ -226,6 +244,7 @@ async def test_log_health_and_doctor_name_the_session_of_another_role(sandbox, r
         await until(lambda: app.health.report().ready)
         async with frozen_renewal(sandbox, url_as(sandbox, other)) as pid:
             session = f"session {pid} of '{other}'"
+            await sandbox.sql("update postroom_relay set suspected_at = 0")  # it needs the lock
 
             await until(lambda: session in " ".join(app.health.report().reasons))
             assert session in caplog.text

@@ -260,6 +260,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
             "delete-relay",
             "lanes",
             "lanes-to-balance",
+            "extend-lease",
             "end-of-outbox",
             "new-lane",
             "pass-lane",

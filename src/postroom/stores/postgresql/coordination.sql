@@ -67,28 +67,44 @@ order by pid limit 5;
 -- name: lock-leases
 select pg_advisory_xact_lock({lease-lock});
 
--- name: lease-lock-holder
+-- name: lease-lock-holders
+-- The transactions that hold the lease lock or a relay's row, and wait for no lock themselves.
 -- Every role may see these columns.
 select pid, cast(usename as text), virtualtransaction
 from pg_locks join pg_stat_activity using (pid)
-where datname = current_database() and locktype = 'advisory' and granted and objsubid = 1
-    and (cast(classid as bigint) << 32 | cast(objid as bigint)) = {lease-lock};
+where datname = current_database()
+group by pid, usename, virtualtransaction
+having bool_and(granted) and bool_or(
+    locktype = 'advisory' and objsubid = 1
+        and (cast(classid as bigint) << 32 | cast(objid as bigint)) = {lease-lock}
+    or relation = cast('postroom_relay' as regclass) and mode = 'RowExclusiveLock'
+);
 
 -- name: lanes-to-balance
 select route, number, epoch, owner from postroom_lane
 where route = any (cast(:routes as text[])) or owner = any (cast(:relays as text[])) or number = 0
 order by route, number;
 
--- name: lock-and-renew
-with locked as materialized ({lock-leases})
-{renew};
+-- name: renewals
+unnest(cast(:name as text[]), cast(:lease as bigint[]), cast(:routes as text[]))
+    as renewed (name, lease, routes);
+
+-- name: extend-and-list-relays
+-- Returns no row unless every lease was extended.
+with extended as (
+    update postroom_relay as relay
+    set seen_at = {now}, lease = renewed.lease, routes = renewed.routes
+    from {renewals}
+    where relay.name = renewed.name and relay.suspected_at is null
+    returning 1
+)
+select name, seen_at, lease, suspected_at, routes, {now} from postroom_relay
+where (select count(*) from extended) = cardinality(cast(:name as text[]))
+order by name;
 
 -- name: renew
--- The join yields no row, and so reads no clock, before it has the lock.
 insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
-select renewed.name, {now}, renewed.lease, null, renewed.routes
-from locked, unnest(cast(:name as text[]), cast(:lease as bigint[]), cast(:routes as text[]))
-    as renewed (name, lease, routes)
+select renewed.name, {now}, renewed.lease, null, renewed.routes from {renewals}
 on conflict (name) do update set
     seen_at = excluded.seen_at, lease = excluded.lease, suspected_at = null,
     routes = excluded.routes;

@@ -102,21 +102,21 @@ async def other_roles_hint(query: RunQuery) -> str:
 
 
 async def blocked_renewals(query: RunQuery, lock_timeout: timedelta) -> list[Problem]:
-    """Report a transaction that holds the lock of all lease renewals for a whole lock timeout."""
+    """Report a transaction that holds the lease lock or a lease for a whole lock timeout."""
     deadline = time.monotonic() + lock_timeout.total_seconds()
     try:
-        holder = await query("lease-lock-holder", {})
-        while holder and time.monotonic() < deadline:
+        holders = await query("lease-lock-holders", {})
+        while holders and time.monotonic() < deadline:
             await asyncio.sleep(_POLL_INTERVAL)
-            if await query("lease-lock-holder", {}) != holder:
-                return []
+            current = await query("lease-lock-holders", {})
+            holders = [holder for holder in holders if holder in current]
     except StoreError:  # other checks report an outage or a missing table
         return []
     return [
         Problem(
-            problem=f"no relay can renew its lease: session {pid} of {role!r} holds the lease lock",
+            problem=f"lanes cannot be taken over: session {pid} of {role!r} holds a lease lock",
             fix=f"if its process is frozen, run `select pg_terminate_backend({pid})` as that role; "
             "relays of other roles need pg_read_all_stats and pg_signal_backend to do that",
         )
-        for pid, role, _ in holder
+        for pid, role, _ in holders
     ]

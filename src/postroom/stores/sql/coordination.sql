@@ -3,6 +3,10 @@
 -- name: lanes-to-balance
 {lanes};
 
+-- name: extend-lease
+update postroom_relay set seen_at = {now}, lease = :lease, routes = :routes
+where name = :name and suspected_at is null;
+
 -- name: end-of-outbox
 select coalesce(max(seq), 0) from postroom_outbox;
 

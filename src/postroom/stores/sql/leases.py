@@ -1,10 +1,16 @@
-"""Renew leases and assign lanes to live relays."""
+"""Renew leases and assign lanes to live relays.
+
+Invariant: a relay loses its lanes only while it is suspected, and both the takeover and the end of
+a suspicion need the lease lock. So a relay that is not suspected may extend its lease without it.
+"""
 
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from datetime import timedelta
-from typing import NamedTuple
+from itertools import product
+from typing import Any, NamedTuple
 
 from postroom._internal.clock import span_micros
 from postroom.lane import LANES, Lane, LeasedLanes
@@ -27,65 +33,119 @@ class Renewal(NamedTuple):
     busy: Collection[Lane]
 
 
+@dataclass(slots=True)
+class _Plan:
+    """What a renewal has read, and what it has to change."""
+
+    requests: Sequence[Renewal]
+    suspects: frozenset[str]
+    gone: frozenset[str]
+    lanes: _LaneRows
+    missing_lanes: list[LaneId]
+    moves: list[Shares]
+
+    @property
+    def changes_lanes(self) -> bool:
+        return bool(self.missing_lanes) or any(shares.give or shares.take for shares in self.moves)
+
+    @property
+    def gone_without_lanes(self) -> frozenset[str]:
+        return self.gone.difference(owner for _, owner in self.lanes.values())
+
+    def results(self) -> list[LeasedLanes]:
+        owned: dict[str | None, list[Lane]] = {request.relay: [] for request in self.requests}
+        for lane_id, (epoch, owner) in self.lanes.items():
+            if owner in owned:
+                owned[owner].append(Lane(*lane_id, epoch))
+        first_lanes = ((route, *row) for (route, number), row in self.lanes.items() if number == 0)
+        paused = pauses.among(first_lanes)
+        return [
+            LeasedLanes(
+                owned[request.relay],
+                abandoned=shares.abandoned,
+                surplus=shares.surplus,
+                pauses=paused,
+            )
+            for request, shares in zip(self.requests, self.moves, strict=True)
+        ]
+
+
+async def extend(tx: Transaction, requests: Sequence[Renewal]) -> list[LeasedLanes] | None:
+    """Renew without waiting for other processes; return None if `renew` has to follow."""
+    if tx.single_writer:
+        return await renew(tx, requests)
+    rows = _heartbeat_rows(requests)
+    relays: Sequence[Any] = ()
+    if "extend-and-list-relays" in tx.sql:
+        columns = {column: [row[column] for row in rows] for column in rows[0]}
+        relays = await tx.rows("extend-and-list-relays", **columns)
+    elif await tx.change_many("extend-lease", rows) == len(rows):
+        relays = await tx.rows("relays")
+    if not relays:
+        return None
+    plan = await _plan(tx, requests, relays)
+    if plan.suspects or plan.changes_lanes or plan.gone_without_lanes:
+        return None
+    return plan.results()
+
+
 async def renew(tx: Transaction, requests: Sequence[Renewal]) -> list[LeasedLanes]:
     """Renew the leases and rebalance; return the lanes of each request's relay."""
-    await _write_heartbeats(tx, requests)
-    known, now = await heartbeats(tx)
-    ours = {request.relay: request.routes for request in requests}
-    others = [other for other in known if other.name not in ours]
-    gone: dict[timedelta, frozenset[str]] = {}
-    for renewal in {request.renewal for request in requests}:
-        gone[renewal], suspects = classify(others, now, span_micros(renewal))
-    for name in suspects:
+    await _lock(tx)
+    await tx.change_many("renew", _heartbeat_rows(requests))
+    plan = await _plan(tx, requests, await tx.rows("relays"))
+    for name in sorted(plan.suspects):
         await tx.change("suspect", name=name)
-    live = {
-        renewal: {other.name: other.routes for other in others if other.name not in names} | ours
-        for renewal, names in gone.items()
-    }
-
-    all_gone = gone[min(gone)]
-    routes = sorted({route for request in requests for route in request.routes})
-    relays = [*ours, *all_gone]
-    lanes = await _lanes(tx, routes, relays)
-    moves = await _rebalance(tx, requests, live, lanes)
-    if all_gone or any(shares.give or shares.take for shares in moves):
-        lanes = await _lanes(tx, routes, relays)
-
-    owned: dict[str | None, list[Lane]] = defaultdict(list)
-    for lane_id, (epoch, owner) in lanes.items():
-        owned[owner].append(Lane(*lane_id, epoch))
-    for name in all_gone.difference(owned):
+    if plan.changes_lanes:
+        missing = [{"route": route, "number": number} for route, number in plan.missing_lanes]
+        await tx.change_many("new-lane", missing)
+        for request, shares in zip(requests, plan.moves, strict=True):
+            await _assign(tx, shares.give, None)
+            await _assign(tx, shares.take, request.relay)
+        plan.lanes = await _lanes(tx, requests, plan.gone)
+    for name in sorted(plan.gone_without_lanes):
         await tx.change("delete-relay", name=name)
-    paused = pauses.among((route, *row) for (route, number), row in lanes.items() if number == 0)
-    return [
-        LeasedLanes(
-            owned[request.relay], abandoned=shares.abandoned, surplus=shares.surplus, pauses=paused
-        )
-        for request, shares in zip(requests, moves, strict=True)
-    ]
+    return plan.results()
 
 
-async def _write_heartbeats(tx: Transaction, requests: Sequence[Renewal]) -> None:
+def _heartbeat_rows(requests: Sequence[Renewal]) -> list[dict[str, object]]:
+    """Return one row for each relay, ordered by name to avoid deadlocks."""
     rows = {}
     for request in requests:
         # Releases that ignore pauses write true and false, and read 1 and 0 alike.
         served = json.dumps({route: int(reachable) for route, reachable in request.routes.items()})
         lease = span_micros(request.lease)
         rows[request.relay] = {"name": request.relay, "lease": lease, "routes": served}
-    if "lock-and-renew" in tx.sql:
-        await tx.change_many("lock-and-renew", list(rows.values()))
-    else:
-        await _lock(tx)
-        await tx.change_many("renew", list(rows.values()))
+    return [rows[name] for name in sorted(rows)]
 
 
-async def _rebalance(
-    tx: Transaction,
+async def _plan(tx: Transaction, requests: Sequence[Renewal], relays: Sequence[Any]) -> _Plan:
+    known, now = _parse_heartbeats(relays)
+    ours = {request.relay: request.routes for request in requests}
+    others = [other for other in known if other.name not in ours]
+    gone: dict[timedelta, frozenset[str]] = {}
+    for renewal in {request.renewal for request in requests}:
+        gone[renewal], suspects = classify(others, now, span_micros(renewal))
+    live = {
+        renewal: {other.name: other.routes for other in others if other.name not in names} | ours
+        for renewal, names in gone.items()
+    }
+
+    all_gone = gone[min(gone)]
+    lanes = await _lanes(tx, requests, all_gone)
+    missing = [
+        lane_id for lane_id in product(_routes(requests), range(LANES)) if lane_id not in lanes
+    ]
+    lanes |= dict.fromkeys(missing, (0, None))
+    return _Plan(requests, suspects, all_gone, lanes, missing, _moves(requests, live, lanes))
+
+
+def _moves(
     requests: Sequence[Renewal],
     live: Mapping[timedelta, Mapping[str, Mapping[str, int]]],
     lanes: _LaneRows,
 ) -> list[Shares]:
-    """Move lanes for one request after another; each looks only at its own routes."""
+    """Plan for one request after another; each looks only at its own routes."""
     owners: dict[str, dict[LaneId, str | None]] = defaultdict(dict)
     owned_routes: dict[str | None, set[str]] = defaultdict(set)
     for (route, number), (_, owner) in lanes.items():
@@ -99,7 +159,6 @@ async def _rebalance(
         busy = {(lane.route, lane.number) for lane in request.busy}
         shares = share(request.relay, live[request.renewal], relevant, busy)
         for lane_ids, owner in ((shares.give, None), (shares.take, request.relay)):
-            await _assign(tx, lane_ids, owner)
             for route, number in lane_ids:
                 owners[route][route, number] = owner
         moves.append(shares)
@@ -123,40 +182,34 @@ async def leave(tx: Transaction, relay: str) -> None:
 
 async def heartbeats(tx: Transaction) -> tuple[list[Heartbeat], int]:
     """Return the last heartbeat of every registered relay, and the store's time."""
-    rows = await tx.rows("relays")
-    found = [
+    return _parse_heartbeats(await tx.rows("relays"))
+
+
+def _parse_heartbeats(rows: Sequence[Any]) -> tuple[list[Heartbeat], int]:
+    known = [
         Heartbeat(
             name=name, seen_at=seen, lease=lease, suspected_at=suspected, routes=json.loads(routes)
         )
         for name, seen, lease, suspected, routes, _ in rows
     ]
-    return found, rows[0][5] if rows else 0
+    return known, rows[0][5] if rows else 0
 
 
 async def _lock(tx: Transaction) -> None:
-    """Serialize renewals, or two relays could acquire the same free lanes."""
+    """Serialize rebalancing, or two relays could acquire the same free lanes."""
     if not tx.single_writer:
         await tx.change("lock-leases")
 
 
-async def _lanes(tx: Transaction, routes: Sequence[str], relays: Sequence[str]) -> _LaneRows:
-    """Return at least the pauses and the lanes of these routes and relays; create missing ones."""
+def _routes(requests: Sequence[Renewal]) -> list[str]:
+    return sorted({route for request in requests for route in request.routes})
 
-    async def read() -> _LaneRows:
-        rows = await tx.rows("lanes-to-balance", routes=routes, relays=relays)
-        return {(route, number): (epoch, owner) for route, number, epoch, owner in rows}
 
-    lanes = await read()
-    missing = [
-        {"route": route, "number": number}
-        for route in routes
-        for number in range(LANES)
-        if (route, number) not in lanes
-    ]
-    if not missing:
-        return lanes
-    await tx.change_many("new-lane", missing)
-    return await read()
+async def _lanes(tx: Transaction, requests: Sequence[Renewal], gone: Iterable[str]) -> _LaneRows:
+    """Return at least the pauses, the requested routes' lanes, and the lanes of these relays."""
+    relays = [*(request.relay for request in requests), *gone]
+    rows = await tx.rows("lanes-to-balance", routes=_routes(requests), relays=relays)
+    return {(route, number): (epoch, owner) for route, number, epoch, owner in rows}
 
 
 async def _assign(tx: Transaction, lane_ids: Iterable[LaneId], owner: str | None) -> None:

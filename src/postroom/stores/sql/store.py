@@ -20,7 +20,7 @@ from postroom.abilities.workers import HandOver, Worker
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
-from postroom.lane import Lane, LeasedLanes, Pause
+from postroom.lane import Lane, Pause
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
 from postroom.statement import Row
@@ -184,9 +184,21 @@ class SqlStore(SqlWriter):
         If a frozen owner's statement still locks a lane, a later call acquires it.
         """
         request = leases.Renewal(relay, routes, lease, renewal, busy)
-        return await self._renewals.submit(
-            request, lambda requests: self._renew(partial(leases.renew, requests=requests))
-        )
+        return await self._renewals.submit(request, self._renew_leases)
+
+    async def _renew_leases(self, requests: Sequence[leases.Renewal]) -> Sequence[Sequence[Lane]]:
+        relays = {request.relay for request in requests}
+        results = None
+        if relays <= self._registered_relays:
+            results = await self._renew(partial(leases.extend, requests=requests))
+        if results is None:
+            results = await self._renew(partial(leases.renew, requests=requests))
+            self._registered_relays.update(relays)
+        return results
+
+    @cached_property
+    def _registered_relays(self) -> set[str]:
+        return set()
 
     @cached_property
     def _renewals(self) -> GroupCommit[leases.Renewal, Sequence[Lane]]:
@@ -211,6 +223,7 @@ class SqlStore(SqlWriter):
 
     async def leave(self, relay: str) -> None:
         """Give up all of the relay's lanes and deregister the relay."""
+        self._registered_relays.discard(relay)
         await self._dialect.write(lambda tx: leases.leave(tx, relay))
 
     async def take_tokens(
@@ -230,7 +243,7 @@ class SqlStore(SqlWriter):
 
         return await self._dialect.write(take)
 
-    async def _renew(self, renew: Procedure[list[LeasedLanes]]) -> list[LeasedLanes]:
+    async def _renew(self, renew: Procedure[T]) -> T:
         """Run a lease renewal; a subclass that keeps state about its lanes overrides this."""
         return await self._dialect.write(renew)
 

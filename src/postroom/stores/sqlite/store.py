@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 from urllib.parse import quote
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
@@ -15,7 +16,7 @@ from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY_PATH
 from postroom.abilities.workers import Worker
 from postroom.diagnostics import Problem
 from postroom.errors import SettingsError
-from postroom.lane import Lane, LeasedLanes
+from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
@@ -34,6 +35,8 @@ from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.setup import keep_wal, require_library, use_wal
 from postroom.stores.sqlite.worker_files import WorkerFiles
+
+T = TypeVar("T")
 
 _PACKAGE = "postroom.stores.sqlite"
 _NOW = "cast(strftime('%s', 'now') as integer) * 1000000"
@@ -148,8 +151,8 @@ class SqliteStore(SqlStore):
 
     # Methods for the relay
 
-    async def _renew(self, renew: Procedure[list[LeasedLanes]]) -> list[LeasedLanes]:
-        async def in_this_file(tx: Transaction) -> list[LeasedLanes]:
+    async def _renew(self, renew: Procedure[T]) -> T:
+        async def in_this_file(tx: Transaction) -> T:
             self._leased_in = self._file.number
             return await renew(tx)
 
