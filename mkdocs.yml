@@ -45,8 +45,8 @@ nav:
       - explain/dual-write.md
       - tutorial.md
       - explain/flow.md
-      - guides/servers.md
       - guides/application.md
+      - guides/servers.md
       - guides/consumers.md
       - guides/failures.md
       - guides/run.md

@@ -184,6 +184,7 @@ def test_readme_example(tmp_path: Path) -> None:
 def test_a_first_application_on_servers(name, postgresql, rabbitmq, tmp_path, monkeypatch):
     monkeypatch.setenv("DATABASE_URL", postgresql.replace(":", "+psycopg:", 1))
     monkeypatch.setenv("AMQP_URL", rabbitmq)
+    monkeypatch.setenv("BROKER_URL", rabbitmq)
     page = blocks(f"docs/guides/{name}.md")
 
     follow(
