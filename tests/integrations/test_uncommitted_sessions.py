@@ -157,7 +157,7 @@ async def test_the_guard_flushes_without_autoflush(simple, is_async, has_listene
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_a_discarded_copy_is_logged_and_a_row_lock_is_not(server, caplog):
+async def test_a_discarded_copy_fails_the_attempt_and_a_row_lock_does_not(server, caplog):
     with sandbox(server.url, TABLE, INSERT) as place:
         engine, async_engine = place.engine("psycopg"), place.async_engine("asyncpg")
         session, async_session = Session(engine), AsyncSession(async_engine)
@@ -165,14 +165,21 @@ async def test_a_discarded_copy_is_logged_and_a_row_lock_is_not(server, caplog):
             session.execute(select(Order).with_for_update())
         assert "discarded" not in caplog.text
 
-        with UsedSessions():
+        def copy_with_psycopg():
             cursor = session.connection().connection.cursor()
             with cursor, cursor.copy("copy orders from stdin") as copy:
                 copy.write_row(("b", "placed", 0))
-        async with UsedSessions():
+
+        async def copy_with_asyncpg():
             await async_session.execute(select(Order))
             raw = await (await async_session.connection()).get_raw_connection()
             await raw.driver_connection.copy_records_to_table("orders", records=[("b", "", 0)])
+
+        with pytest.raises(RuntimeError, match="writes to orders"), UsedSessions():
+            copy_with_psycopg()
+        with pytest.raises(RuntimeError, match="writes to orders"):
+            async with UsedSessions():
+                await copy_with_asyncpg()
         engine.dispose()
         await async_engine.dispose()
 

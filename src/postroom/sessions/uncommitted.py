@@ -141,11 +141,11 @@ class UsedSessions:
                 with suppress(SQLAlchemyError):
                     session.rollback()
             elif busy is None and not isinstance(user, Future):
-                end_reading(session)
+                end_reading(session, self)
                 readers[session] = None
             elif busy is not None and busy.acquire(blocking=False):
                 try:
-                    end_reading(session)
+                    end_reading(session, self)
                     readers[session] = busy
                 finally:
                     busy.release()
@@ -224,14 +224,20 @@ def _has_autocommitted(connection: Connection) -> bool:
     return not getattr(connection.connection.driver_connection, "in_transaction", True)
 
 
-def end_reading(session: Session) -> None:
-    """Free the connection of a transaction that has only read, without expiring its objects."""
+def end_reading(session: Session, used: UsedSessions | None = None) -> None:
+    """Free the connection of a transaction that has only read, without expiring its objects.
+
+    If only the server knows of a write, such as a COPY, the attempt of `used` fails.
+    """
+    used = used or _current.get()
     transaction = session.get_transaction()
     if transaction is None or session.in_nested_transaction() or joins_connection(session):
         return
     if not changes_in(session):
         for connection in connections_of(session):
             if tables := _written_tables(connection):
+                if used is not None:
+                    used.dropped_changes.update(f"writes to {table}" for table in tables)
                 _log.warning(
                     "a handler's uncommitted writes to %s were discarded; call commit() after "
                     "writing with COPY, the driver's cursor or a function in a SELECT",
