@@ -46,6 +46,7 @@ _TRANSIENT = {
     1203: "the user has too many connections: raise max_user_connections",
     1226: "the user has exceeded a resource limit of the database",
     3032: "the database is in offline mode",
+    9001: "the proxy could not reach the database",  # ProxySQL
 }
 _OUTAGES = {
     **_CONFLICTS,
@@ -76,8 +77,8 @@ def number(error: BaseException) -> int | None:
     first = error.args[0] if error.args else None
     if isinstance(first, int) and first > 0:
         return first
-    # The clients report a connection that they have closed without a number.
-    return _GONE if type(error).__name__ == "InterfaceError" else None
+    # There is none if the client has closed the connection, or cannot follow the server's packets.
+    return _GONE if type(error).__name__ in {"InterfaceError", "InternalError"} else None
 
 
 def outage_reason(number: int | None) -> str | None:

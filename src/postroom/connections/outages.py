@@ -1,6 +1,7 @@
 """Distinguish database outages from statement errors, by error code."""
 
 import sqlite3
+import struct
 from collections.abc import Iterator
 from typing import Any
 
@@ -56,6 +57,12 @@ _NO_SPACE = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE}
 _LOST = "the connection to the database was lost"
 _CLOSED = "the connection pool is closed"
 _NO_CONNECTION = "timed out waiting for a free connection of the pool"
+_PYTHON_CLIENTS = {"asyncpg", "asyncmy", "aiomysql", "pymysql"}
+"""Those that speak the protocol themselves."""
+_LOGIN_ERRORS = (RuntimeError, AttributeError, IndexError, EOFError, OSError, struct.error)
+"""Not TypeError or ValueError, which mean a wrong argument."""
+_CLOSED_TRANSPORT = "the handler is closed"
+"""In uvloop's error for a write to a closed socket."""
 _STATEMENT = "_postroom_statement"
 _RECONNECT = "8s2b"
 """SQLAlchemy's error code for using an invalidated connection before a rollback."""
@@ -279,7 +286,7 @@ def _without_code(error: BaseException) -> str | None:
         return _NO_CONNECTION
     if _from("psycopg", error) or _from("psycopg2", error):
         return _psycopg(error)
-    return _asyncpg(error)
+    return _asyncpg(error) or _unwrapped_by_client(error)
 
 
 def _sqlalchemy(error: Any) -> str | None:
@@ -295,7 +302,7 @@ def _sqlalchemy(error: Any) -> str | None:
 
 def _psycopg(error: BaseException) -> str | None:
     # An error without a SQLSTATE comes from the connection, not from the server.
-    if _is(error, "OperationalError") or type(error).__name__ == "DatabaseError":
+    if _is(error, "OperationalError") or type(error).__name__ in {"DatabaseError", "InternalError"}:
         return connect_failure(str(error)) or _LOST
     return None
 
@@ -311,15 +318,31 @@ def _asyncpg(error: BaseException) -> str | None:
     return NOT_REACHED if _raised_in(error, places) else None
 
 
+def _unwrapped_by_client(error: BaseException) -> str | None:
+    """Classify what a client lets through if its socket closes early, or a reply is malformed."""
+    if isinstance(error, RuntimeError) and _CLOSED_TRANSPORT in str(error):
+        return _LOST if _raised_in(error, _PYTHON_CLIENTS) else None
+    if not isinstance(error, _LOGIN_ERRORS):
+        return None
+    for module, function in _frames(error):
+        if module.partition(".")[0] in _PYTHON_CLIENTS and function in {"connect", "_connect"}:
+            return f"{NOT_REACHED}: {type(error).__name__}: {error}"
+    return None
+
+
 def _raised_in(error: BaseException, places: set[str]) -> bool:
     """Return whether the traceback passes through one of these modules or packages."""
+    return any(
+        module in places or module.partition(".")[0] in places for module, _ in _frames(error)
+    )
+
+
+def _frames(error: BaseException) -> Iterator[tuple[str, str]]:
+    """Yield the module and function of each frame of the traceback."""
     trace = error.__traceback__
     while trace is not None:
-        module = str(trace.tb_frame.f_globals.get("__name__"))
-        if module in places or module.partition(".")[0] in places:
-            return True
+        yield str(trace.tb_frame.f_globals.get("__name__")), trace.tb_frame.f_code.co_name
         trace = trace.tb_next
-    return False
 
 
 def _from(module: str, error: BaseException) -> bool:

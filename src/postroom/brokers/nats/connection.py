@@ -23,7 +23,7 @@ from postroom.brokers.nats.mapping import EncodedMessage, is_subject
 from postroom.brokers.nats.transport import NO_TLS, RawClient, RawMessage, SocketTransport
 from postroom.brokers.nats.url import NatsUrl
 from postroom.brokers.tls import Tls
-from postroom.errors import BrokerUnavailable, printable
+from postroom.errors import BrokerUnavailable, PostroomError, printable
 
 NO_RESPONDERS = 503
 _DENIED = re.compile(r'permissions violation for (publish|subscription) to "([^"]*)"')
@@ -147,8 +147,10 @@ class Connection:
         """Connect and log in. The caller sets the timeout. Raises BrokerUnavailable."""
         try:
             await self._connect(server)
-        except (errors.Error, OSError, ValueError, TimeoutError) as error:
+        except Exception as error:  # nats-py can raise anything on a greeting that is cut off
             self._socket.abort()
+            if isinstance(error, PostroomError):
+                raise
             reason = self._last_error if isinstance(error, errors.NoServersError) else None
             raise BrokerUnavailable(
                 f"cannot connect to {server}: {reason or _describe(error)}"

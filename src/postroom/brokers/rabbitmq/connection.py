@@ -121,8 +121,10 @@ class Connection(asyncio.Protocol):
 
     def write(self, data: bytes) -> None:
         """Send bytes."""
-        if self._transport is not None and self.ended is None:
-            self._transport.write(data)
+        transport = self._transport
+        # uvloop raises on a transport whose loss it has not reported yet.
+        if transport is not None and self.ended is None and not transport.is_closing():
+            transport.write(data)
 
     async def close(self) -> None:
         """Close gracefully. The caller sets the timeout."""
@@ -261,7 +263,7 @@ async def open_connection(
         _, connection = await loop.create_connection(
             make, url.host, url.port, ssl=context, server_hostname=server_name
         )
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, RuntimeError) as error:  # the last from uvloop
         raise BrokerUnavailable(f"cannot connect to {url.place}: {error}") from error
     try:
         await connection.handshake(external=external, name=name, min_version=min_version)

@@ -226,7 +226,7 @@ class Client:
         except _REFUSALS as error:
             await self.drop()
             raise ConnectionBroken(describe(error), replies, refused=True) from error
-        except (RedisError, OSError) as error:
+        except (RedisError, OSError, RuntimeError) as error:  # uvloop's, on a closed socket
             await self.drop()
             raise ConnectionBroken(f"connection lost: {error}", replies) from error
         except BaseException:
@@ -263,8 +263,10 @@ class Client:
                 await connection.connect()
                 self._abort = _abort_of(connection)
                 await self._handshake(connection)
-        except (RedisError, OSError) as error:
+        except Exception as error:  # such as AttributeError, if the socket is closed at once
             await self._abandon(connection)
+            if isinstance(error, BrokerUnavailable):
+                raise
             why = describe(error) if isinstance(error, RedisError) else str(error)
             raise BrokerUnavailable(f"cannot use {place}: {why}") from error
         except BaseException:

@@ -11,6 +11,7 @@ from asyncmy.errors import MySQLError
 from postroom._internal.redact import redacted
 from postroom.connections import mysql_errors
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.stores.connecting import as_connection_error
 from postroom.stores.mysql.connection import MysqlConnection, log_in
 from postroom.stores.mysql.greeting import lacks_tls
 from postroom.stores.mysql.url import parse
@@ -64,7 +65,8 @@ class MysqlServer:
         try:
             for host in tuple(self._hosts):
                 try:
-                    connection, read_only = await self._connect(host)
+                    with as_connection_error(unless=self.errors):
+                        connection, read_only = await self._connect(host)
                 except self.errors as error:
                     failure = failure or error
                     continue

@@ -11,6 +11,7 @@ from typing import TypeVar
 from postroom._internal.tasks import to_its_end
 from postroom.connections.outages import wrong_server
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.stores.connecting import as_connection_error
 from postroom.stores.current_server import CurrentServer
 from postroom.stores.polling.server import Cause, Connection, Mode, Server, Timeouts
 from postroom.stores.polling.transaction import Transaction
@@ -110,12 +111,13 @@ class Pool:
 
     async def _connect(self) -> Connection:
         """Open a connection; if it reaches a new primary, close those to the old one."""
-        connection = await self._server.connect()
-        try:
-            identity = await self._identify(connection)
-        except BaseException:
-            connection.abort()
-            raise
+        with as_connection_error(unless=self._errors):
+            connection = await self._server.connect()
+            try:
+                identity = await self._identify(connection)
+            except BaseException:
+                connection.abort()
+                raise
         if self._current.update(identity):
             self._discard_connections()
         return connection

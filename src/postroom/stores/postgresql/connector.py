@@ -12,7 +12,9 @@ import asyncpg
 
 from postroom._internal.redact import redacted
 from postroom.errors import SettingsError
+from postroom.stores.connecting import as_connection_error
 from postroom.stores.passwords import Login, LoginSource, Password, resolve
+from postroom.stores.postgresql.errors import CONNECT_ERRORS
 from postroom.stores.postgresql.url import ParsedUrl, parse_url, variable_of
 
 _log = logging.getLogger(__name__)
@@ -86,7 +88,8 @@ class Connector:
         try:
             for host in self._rotated(self._first):
                 try:
-                    connection, writable = await self._inspect(host, arguments)
+                    with as_connection_error(unless=CONNECT_ERRORS):
+                        connection, writable = await self._inspect(host, arguments)
                 except (OSError, asyncpg.PostgresError) as error:
                     if isinstance(error, _SAME_ON_ALL_HOSTS) and not read_only:
                         raise

@@ -13,11 +13,13 @@ import asyncpg
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import to_its_end
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
+from postroom.stores.connecting import as_connection_error
 from postroom.stores.current_server import CurrentServer
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.connector import Connector
 from postroom.stores.postgresql.errors import (
     CLIENT_ERRORS,
+    CONNECT_ERRORS,
     is_connection_lost,
     is_lock_timeout,
     is_read_only,
@@ -142,11 +144,12 @@ class Database:
 
     async def connect(self) -> Any:
         """Return a connection outside the pool."""
-        # For a while after a failover, one name may lead to either server.
-        for _ in range(_TRIES - 1):
-            with suppress(FormerPrimaryError):
-                return await self._connect_once()
-        return await self._connect_once()
+        with as_connection_error(unless=CONNECT_ERRORS):
+            # For a while after a failover, one name may lead to either server.
+            for _ in range(_TRIES - 1):
+                with suppress(FormerPrimaryError):
+                    return await self._connect_once()
+            return await self._connect_once()
 
     async def _connect_once(self) -> Any:
         connection = await _connect(self._connector.connect(**self._arguments()))
@@ -407,9 +410,10 @@ async def _load_array_types(connection: Any) -> None:
     and behind a pooler, it would stay off in another client's session.
     """
     try:
-        await connection.execute("begin")
-        await connection.fetch(_ARRAYS, *[None] * _ARRAYS.count("$"))
-        await connection.execute("commit")
+        with as_connection_error(unless=CONNECT_ERRORS):
+            await connection.execute("begin")
+            await connection.fetch(_ARRAYS, *[None] * _ARRAYS.count("$"))
+            await connection.execute("commit")
     except BaseException:
         # Otherwise asyncpg closes it gracefully, and waits for the server without a timeout.
         _terminate(connection)

@@ -16,6 +16,8 @@ CLIENT_ERRORS = (
     TimeoutError,
 )
 """Every error that asyncpg can raise."""
+CONNECT_ERRORS = (asyncpg.PostgresError, asyncpg.ClientConfigurationError, OSError)
+"""Those of a new connection that name their cause; any other means that it has ended."""
 
 _RETRYABLE = {"40001", "40P01"}
 _READ_ONLY = "25006"
