@@ -1,6 +1,7 @@
 """Consuming continues while the broker refuses writes."""
 
 import asyncio
+import re
 from collections import defaultdict
 from contextlib import suppress
 from datetime import timedelta
@@ -13,7 +14,7 @@ from postroom.testing.conformance.broker_stage import SOON, drain, receive
 from postroom.testing.conformance.partition_suite import KEYS
 from tests.brokers.nats.fixtures import message, outcome
 from tests.brokers.nats.own_server import TOPIC, client, opened, own, running
-from tests.brokers.redis.fixtures import ask
+from tests.brokers.redis.fixtures import ask, ids
 from tests.support.waiting import until
 
 __all__ = ["client", "own"]
@@ -83,8 +84,8 @@ async def test_nats_partitions_are_consumed_in_order_and_taken_over(url, client,
         for task in tasks:
             task.cancel()
 
-    for key, ids in handled.items():
-        assert list(ids) == [f"{key}/{n}" for n in range(100)]
+    for key, handled_ids in handled.items():
+        assert list(handled_ids) == [f"{key}/{n}" for n in range(100)]
 
 
 async def test_a_nats_retry_returns(url, client):
@@ -110,3 +111,21 @@ async def test_a_single_active_redis_consumer_starts(serve):
             assert await drain(box, 1) == ["a"]
     finally:
         await broker.close()
+
+
+async def test_redis_takes_as_much_of_a_batch_as_fits_in_order(serve):
+    server = serve()
+    broker = await opened(RedisBroker(server.url))
+    used = re.search(rb"used_memory:(\d+)", await ask(server.url, "INFO", "memory"))
+    await ask(server.url, "CONFIG", "SET", "maxmemory", int(used[1]) + 1_500_000)
+    batch = [message(str(n), topic=TOPIC, key="k", payload=b"x" * 10_000) for n in range(400)]
+
+    try:
+        results = await broker.publish(batch, timeout=timedelta(seconds=30))
+    finally:
+        await broker.close()
+
+    sent = results.count(None)
+    assert 50 < sent < len(batch)
+    assert all(isinstance(error, BrokerUnavailable) for error in results[sent:])
+    assert await ids(server.url, f"postroom:{TOPIC}") == [str(n) for n in range(sent)]

@@ -116,10 +116,29 @@ async def test_frozen_and_outdated_sentinels_are_passed_over(serve, monitor, cli
     await outcome(broker, message("a"))
     for sentinel in sentinels:
         sentinel.kill()
-    await until(lambda: broker._options.sentinels.primary is None)
+    await until(lambda: not broker._options.sentinels.addresses)
     await outcome(broker, message("b"))
 
     assert await ids(new.url, f"{prefix}:{TOPIC}") == ["a", "b"]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("state", "votes"), [("dead", 1), ("dead", 2), ("replica", 2), ("writable", 1)]
+)
+async def test_a_wrong_address_at_the_same_epoch(serve, monitor, client, prefix, state, votes):
+    primary, wrong = sorted([serve(), serve()], key=lambda server: server.port)
+    if state == "dead":
+        wrong.kill()
+    elif state == "replica":
+        wrong.follow(serve())
+    sentinels = [monitor(server) for server in [wrong] * votes + [primary] * (3 - votes)]
+    broker = await opened(client, url_of(*sentinels))
+
+    await until(lambda: pings(broker), within=20)
+    await outcome(broker, message("a"))
+
+    assert await ids(primary.url, f"{prefix}:{TOPIC}") == ["a"]
 
 
 @pytest.mark.soak

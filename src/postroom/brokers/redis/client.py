@@ -116,6 +116,8 @@ class Client:
         self._connection: RedisConnection | None = None
         self._abort: Callable[[], None] = lambda: None
         self._address: Address = (options.url.host, options.url.port)
+        self._passed_over: list[Address] = []
+        """The addresses that the sentinels preferred, and that could not be used."""
         self._closed = False
         self.max_bulk_bytes: int | None = None
         """The server's size limit for one command argument, in bytes, if known."""
@@ -250,19 +252,35 @@ class Client:
     def _is_replaced(self) -> bool:
         """Return whether the sentinels report another primary than the connected one."""
         sentinels = self._options.sentinels
-        return sentinels is not None and sentinels.primary not in (None, self._address)
+        addresses = [] if sentinels is None else sentinels.addresses
+        usable = [address for address in addresses if address not in self._passed_over]
+        return bool(addresses) and usable[:1] != [self._address]
 
     async def _connect(self) -> RedisConnection:
-        place = self.place
-        if self._options.sentinels is not None:
-            host, port = self._address = await self._options.sentinels.discover()
-            place = f"the primary {host}:{port} of {place}"
+        options = self._options
+        if options.sentinels is None:
+            return await self._open(self.place, options.timeout)
+        addresses = await options.sentinels.discover()
+        errors: list[BrokerUnavailable] = []
+        for index, (host, port) in enumerate(addresses):
+            self._address = host, port
+            self._passed_over = addresses[:index]
+            place = f"the primary {host}:{port} of {self.place}"
+            try:
+                return await self._open(place, options.timeout / len(addresses))
+            except BrokerUnavailable as error:
+                errors.append(error)
+        raise BrokerUnavailable("; ".join(error.reason for error in errors)) from errors[0]
+
+    async def _open(self, place: str, timeout: float) -> RedisConnection:
         connection = _connection(self._options, self._address)
         try:
-            async with respond_within(place, self._options.timeout):
+            async with respond_within(place, timeout):
                 await connection.connect()
                 self._abort = _abort_of(connection)
                 await self._handshake(connection)
+                if self._options.sentinels is not None:
+                    await _require_primary(connection, place)
         except Exception as error:  # such as AttributeError, if the socket is closed at once
             await self._abandon(connection)
             if isinstance(error, BrokerUnavailable):
@@ -295,9 +313,19 @@ async def _version(connection: RedisConnection, info: Reply) -> str:
     """Return the version from INFO, else from HELLO, which needs no permission; empty if hidden."""
     if isinstance(info, bytes) and (match := _VERSION.search(info)):
         return decode_text(match[1])
+    return await _from_hello(connection, b"version")
+
+
+async def _require_primary(connection: RedisConnection, place: str) -> None:
+    """Check a sentinel's answer. ROLE would need a permission that few users have."""
+    if await _from_hello(connection, b"role") == "replica":
+        raise BrokerUnavailable(f"{place} is a replica; is a failover in progress?")
+
+
+async def _from_hello(connection: RedisConnection, field: bytes) -> str:
     await connection.send_packed_command(command("HELLO", 2), check_health=False)
     hello = await _read(connection)
-    return decode_text(named(hello).get(b"version", b"")) if isinstance(hello, list) else ""
+    return decode_text(named(hello).get(field, b"")) if isinstance(hello, list) else ""
 
 
 def _connection(options: Options, address: Address) -> RedisConnection:

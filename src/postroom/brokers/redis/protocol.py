@@ -86,6 +86,12 @@ def is_demoted(reply: Reply) -> bool:
     )
 
 
+def is_out_of_memory(reply: Reply) -> bool:
+    """Return whether the server has refused a command, or EXEC, because of `maxmemory`."""
+    is_aborted = isinstance(reply, ExecAbortError) and "OOM " in str(reply)
+    return is_aborted or isinstance(reply, OutOfMemoryError)
+
+
 def is_message_error(error: ResponseError) -> bool:
     """Return whether the error is specific to this command, rather than affecting all."""
     if isinstance(error, NoPermissionError):

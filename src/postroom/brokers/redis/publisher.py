@@ -31,6 +31,7 @@ from postroom.brokers.redis.protocol import (
     command,
     describe,
     is_message_error,
+    is_out_of_memory,
 )
 from postroom.brokers.redis.topology import Names
 from postroom.brokers.results import BatchResults
@@ -142,7 +143,7 @@ class Publisher:
             batch.failure = error
         todo = self._encode_all(messages, batch, layouts)
         while todo:
-            part, todo = batch.divide(todo, self._publish_options.window)
+            part, todo = batch.divide(todo, batch.window or self._publish_options.window)
             if not part:
                 break
             self._last = part[-1].topic
@@ -344,6 +345,10 @@ class Publisher:
             return []
         if isinstance(replies[0], ResponseError):
             batch.failure = self._unavailable(replies[0])  # no transaction began
+        elif len(part) > 1 and any(map(is_out_of_memory, (*queued, executed))):
+            # Queued commands count as used memory, so a smaller transaction may fit.
+            batch.window = max(queued.count(QUEUED) // 2, 1)
+            return part
         return self._discarded(part, queued, executed, batch)
 
     def _record_result(self, one: Outgoing, reply: Reply, batch: "Batch", missing: str) -> None:
@@ -397,6 +402,8 @@ class Batch(BatchResults):
 
     failure: BrokerError | None = None
     """What ended the call; the result of each message that has no other."""
+    window: int | None = None
+    """The most messages per transaction, once a larger one did not fit into the server's memory."""
 
     def divide(
         self, todo: Iterable[Outgoing], window: int

@@ -6,6 +6,7 @@ so all sentinels are polled instead.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
@@ -31,6 +32,7 @@ class _Primary(NamedTuple):
 
     epoch: int
     address: Address
+    is_down: bool
 
 
 class Sentinels:
@@ -47,22 +49,29 @@ class Sentinels:
         self._pollers: list[asyncio.Task[None]] = []
 
     @property
-    def primary(self) -> Address | None:
-        """The address with the highest epoch; None if no sentinel reports one."""
-        primaries = self._primaries()
-        return max(primaries).address if primaries else None
+    def addresses(self) -> list[Address]:
+        """The addresses at the highest epoch; first the one that most sentinels can reach.
 
-    async def discover(self) -> Address:
-        """Return the primary's address. Raises BrokerUnavailable."""
+        Sentinels never resolve a disagreement within an epoch, as after a pod got a new address.
+        """
+        primaries = self._primaries()
+        epoch = max((primary.epoch for primary in primaries), default=0)
+        latest = [primary for primary in primaries if primary.epoch == epoch]
+        votes = Counter(primary.address for primary in latest)
+        up = Counter(primary.address for primary in latest if not primary.is_down)
+        return sorted(votes, key=lambda address: (up[address], votes[address], address))[::-1]
+
+    async def discover(self) -> list[Address]:
+        """Return the `addresses`, once they are known. Raises BrokerUnavailable."""
         if not self._pollers:
             self._pollers = [asyncio.create_task(self._poll(node)) for node in self._url.nodes]
         await self._answered.wait()
-        if (address := self.primary) is None:
+        if not (addresses := self.addresses):
             reasons = "; ".join(f"{server} {why}" for server, why in sorted(self._answers.items()))
             raise BrokerUnavailable(
                 f"no sentinel reports the primary of {self._url.service!r}: {reasons}"
             )
-        return address
+        return addresses
 
     async def close(self) -> None:
         """Stop polling, and disconnect."""
@@ -90,8 +99,9 @@ class Sentinels:
         try:
             while True:
                 self._answers[node.servers[0]] = await self._answer(client)
-                # The first to answer may have missed a failover, so wait for a majority.
-                if len(self._answers) == total or len(self._primaries()) > total / 2:
+                # The first to answer may have missed a failover, so wait for a majority to agree.
+                agreeing = max(Counter(self._primaries()).values(), default=0)
+                if len(self._answers) == total or agreeing > total / 2:
                     self._answered.set()
                 await asyncio.sleep(_POLL_INTERVAL)
         finally:
@@ -120,4 +130,6 @@ class Sentinels:
             return f"monitors only {sorted(services)}: correct the service name in the URL"
         # The list keeps the old address until all replicas follow the new primary.
         host, port = await client.execute_command("SENTINEL GET-MASTER-ADDR-BY-NAME", name)
-        return _Primary(int(services[name]["config-epoch"]), (host, int(port)))
+        service, address = services[name], (host, int(port))
+        is_down = service["is_sdown"] and (service["ip"], service["port"]) == address
+        return _Primary(int(service["config-epoch"]), address, is_down)
