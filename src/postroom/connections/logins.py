@@ -14,6 +14,11 @@ _REJECTED = re.compile(
     r"authentication failed|no password supplied|no such user"
     r'|role "[^"]*" (?:does not exist|is not permitted to log in)'
 )
+_LIMIT = re.compile(
+    r"too many (?:connections|clients)|connection slots are reserved"
+    r"|no more connections allowed|max client(?:s| connections) reached",  # PgBouncer, Supavisor
+    re.IGNORECASE,
+)
 _SERVER_REPLY = re.compile(r"failed: [^\s:]+ ?:  (.+)")
 """libpq quotes the server after its severity, which may be translated, and two spaces."""
 _NOT_CONNECTED = re.compile(
@@ -27,6 +32,11 @@ _POOL_RETRY_SECONDS = 180.0
 def is_rejected_login(error: BaseException) -> bool:
     """Return whether a connection error's text reports rejected credentials."""
     return _REJECTED.search(str(error)) is not None
+
+
+def is_connection_limit(error: BaseException) -> bool:
+    """Return whether a connection error's text reports that no connection is left."""
+    return _LIMIT.search(str(error)) is not None
 
 
 def connect_failure(text: str) -> str | None:

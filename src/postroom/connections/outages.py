@@ -7,7 +7,12 @@ from typing import Any
 
 from postroom.abilities.failover import OtherServerError
 from postroom.connections import mssql_errors, mysql_errors
-from postroom.connections.logins import NOT_REACHED, connect_failure, explain_timeout
+from postroom.connections.logins import (
+    NOT_REACHED,
+    connect_failure,
+    explain_timeout,
+    is_connection_limit,
+)
 from postroom.connections.paramstyle import STYLES, translate
 from postroom.connections.sqlstates import (
     POOLER_ERRORS,
@@ -129,6 +134,23 @@ def wrong_server(error: BaseException) -> bool:
         or mysql_errors.read_only(mysql_number(cause))
         or mssql_errors.read_only(_mssql_number(cause))
         for cause in _causes(error)
+    )
+
+
+def too_many_connections(error: BaseException) -> bool:
+    """Return whether a limit of the role, database, server or pooler has refused a connection."""
+    return any(map(_is_connection_limit, _causes(error)))
+
+
+def _is_connection_limit(error: BaseException) -> bool:
+    original, code = _original(error), code_of(error)
+    is_libpq = _from("psycopg", original) or _from("psycopg2", original)
+    if code in {"08P01", "XX000"} or (code is None and is_libpq):
+        return is_connection_limit(original)
+    return (
+        code == "53300"
+        or mysql_number(error) in {1040, 1203, 1226}
+        or _mssql_number(error) in {10928, 17809}
     )
 
 

@@ -4,7 +4,7 @@ import asyncio
 from datetime import timedelta
 
 from postroom.outcome import Retry, Settled
-from postroom.stores.postgresql import pool_size
+from postroom.stores.postgresql import pool
 from postroom.stores.postgresql.search_budget import Budget
 from tests.stores.postgresql.fixtures import SECOND, ids, lease, message
 from tests.support.waiting import until
@@ -27,7 +27,7 @@ async def test_the_listener_moves_to_the_read_connection(sandbox):
 
 
 async def test_spare_connections_are_closed_without_losing_the_marks(sandbox, monkeypatch):
-    monkeypatch.setattr(pool_size, "SPARE_SECONDS", 0.01)
+    monkeypatch.setattr(pool, "SPARE_SECONDS", 0.01)
     store = await sandbox.store()
     together = asyncio.Barrier(4)
 
@@ -36,7 +36,7 @@ async def test_spare_connections_are_closed_without_losing_the_marks(sandbox, mo
         return await tx.value("backend")
 
     backends = await asyncio.gather(*(store._database.read(hold_connection) for _ in range(4)))
-    await until(lambda: store._database._pool.get_size() == 1)
+    await until(lambda: store._database._pool.size == 1)
 
     assert len(set(backends)) == 4
     assert await store._database.read(lambda tx: tx.value("backend")) in backends

@@ -254,7 +254,7 @@ async def test_each_failed_login_of_a_handler_is_an_outage(case, proxy):
                 else:
                     stack.enter_context(begin())
                 await stack.aclose()
-            except Exception as error:
+            except Exception as error:  # noqa: BLE001 - classified below
                 errors.append(error)
 
     assert errors

@@ -20,6 +20,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from postroom._internal.derived_ids import without_cause
+from postroom._internal.observers import Observers
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
 from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
@@ -33,8 +34,9 @@ from postroom.connections.interrupts import (
     interrupt_aiosqlite,
     kill_query,
 )
-from postroom.connections.outages import tag_commit_error
+from postroom.connections.outages import outage, tag_commit_error, too_many_connections
 from postroom.connections.transaction import join, join_async
+from postroom.consumer.failures import warning
 from postroom.consumer.handlers import (
     AsyncContext,
     Context,
@@ -50,6 +52,10 @@ from postroom.consumer.scope import (
     ScopedOutbox,
     ScopedSyncOutbox,
     connections_in_use,
+)
+from postroom.consumer.transactions.connection_limit import (
+    ConnectionQueue,
+    RefusedBeforeHandlerError,
 )
 from postroom.consumer.transactions.threads import ThreadBlock, ThreadJob, ThreadPool, Timeout
 from postroom.errors import HandlerTimeout, SettingsError
@@ -91,6 +97,7 @@ class Executor:
         self._is_async = True in kinds if kinds else any(map(is_async, options.handlers))
         # Spare threads for the consumer's own writes, which must not wait for slow handlers.
         self._threads = ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
+        self._queue = ConnectionQueue(self._warn_of_limit)
 
     async def run(
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
@@ -101,6 +108,14 @@ class Executor:
         is current for as long. Raises SettingsError if `begin` is async and the handlers are not,
         or the reverse.
         """
+        return await self._queue.run(partial(self._run, work, cause, span))
+
+    def _warn_of_limit(self, error: Exception) -> None:
+        problem = f"its handlers wait for each other's connections: {outage(error)}"
+        fix = "lower `concurrency` or the size of the pool; see docs/guides/hosted-databases.md"
+        Observers(self.options.observers).emit(warning(self.options.name, problem, fix))
+
+    async def _run(self, work: Work[T], cause: Message | None, span: ProcessSpan) -> T:
         was_guess = self._is_guess
         transact = partial(self._transact, work, cause, span)
         job = TaskJob(transact) if self._is_async else ThreadJob(transact)
@@ -125,7 +140,7 @@ class Executor:
             return value
         finally:
             handler_pools.used_at = time.monotonic()
-        return await self.run(work, cause, span)
+        return await self._run(work, cause, span)
 
     async def dry_run(self, work: Work[T]) -> T:
         """Run `work` in a new transaction, roll it back, and return the result."""
@@ -156,6 +171,7 @@ class Executor:
             as_cause = without_cause(options.name)
         scope.runner = running_task_or_thread()
         hook_check = HookAwaitCheck(scope.runner)
+        transaction = None
         try:
             with as_cause, span.current(), hook_check:
                 async with self._begin(job) as connection:
@@ -180,6 +196,9 @@ class Executor:
         except Exception as error:
             if scope.is_committing:
                 tag_commit_error(error)
+            # A session connects at its first statement.
+            elif not (transaction and transaction.has_handler) and too_many_connections(error):
+                raise RefusedBeforeHandlerError(error) from error
             raise
         finally:
             scope.is_committing = False
@@ -229,7 +248,7 @@ def statement_work(statement: Statement) -> Work[int]:
 class Transaction:
     """An open transaction from the user's `begin`, in which handlers can be called."""
 
-    __slots__ = ("_executor", "_job", "_outbox", "connection", "joined", "scope")
+    __slots__ = ("_executor", "_job", "_outbox", "connection", "has_handler", "joined", "scope")
 
     def __init__(
         self, executor: Executor, job: "Job", connection: Any, scope: ContextScope
@@ -238,6 +257,7 @@ class Transaction:
         self._job = job
         self.connection = connection
         self.scope = scope
+        self.has_handler = False
         self._outbox: ScopedOutbox | ScopedSyncOutbox
         if isinstance(job, TaskJob):
             self.joined = join_async(connection)
@@ -249,6 +269,7 @@ class Transaction:
 
     def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> object:
         """Return the context that a handler receives with the event."""
+        self.has_handler = True
         options = self._executor.options
         kind: Any = AsyncContext if isinstance(self._job, TaskJob) else Context
         return kind(

@@ -10,6 +10,7 @@ from asyncmy.errors import MySQLError
 
 from postroom._internal.redact import redacted
 from postroom.connections import mysql_errors
+from postroom.connections.outages import too_many_connections
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
 from postroom.stores.mysql.connection import MysqlConnection, log_in
@@ -68,7 +69,7 @@ class MysqlServer:
                     with as_connection_error(unless=self.errors):
                         connection, read_only = await self._connect(host)
                 except self.errors as error:
-                    failure = failure or error
+                    failure = error if failure is None or too_many_connections(error) else failure
                     continue
                 if not read_only:
                     self._hosts.sort(key=lambda one: one != host)
@@ -77,7 +78,8 @@ class MysqlServer:
                     replica = connection
                 else:
                     connection.abort()
-            if replica is None:
+            # A host at its limit may be the primary, on whose connections the pool can wait.
+            if replica is None or (failure and too_many_connections(failure)):
                 raise failure or AssertionError("a URL has at least one host")
             chosen, replica = replica, None
             return chosen

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from postroom._internal.tasks import to_its_end
-from postroom.connections.outages import wrong_server
+from postroom.connections.outages import too_many_connections, wrong_server
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.stores.connecting import as_connection_error
+from postroom.stores.connecting import AT_LIMIT, Slots, as_connection_error
 from postroom.stores.current_server import CurrentServer
 from postroom.stores.polling.server import Cause, Connection, Mode, Server, Timeouts
 from postroom.stores.polling.transaction import Transaction
@@ -56,7 +56,7 @@ class Pool:
         self._check = check
         self._checked = False
         self._current = CurrentServer()
-        self._slots: asyncio.Semaphore | None = None
+        self._slots: Slots | None = None
         self._idle: list[Connection] = []
         """Replaced when its connections must not be reused, including those now in use."""
         self._exhausted_at = 0.0
@@ -73,7 +73,7 @@ class Pool:
         except self._errors as error:
             raise self._translate(error) from error
         self._idle.append(connection)
-        self._slots = self._slots or asyncio.Semaphore(self._size)
+        self._slots = self._slots or Slots(self._size)
 
     async def close(self) -> None:
         """Wait for running work, and disconnect; idempotent."""
@@ -83,14 +83,13 @@ class Pool:
         try:
             with suppress(*self._errors):
                 async with asyncio.timeout(self._timeouts.statement.total_seconds()):
-                    for _ in range(self._size):
-                        await slots.acquire()
+                    await slots.wait_until_unused()
                     for connection in self._idle:
                         await connection.close()
         finally:
             self._discard_connections()
 
-    def require_open(self) -> asyncio.Semaphore:
+    def require_open(self) -> Slots:
         """Raise StoreError unless the pool is open."""
         if self._slots is None:
             raise StoreError(
@@ -107,7 +106,12 @@ class Pool:
         try:
             await _close(await self._connect())
         except self._errors as error:
-            raise self._translate(error) from error
+            if not too_many_connections(error):
+                raise self._translate(error) from error
+            # An open connection at least shows a failover behind a proxy.
+            identity = await self.run(Mode.WRITE, lambda tx: tx.value("server"), checked=False)
+            if self._current.update(identity):
+                self._discard_connections()
 
     async def _connect(self) -> Connection:
         """Open a connection; if it reaches a new primary, close those to the old one."""
@@ -183,12 +187,8 @@ class Pool:
         timeout = self._timeouts.slow if slow else self._timeouts.statement
         seconds = timeout.total_seconds() + _GRACE
         slots = self.require_open()
-        await self._acquire(slots, seconds)
+        connection, idle = await self._check_out(slots, this, seconds)
         try:
-            await self._close_spare()
-            idle = self._idle
-            this.reused = bool(idle)
-            connection = idle.pop() if idle else await self._connect()
             if not idle:
                 self._exhausted_at = time.monotonic()
             try:
@@ -211,16 +211,38 @@ class Pool:
         finally:
             slots.release()
 
+    async def _check_out(
+        self, slots: Slots, this: _Try, seconds: float
+    ) -> tuple[Connection, list[Connection]]:
+        """Take a slot; return a connection, and the list to which it may return."""
+        deadline = asyncio.get_running_loop().time() + seconds
+        while True:
+            await self._acquire(slots, deadline)
+            try:
+                await self._close_spare()
+                idle = self._idle
+                this.reused = bool(idle)
+                connection = idle.pop() if idle else await self._connect()
+            except BaseException as error:
+                is_refused = too_many_connections(error)
+                if not (is_refused and slots.withhold(has_idle_connection=bool(self._idle))):
+                    slots.release()
+                    raise
+            else:
+                return connection, idle
+
     async def _close_spare(self) -> None:
         if len(self._idle) > 1 and time.monotonic() - self._exhausted_at > SPARE_SECONDS:
             with suppress(*self._errors):
                 await _close(self._idle.pop(0))
 
-    async def _acquire(self, slots: asyncio.Semaphore, seconds: float) -> None:
+    async def _acquire(self, slots: Slots, deadline: float) -> None:
         try:
-            async with asyncio.timeout(seconds):
+            async with asyncio.timeout_at(deadline):
                 await slots.acquire()
         except TimeoutError:
+            if slots.is_reduced:
+                raise StoreUnavailable(f"{self._server.location}: {AT_LIMIT}") from None
             raise StoreUnavailable(
                 f"{self._server.location}: timed out waiting for one of the store's {self._size} "
                 "connections; if the server is healthy, raise `connections` in the URL"

@@ -11,6 +11,7 @@ from typing import Any
 import asyncpg
 
 from postroom._internal.redact import redacted
+from postroom.connections.outages import too_many_connections
 from postroom.errors import SettingsError
 from postroom.stores.connecting import as_connection_error
 from postroom.stores.passwords import Login, LoginSource, Password, resolve
@@ -99,6 +100,9 @@ class Connector:
                     self._first = self._url.hosts.index(host)
                     return connection
                 read_only.append(connection)
+            # A host at its limit may be the primary, on whose connections the pool can wait.
+            if refusal := next(filter(too_many_connections, failures), None):
+                raise refusal
             if not read_only:
                 raise failures[-1]
             return read_only.pop(0)

@@ -8,10 +8,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeVar
 
-import asyncpg
-
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import to_its_end
+from postroom.connections.outages import too_many_connections
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
 from postroom.stores.current_server import CurrentServer
@@ -28,7 +27,7 @@ from postroom.stores.postgresql.errors import (
     translate,
 )
 from postroom.stores.postgresql.identity import FormerPrimaryError, identify
-from postroom.stores.postgresql.pool_size import PoolSize
+from postroom.stores.postgresql.pool import Pool
 from postroom.stores.postgresql.stalled_sessions import (
     StalledSessions,
     marker_sql,
@@ -92,8 +91,7 @@ class Database:
         self._size = size
         self.timeouts = timeouts
         self._now = now
-        self._pool: asyncpg.Pool | None = None
-        self._pool_size = PoolSize(self._close_spare)
+        self._pool: Pool | None = None
         self.on_lost: Callable[[], None] = lambda: None
         """Called when a connection ends, because cached state may describe a different server."""
         self.on_new_server: Callable[[], None] = lambda: None
@@ -110,37 +108,21 @@ class Database:
             return
         self._checked = False
         self._current = CurrentServer()
-        self._pool_size = size = PoolSize(self._close_spare)
-        size.pool = pool = asyncpg.create_pool(
-            min_size=0,
-            max_size=self._size,
-            connect=lambda *_arguments, **_named: self.connect(),
-            init=self._connected,
-            setup=size.on_acquire,
-            reset=size.on_release,
-        )
+        pool = Pool(self._size, self._connect_for_pool, self._close_spare)
         try:
-            await pool
-            async with pool.acquire(timeout=self._connector.total_timeout):
-                self._pool = pool
+            pool.release(await pool.acquire(self._connector.total_timeout))
         except CLIENT_ERRORS as error:
-            pool.terminate()
             raise translate(error, self.location) from error
-        except BaseException:
-            self._pool = None
-            pool.terminate()
-            raise
+        self._pool = pool
 
     async def close(self) -> None:
         """Wait for running work, and disconnect; idempotent."""
         pool, self._pool = self._pool, None
         if pool is None:
             return
-        try:
+        with suppress(*CLIENT_ERRORS):
             async with asyncio.timeout(self.timeouts.statement.total_seconds()):
                 await pool.close()
-        except (TimeoutError, *CLIENT_ERRORS):
-            pool.terminate()
 
     async def connect(self) -> Any:
         """Return a connection outside the pool."""
@@ -153,15 +135,19 @@ class Database:
 
     async def _connect_once(self) -> Any:
         connection = await _connect(self._connector.connect(**self._arguments()))
-        try:
-            if await identify(connection, self._current):
-                if self._pool is not None:
-                    await self._pool.expire_connections()
-                self.on_new_server()
-        except BaseException:
-            _terminate(connection)
-            raise
+        await self._identify(connection)
         return connection
+
+    async def _identify(self, connection: Any) -> None:
+        try:
+            has_changed = await identify(connection, self._current)
+        except BaseException:
+            connection.terminate()
+            raise
+        if has_changed:
+            if self._pool is not None:
+                self._pool.expire()
+            self.on_new_server()
 
     async def server(self, max_age: float) -> str | None:
         """Return the identity of the server that new connections reach."""
@@ -170,7 +156,17 @@ class Database:
 
     async def _try_connection(self) -> None:
         try:
-            _terminate(await self.connect())
+            (await self.connect()).terminate()
+        except CLIENT_ERRORS as error:
+            if not too_many_connections(error):
+                raise translate(error, self.location) from error
+            await self._identify_pooled()
+
+    async def _identify_pooled(self) -> None:
+        """An open connection at least shows a failover behind a proxy."""
+        try:
+            async with self._acquire(self._open_pool()) as connection:
+                await self._identify(connection)
         except CLIENT_ERRORS as error:
             raise translate(error, self.location) from error
 
@@ -188,7 +184,7 @@ class Database:
             seconds = timeout or self.timeouts.statement.total_seconds()
             yield Transaction(connection, self._sql, None, seconds)
         finally:
-            _terminate(connection)
+            connection.terminate()
 
     def watch(self, connection: Any) -> None:
         """Call `on_lost` when this connection ends."""
@@ -199,7 +195,7 @@ class Database:
 
     def _close_spare(self, connection: Any) -> None:
         connection.remove_termination_listener(self._note_loss)
-        _terminate(connection)
+        connection.terminate()
 
     @property
     def checked(self) -> bool:
@@ -286,23 +282,21 @@ class Database:
                 if isinstance(error, _NotBegun) or (
                     isinstance(error, CLIENT_ERRORS) and is_connection_lost(error)
                 ):
-                    await self._discard_connections(pool, connection)
+                    pool.expire()
                 elif not await _rolled_back(connection, seconds):
-                    _terminate(connection)
+                    connection.terminate()
                 raise
             except BaseException:
-                _terminate(connection)
+                connection.terminate()
                 raise
 
     @asynccontextmanager
-    async def _acquire(self, pool: Any) -> AsyncIterator[Any]:
-        size = self._pool_size
-        await size.enter()
+    async def _acquire(self, pool: Pool) -> AsyncIterator[Any]:
+        connection = await pool.acquire(self._connector.total_timeout)
         try:
-            async with pool.acquire(timeout=self._connector.total_timeout) as connection:
-                yield connection
+            yield connection
         finally:
-            size.exit()
+            pool.release(connection)
 
     async def _start(self, connection: Any, begin: str, seconds: float) -> None:
         """Begin the transaction; raise `_NotBegun`, for a retry, if the connection is dead."""
@@ -319,26 +313,21 @@ class Database:
         """Raise StoreError unless the pool is open."""
         self._open_pool()
 
-    def _open_pool(self) -> Any:
+    def _open_pool(self) -> Pool:
         if self._pool is None:
             raise StoreError(
                 "the store is not open: `async with postroom:` opens it, or await store.open()"
             )
         return self._pool
 
-    async def _discard_connections(self, pool: Any, connection: Any) -> None:
-        """Close this connection now, and the pool's others once they are idle."""
-        _terminate(connection)
-        with suppress(*CLIENT_ERRORS):
-            await pool.expire_connections()
-
-    async def _connected(self, connection: Any) -> None:
+    async def _connect_for_pool(self) -> Any:
+        connection = await self.connect()
         settings = connection.get_settings()
         # CockroachDB announces a PostgreSQL version, and its own in a second setting.
         cockroach_version = getattr(settings, "crdb_version", None)
         if cockroach_version or connection.get_server_version().major < OLDEST_SERVER:
             version = cockroach_version or settings.server_version
-            _terminate(connection)
+            connection.terminate()
             refuse_by_name(version, self.location)
             raise StoreError(
                 f"{self.location} runs PostgreSQL {version}, and Postroom needs {OLDEST_SERVER} or "
@@ -346,6 +335,7 @@ class Database:
             )
         await _load_array_types(connection)
         self.watch(connection)
+        return connection
 
     async def store_error(self, error: BaseException) -> StoreError:
         """Translate the error; first recheck the schema if the error suggests a mismatch."""
@@ -394,7 +384,7 @@ async def _connect(connecting: Awaitable[Any]) -> Any:
             attempt.cancel()
         await asyncio.wait((attempt,))
         if not attempt.cancelled() and attempt.exception() is None:
-            _terminate(attempt.result())
+            attempt.result().terminate()
         raise
 
 
@@ -415,15 +405,8 @@ async def _load_array_types(connection: Any) -> None:
             await connection.fetch(_ARRAYS, *[None] * _ARRAYS.count("$"))
             await connection.execute("commit")
     except BaseException:
-        # Otherwise asyncpg closes it gracefully, and waits for the server without a timeout.
-        _terminate(connection)
-        raise
-
-
-def _terminate(connection: Any) -> None:
-    """Terminate the connection; one that the server closed is already back in the pool."""
-    with suppress(asyncpg.InterfaceError):
         connection.terminate()
+        raise
 
 
 async def _rolled_back(connection: Any, seconds: float) -> bool:

@@ -9,7 +9,7 @@ from postroom.errors import StoreUnavailable
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.connector import Connector
 from postroom.stores.postgresql.database import Database, Patience, Procedure
-from postroom.stores.postgresql.pool_size import PoolSize
+from postroom.stores.postgresql.pool import Pool
 from postroom.stores.postgresql.watcher import Watcher
 
 T = TypeVar("T")
@@ -34,7 +34,7 @@ class SharedPool(Database):
         self._users: set[Database] = set()
         self._opening: asyncio.Task[None] | None = None
 
-    async def join(self, user: Database) -> tuple[Any, PoolSize, Connector]:
+    async def join(self, user: Database) -> tuple[Pool | None, Connector]:
         """Open the pool for this user; those who join together share one attempt to connect."""
         if not self._users:
             self._free = asyncio.Semaphore(self._size)  # the event loop may be a new one
@@ -46,7 +46,7 @@ class SharedPool(Database):
         except BaseException:
             await self.leave(user)
             raise
-        return self._pool, self._pool_size, self._connector
+        return self._pool, self._connector
 
     async def leave(self, user: Database) -> None:
         """Close the pool if this was its last user."""
@@ -60,7 +60,7 @@ class SharedPool(Database):
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
-        """Wait for a free connection in arrival order, which asyncpg's own queue does not keep."""
+        """Wait for a free connection for longer than the pool itself would."""
         free = self._free
         try:
             async with asyncio.timeout(2 * self.timeouts.statement.total_seconds()):
@@ -107,7 +107,7 @@ class PoolShare(Database):
             self._checked = False
             # The event loop may be a new one.
             self._slots, self._slow = asyncio.Semaphore(self._size), asyncio.Lock()
-            self._pool, self._pool_size, self._connector = await self._shared.join(self)
+            self._pool, self._connector = await self._shared.join(self)
 
     async def close(self) -> None:
         """Leave the pool; idempotent."""
@@ -130,6 +130,6 @@ class PoolShare(Database):
             return await super()._run(begin, procedure, slow=slow)
 
     @asynccontextmanager
-    async def _acquire(self, pool: Any) -> AsyncIterator[Any]:
+    async def _acquire(self, pool: Pool) -> AsyncIterator[Any]:
         async with self._slots, self._shared.turn(), super()._acquire(pool) as connection:
             yield connection
