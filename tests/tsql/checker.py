@@ -23,6 +23,7 @@ _FUNCTIONS = {
     **dict.fromkeys(("xact_state", "current_transaction_id"), "int"),
     **dict.fromkeys(("db_name", "quotename", "type_name", "serverproperty"), "text"),
     **dict.fromkeys(("min", "max", "sum", "substring"), "as its first argument"),
+    "databasepropertyex": "text",
     "sysutcdatetime": "time",
 }
 _CATALOG = {
@@ -439,6 +440,8 @@ class _Batch:
                 return "text"
             case "BinaryLiteral":
                 return "binary"
+            case "GlobalVariableExpression" if node["Name"] == "@@servername":
+                return "text"
             case "GlobalVariableExpression":
                 require(node["Name"][2:] in {"rowcount", "trancount", "options"}, node["Name"])
                 return "int"

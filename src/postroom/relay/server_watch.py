@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import suppress
 from datetime import timedelta
+from functools import partial
 from inspect import getattr_static
 
 from postroom._internal.observers import Observers
@@ -59,10 +60,11 @@ class ServerWatch:
             return
         previous = None
         if server is not None:
+            record = partial(self._store.record_server, self._consumer, server, pause=self._pauses)
             try:
-                previous = await self._store.record_server(
-                    self._consumer, server, previous=self.server, pause=self._pauses
-                )
+                previous = await record(previous=self.server)
+                if previous is None and self.server is not None and self._has_lost_commits:
+                    previous = await record(previous=server)  # it has restarted under a new name
             except OtherServerError:
                 self._is_in_doubt = True
                 raise

@@ -43,6 +43,10 @@ class MssqlConnection:
         """Connect, and configure the session."""
         await self.execute(SETTINGS.format(_milliseconds(self._timeouts.statement / 2)), None)
 
+    async def is_read_only(self) -> bool:
+        """Return whether the database refuses writes, as a readable secondary does."""
+        return bool((await self.execute(self._sql["read-only-database"], {})).rows)
+
     async def begin(self, mode: Mode, timeout: timedelta) -> None:
         """Begin a transaction whose statements may each take `timeout`."""
         self._timeout = timeout

@@ -736,6 +736,13 @@ select top (:limit) {ordered-columns} from postroom_outbox as entry;
 -- name: server
 select cast(serverproperty('ServerName') as varchar(512));
 
+-- name: was-server
+-- The property follows the host's name, and the variable keeps the name of the installation.
+select iif(cast(@@servername as varchar(512)) = cast(:server as varchar(512)), 1, 0);
+
+-- name: read-only-database
+select 1 where cast(databasepropertyex(db_name(), N'Updateability') as varchar(16)) = 'READ_ONLY';
+
 -- name: may-read-servers
 select iif(object_id(N'postroom_server', N'U') is null, 0, 1)
     * has_perms_by_name(N'postroom_server', N'OBJECT', N'SELECT');

@@ -69,16 +69,18 @@ consumer = unhex(:consumer) and key_hash = unhex(:key_hash);
 
 -- name: lock-scheduled-routes
 -- Locks gaps at REPEATABLE READ, but a query without a lock would start the caller's snapshot.
-select route, expires_at from postroom_outbox force index (primary)
+{latest-rows} select route, expires_at from postroom_outbox force index (primary)
 where id = unhex(:id) and state = 'scheduled' for update;
 
 -- name: overdue
+{latest-rows}
 select 1 from postroom_outbox force index (primary) where {one-row} and due_at <= {now} for update;
 
 -- name: cancel
-delete from postroom_outbox where {one-row};
+{latest-rows} delete from postroom_outbox where {one-row};
 
 -- name: move
+{latest-rows}
 update postroom_outbox set due_at = :deliver_at, deliver_at = :deliver_at where {one-row};
 
 -- name: is-repeatable-read
@@ -95,7 +97,8 @@ where key_state in ('blocking', 'stored') and `key` = unhex(:key) and route = un
 
 -- name: latest-rows
 -- MariaDB would roll back a transaction that locks a row which is newer than its snapshot.
-/*M!110402 set statement innodb_snapshot_isolation = off for */;
+-- Each series got the variable in a patch release, so some later versions lack it.
+/*M!100618 set statement innodb_snapshot_isolation = off for */;
 
 -- name: claim-is-live
 select expires_at > {now} from postroom_unique where digest = unhex(:digest);
@@ -251,6 +254,16 @@ select cast(concat('server ', @@server_id /*!80000 , ' ', @@server_uuid */) as b
 
 -- name: on-server
 select 1 from dual where ({server}) = unhex(:server);
+
+-- name: was-server
+-- Some images choose a new id at each start. MySQL keeps its UUID, which a replica cannot share.
+-- MariaDB has the old id in its binary log, which only a server that has replicated has of another.
+select false
+    /*!80000 or given.last_word = cast(@@server_uuid as binary) */
+    /*M! or not @@log_slave_updates and @@gtid_slave_pos = '' and locate(
+        concat('-', given.last_word, '-'), cast(@@gtid_binlog_state as binary)
+    ) > 0 */
+from (select substring_index(:server, ' ', -1) as last_word) as given;
 
 -- name: may-read-servers
 select count(*) from information_schema.columns

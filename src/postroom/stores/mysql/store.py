@@ -28,6 +28,7 @@ from postroom.stores.sql.statements import Values
 T = TypeVar("T")
 
 _CREATE_DENIED = 1142
+_UNKNOWN_VARIABLE = 1193
 _LOCK_TIMEOUT = 1205
 _NO_NAMED_LOCKS = {1105, 1235}
 """The errors with which Percona XtraDB Cluster and MariaDB's Galera refuse GET_LOCK."""
@@ -149,10 +150,26 @@ class _MysqlCaller(Caller):
         return _in_hex(values, self.now)
 
     async def change(self, sql: str, values: Values) -> int:
-        return await self.executor.change(sql, await self._bind_checked(sql, values))
+        return await self._execute(self.executor.change, sql, values)
 
     async def insert(self, sql: str, values: Values) -> int:
-        return await self.executor.insert(sql, await self._bind_checked(sql, values))
+        return await self._execute(self.executor.insert, sql, values)
+
+    async def rows(self, sql: str, values: Values) -> Sequence[Sequence[Any]]:
+        return await self._execute(self.executor.rows, sql, values)
+
+    async def _execute(
+        self, run: Callable[[str, Row], Awaitable[T]], sql: str, values: Values
+    ) -> T:
+        bound = await self._bind_checked(sql, values)
+        try:
+            return await run(sql, bound)
+        except Exception as error:
+            latest_rows = self.sql["latest-rows"].strip()
+            if mysql_number(error) != _UNKNOWN_VARIABLE or latest_rows not in sql:
+                raise
+        # A version without the variable always locks the latest rows.
+        return await run(sql.replace(latest_rows, ""), bound)
 
     async def _bind_checked(self, sql: str, values: Values) -> Row:
         """Refuse an oversized statement: the server would disconnect, as in an outage."""

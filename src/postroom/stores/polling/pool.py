@@ -109,7 +109,7 @@ class Pool:
             if not too_many_connections(error):
                 raise self._translate(error) from error
             # An open connection at least shows a failover behind a proxy.
-            identity = await self.run(Mode.WRITE, lambda tx: tx.value("server"), checked=False)
+            identity = await self.run(Mode.WRITE, _identity, checked=False)
             if self._current.update(identity):
                 self._discard_connections()
 
@@ -135,7 +135,7 @@ class Pool:
             try:
                 # A proxy may send other transactions to a replica.
                 await connection.begin(Mode.WRITE, timeout)
-                identity = await transaction.value("server")
+                identity = await _identity(transaction)
             except self._server.errors as error:
                 if not wrong_server(error):
                     raise
@@ -258,6 +258,10 @@ class Pool:
             location = self._server.location
             return StoreUnavailable(f"{location}: timed out; is the server up and reachable?")
         return self._server.translate(error)
+
+
+async def _identity(tx: Transaction) -> str | None:
+    return None if await tx.connection.is_read_only() else await tx.value("server")
 
 
 async def _close(connection: Connection) -> None:

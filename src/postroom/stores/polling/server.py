@@ -69,6 +69,10 @@ class Result(NamedTuple):
 class Connection(Protocol):
     """One connection of the store; outside a transaction, each statement commits."""
 
+    async def is_read_only(self) -> bool:
+        """Return whether the server or the database refuses writes."""
+        ...
+
     async def begin(self, mode: Mode, timeout: timedelta) -> None:
         """Begin a transaction whose statements may each take `timeout`."""
         ...

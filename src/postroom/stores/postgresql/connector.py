@@ -115,8 +115,7 @@ class Connector:
         async with asyncio.timeout(self._timeout):
             connection = await self._attempt([host], arguments)
             try:
-                # `execute` prepares no statement, which a pooler may not support.
-                return connection, await connection.execute(_IF_WRITABLE) == "SELECT 1"
+                return connection, await is_writable(connection)
             except BaseException:
                 connection.terminate()
                 raise
@@ -161,6 +160,12 @@ class Connector:
 
     async def _fetch_password(self) -> str:
         return await resolve(self._password or "", asyncpg.ClientConfigurationError)
+
+
+async def is_writable(connection: Any) -> bool:
+    """Return whether the session may write."""
+    # `execute` prepares no statement, which a pooler may not support.
+    return bool(await connection.execute(_IF_WRITABLE) == "SELECT 1")
 
 
 def _system_context(options: Mapping[str, str]) -> ssl.SSLContext:

@@ -47,16 +47,20 @@ async def find_drift(tx: Transaction, names: Names, version: int) -> list[Proble
             for name in functions
             if await tx.value("catalog-needs-path", name=name, prefix=names.prefix)
         ]
+    return [*problems, *await order_problems(tx, names)]
+
+
+async def order_problems(tx: Transaction, names: Names) -> list[Problem]:
+    """Return a problem if the outbox's sequence caches, cycles or descends."""
     sequence = names.quoted("place")
-    if await tx.value("catalog-unordered", name=sequence):
-        problems.append(
-            Problem(
-                problem=f"the sequence {sequence} does not return ascending values, "
-                "so messages can be sent out of order",
-                fix=f"run: alter sequence {sequence} increment 1 cache 1 no cycle",
-            )
-        )
-    return problems
+    if not await tx.value("catalog-unordered", name=sequence):
+        return []
+    problem = Problem(
+        problem=f"the sequence {sequence} does not return ascending values, "
+        "so messages can be sent out of order",
+        fix=f"run: alter sequence {sequence} increment 1 cache 1 no cycle",
+    )
+    return [problem]
 
 
 async def _table(tx: Transaction, name: str) -> Table:

@@ -24,6 +24,8 @@ All this assumes that the sequence never goes back. If it does, every mark is re
 that from the sequence's file (RESTART replaces it), from its position, or from a ready row just
 below a mark (after setval() and enough new rows). Stored marks are checked against the table before
 first use. While unsent rows could be reordered, reads fail instead; see `sequences`.
+
+A sequence with a cache gets no marks. Altering its cache replaces its file too.
 """
 
 import time

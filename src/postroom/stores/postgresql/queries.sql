@@ -798,7 +798,16 @@ order by entry.seq + 0 limit 1;
 -- name: touch-outbox
 select true from postroom_outbox limit 0;
 
+-- name: is-cached
+-- A session may then use a number below the position at any time.
+(select seqcache > 1 from pg_sequence where seqrelid = cast('postroom_place' as regclass));
+
+-- name: position-for-marks
+select case when {is-cached} then 0 else ({position}) end;
+
 -- name: hidden-by-marks
+select true from postroom_lane where mark > 0 and {is-cached}
+union all
 select true
 from unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as asked (route, number)
 join postroom_lane as lane on lane.route = asked.route and lane.number = asked.number

@@ -66,7 +66,7 @@ async def read(
 
 
 async def any_hidden(tx: Transaction, lanes: Sequence[Lane]) -> bool:
-    """Return whether any of the lanes has a ready row at or below its stored mark."""
+    """Return whether any of the lanes has, or may get, a ready row up to its stored mark."""
     for start in range(0, len(lanes), _VERIFIED_AT_ONCE):
         some = lanes[start : start + _VERIFIED_AT_ONCE]
         routes, numbers = [lane.route for lane in some], [lane.number for lane in some]
@@ -77,7 +77,7 @@ async def any_hidden(tx: Transaction, lanes: Sequence[Lane]) -> bool:
 
 async def position(tx: Transaction) -> Candidate:
     """Return a new candidate for the marks; the position must be read before the transaction id."""
-    place = await tx.value("position")
+    place = await tx.value("position-for-marks")
     return Candidate(place, await tx.value("own-transaction"))
 
 

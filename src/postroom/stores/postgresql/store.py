@@ -34,7 +34,7 @@ from postroom.stores.passwords import Password
 from postroom.stores.postgresql import reading, replication, settling, statements, sweeping
 from postroom.stores.postgresql.database import Database, Patience
 from postroom.stores.postgresql.dialect import PostgresqlDialect
-from postroom.stores.postgresql.drift import find_drift
+from postroom.stores.postgresql.drift import find_drift, order_problems
 from postroom.stores.postgresql.home import tolerate_unreadable_home
 from postroom.stores.postgresql.listener import Listener
 from postroom.stores.postgresql.low_water_marks import LOOKBACK, Marks
@@ -231,8 +231,11 @@ class PostgresqlStore(ServerStore):
         return [*(drift or await self.server_problems()), *blocked]
 
     async def server_problems(self) -> Sequence[Problem]:
-        """Also report a server that only speaks the protocol."""
-        return await self._database.read(cluster_problems) or await super().server_problems()
+        """Also report a server that only speaks the protocol, and a sequence without an order."""
+        if cluster := await self._database.read(cluster_problems):
+            return cluster
+        unordered = await self._database.read(partial(order_problems, names=self._names))
+        return [*unordered, *await super().server_problems()]
 
     # External routes
 

@@ -155,6 +155,16 @@ insert into postroom_server (consumer, server, since) values (:consumer, :server
 update postroom_server set server = :server, previous = :previous, since = {now}
 where consumer = :consumer;
 
+-- name: was-server
+-- Whether this server had that identity before a restart. A dialect in which it can change
+-- overrides this.
+select 0;
+
+-- name: rename-server
+update postroom_server
+set previous = case when previous = server then :server else previous end, server = :server
+where consumer = :consumer;
+
 -- name: server-records
 select server, previous, since from postroom_server;
 

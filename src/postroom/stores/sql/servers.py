@@ -35,12 +35,13 @@ class ServerStore(SqlStore):
 
         async def record(tx: Transaction) -> str | None:
             await _require_server(tx, server)
-            replaced = previous
+            remembered = None if await _is_former_name(tx, previous, server) else previous
+            replaced = remembered
             if await tx.value("may-change-servers"):
-                replaced = await _update_record(tx, consumer, server, previous)
+                replaced = await _update_record(tx, consumer, server, remembered)
             if pause and replaced is not None:
                 await pauses.add(tx, inbox_route(consumer), PAUSE_ACTOR, PAUSE_REASON)
-            return replaced or previous
+            return replaced or remembered
 
         return await self._dialect.write(record)
 
@@ -75,11 +76,20 @@ async def _require_server(tx: Transaction, server: str) -> None:
         raise OtherServerError(f"the store is no longer connected to {server}")
 
 
+async def _is_former_name(tx: Transaction, identity: str | None, server: str) -> bool:
+    """Return whether only a restart has changed this identity, to that of the current server."""
+    return identity not in {None, server} and bool(await tx.value("was-server", server=identity))
+
+
 async def _update_record(
     tx: Transaction, consumer: str, server: str, previous: str | None
 ) -> str | None:
     await tx.change("lock-leases")  # only one process may report the change as new
     recorded = await tx.value("recorded-server", consumer=consumer)
+    if await _is_former_name(tx, recorded, server):
+        # Earlier releases compare the text, and would pause.
+        await tx.change("rename-server", consumer=consumer, server=server)
+        recorded = server
     replaced = unrecorded_change(recorded, previous, server)
     if recorded is None:
         await tx.change("add-server", consumer=consumer, server=server)
@@ -92,4 +102,16 @@ async def _records(tx: Transaction) -> list[ServerRecord]:
     if not await tx.value("may-read-servers"):
         return []
     rows = await tx.rows("server-records")
-    return [ServerRecord(server, previous, nearest_moment(at)) for server, previous, at in rows]
+    records = [ServerRecord(server, previous, nearest_moment(at)) for server, previous, at in rows]
+    for name in {record.server for record in records}:
+        if await tx.value("was-server", server=name):
+            current = await tx.value("server")
+            records = [_renamed(record, name, current) for record in records]
+    return records
+
+
+def _renamed(record: ServerRecord, former: str, current: str) -> ServerRecord:
+    if record.server != former:
+        return record
+    previous = current if record.previous == former else record.previous
+    return ServerRecord(current, previous, record.since)
