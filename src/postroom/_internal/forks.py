@@ -1,4 +1,7 @@
-"""Close SQLite's connections before a fork, since they do not survive one.
+"""Keep a forked child from using its parent's connections.
+
+uWSGI forks in C, which runs none of Python's fork hooks. So code that is about to use a connection
+calls `notice_fork`, which compares process ids.
 
 SQLite tracks its file locks in process memory, but a child process does not inherit the locks
 themselves. A child that inherits an open connection writes without a lock, on any other connection
@@ -11,7 +14,7 @@ import os
 import sqlite3
 import threading
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from os import PathLike
 from pathlib import Path
@@ -23,6 +26,28 @@ FileId = tuple[int, int] | None
 _TIMEOUT = 6.0
 """Seconds that a fork waits for running transactions: slightly longer than their lock timeout."""
 _SHORT_TIMEOUT = 0.5
+_pid = os.getpid()
+_child_hooks: list[Callable[[], None]] = []
+_hook_locks: dict[int, threading.Lock] = {}
+"""By process id, because a child may inherit a lock that is held."""
+
+
+def after_fork(hook: Callable[[], None]) -> None:
+    """Call `hook` once in each forked child, at the latest in its first `notice_fork`."""
+    _child_hooks.append(hook)
+
+
+def notice_fork() -> None:
+    """Run the hooks of `after_fork` if this is a new process; other threads wait for them."""
+    global _pid  # noqa: PLW0603
+    pid = os.getpid()
+    if pid == _pid:
+        return
+    with _hook_locks.setdefault(pid, threading.Lock()):
+        if pid != _pid:
+            for hook in _child_hooks:
+                hook()
+            _pid = pid
 
 
 def file_id_of(path: str | PathLike[str]) -> FileId:
@@ -49,12 +74,14 @@ class InheritedTransaction(sqlite3.OperationalError):
 
 def check(path: str | PathLike[str]) -> None:
     """Raise InheritedTransaction if this process cannot safely open the file."""
+    notice_fork()
     if _gate.lost and file_id_of(path) in _gate.lost:
         raise InheritedTransaction(path)
 
 
 def paused() -> AbstractContextManager[None]:
     """Wait for the SQLite transactions of other threads, and let none start inside the block."""
+    notice_fork()
     return _gate.paused()
 
 
@@ -63,6 +90,7 @@ class Forkable:
 
     def __init__(self, path: str | PathLike[str]) -> None:
         """Register as a user of this file."""
+        notice_fork()
         self.database = path
         with _gate.changed:
             _gate.known.add(self)
@@ -108,6 +136,7 @@ class _ForkLock:
         """How many threads want to fork."""
 
     def enter(self, use: _Use) -> None:
+        notice_fork()
         with self.changed:
             # A thread that is already in a transaction may proceed: the fork is waiting for it.
             while self._forks and all(thread != use[1] for _, thread in self.uses):
@@ -134,6 +163,7 @@ class _ForkLock:
 
     def close(self) -> None:
         """Wait for running transactions, close idle connections, and block until `open`."""
+        notice_fork()
         self.changed.acquire()
         self._forks += 1
         me = threading.get_ident()
@@ -146,9 +176,7 @@ class _ForkLock:
             )
         finally:
             used = {one for one, _ in self.uses}
-            for one in self.known - used:
-                with suppress(sqlite3.Error):
-                    one.close_before_fork()
+            _close_idle(self.known - used)
         if used:
             files = ", ".join(sorted({str(one.database) for one in used}))
             warnings.warn(_warning_text(files), RuntimeWarning, stacklevel=2)
@@ -169,6 +197,14 @@ class _ForkLock:
         self.uses.clear()
         self._forks = 0
         self.changed = threading.Condition()
+        # Some are open only after a fork in C. The parent's locks keep its WAL in place meanwhile.
+        _close_idle(self.known)
+
+
+def _close_idle(owners: WeakSet[Forkable]) -> None:
+    for owner in owners:
+        with suppress(sqlite3.Error):
+            owner.close_before_fork()
 
 
 def _warning_text(files: str) -> str:
@@ -179,7 +215,6 @@ def _warning_text(files: str) -> str:
 
 
 _gate = _ForkLock()
+after_fork(_gate.reset_in_child)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(
-        before=_gate.close, after_in_parent=_gate.open, after_in_child=_gate.reset_in_child
-    )
+    os.register_at_fork(before=_gate.close, after_in_parent=_gate.open, after_in_child=notice_fork)

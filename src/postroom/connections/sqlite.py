@@ -226,7 +226,7 @@ class SqliteTransactions(Forkable):
         for pooled in tuple(self._idle):
             if pooled.has_file():
                 self._idle.remove(pooled)
-                pooled.close()
+                pooled.connection.close()
 
     def _take(self) -> "_Pooled":
         """Return an idle connection to the file currently at the path, or open a new one."""

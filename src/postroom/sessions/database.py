@@ -1,6 +1,5 @@
 """The application's database: its SQLAlchemy engine, and transactions on it."""
 
-import os
 import sqlite3
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -9,7 +8,7 @@ from functools import cached_property
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
-from weakref import WeakSet
+from weakref import WeakSet, ref
 
 from sqlalchemy import Engine, NullPool, QueuePool, create_engine, event, make_url
 from sqlalchemy.exc import ArgumentError
@@ -22,6 +21,7 @@ from sqlalchemy.ext.asyncio import (
 )
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
+from postroom._internal.forks import after_fork, notice_fork
 from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY
 from postroom.connections.call_scope import CallSessions
 from postroom.connections.sqlalchemy import begin_immediately
@@ -76,7 +76,7 @@ class Database:
         self.engine: Engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
         watch_sqlite_readers(self.engine)
         if isinstance(self.engine.pool, QueuePool):  # not an in-memory database
-            _pooled.add(self.engine)
+            _renew_pool_after_fork(self.engine)
 
     def begin(self) -> Any:
         """Return a context manager that yields a session in a transaction."""
@@ -118,6 +118,7 @@ class Database:
 
     async def release(self) -> None:
         """Close the idle connections of our own engine, and async ones, whose loop may end now."""
+        notice_fork()
         if self._async_engine is not None:
             await self._async_engine.dispose()
         elif self.engine in _created:
@@ -212,11 +213,33 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
     return engine, options
 
 
+def _renew_pool_after_fork(engine: Engine) -> None:
+    notice_fork()
+    if engine not in _pooled:
+        _pooled.add(engine)
+        _notice_fork_at_checkout(engine)
+        event.listen(engine, "engine_disposed", _notice_fork_at_checkout)
+
+
+def _notice_fork_at_checkout(engine: Engine) -> None:
+    """A `checkout` listener would be too late: `pool_pre_ping` uses the connection before it."""
+    pool: Any = engine.pool
+    weak_engine, weak_pool = ref(engine), ref(pool)
+
+    def connect() -> Any:
+        notice_fork()
+        current: Any = weak_pool()
+        if current in _inherited_pools and (owner := weak_engine()) is not None:
+            current = owner.pool
+        return type(current).connect(current)
+
+    pool.connect = connect
+
+
 def _drop_inherited_connections() -> None:
     for engine in _pooled:
         _inherited_pools.append(engine.pool)
         engine.dispose(close=False)
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_drop_inherited_connections)
+after_fork(_drop_inherited_connections)

@@ -33,8 +33,6 @@ _MANY = {"cancel", "move", "overdue", "mark-many", "mark-many-behind", "keep", "
 
 # Not `secrets`, whose system call releases the GIL, nor the shared generator, which users may seed.
 _nonces = random.Random()  # noqa: S311
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_nonces.seed)
 
 
 def insert(sql: Mapping[str, str], messages: Sequence[Addressed], now: int | None) -> Statement:
@@ -64,7 +62,8 @@ def statement(
     """Return the named query with its rows; a multi-row query gets each column as an array."""
     if name in _MARKS:
         # The nonce replaces the microseconds of `handled_at`; an injected time must stay exact.
-        nonce = int(_nonces.random() * _SECOND) if now is None else now % _SECOND
+        # Forked processes draw the same numbers, so each adds its id.
+        nonce = (_nonces.getrandbits(32) + os.getpid() if now is None else now) % _SECOND
         return Statement(sql[name], [{**row, "nonce": nonce, "now": now} for row in rows], name)
     if name not in _MANY:
         return Statement(sql[name], [{**row, "now": now} for row in rows], name)

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from postroom._internal.forks import FileId, Forkable, file_id_of
+from postroom._internal.forks import FileId, Forkable, file_id_of, notice_fork
 
 T = TypeVar("T")
 
@@ -59,6 +59,7 @@ class ConnectionThread(Forkable):
 
     def abandon(self) -> None:
         """Discard the connection without closing it, in a forked child: the parent owns it."""
+        notice_fork()
         if self._connection is not None:
             _ABANDONED.append(self._connection)
             self._connection = None
