@@ -53,6 +53,11 @@ def test_postgresql_takes_the_strictest(options, mode):
 
 def test_postgresql_reports_what_it_does_not_enforce():
     for url in urls("postgresql", "channel_binding=require channel_binding=prefer"):
+        assert parse_url(url, {}).options["sslmode"] == "verify-full"
+        assert "no channel binding" in parse_url(url, {}).warnings[0]
+        with pytest.raises(ValueError, match="needs TLS"):
+            parse_url(f"{url}&host=/run/postgresql", {})
+    for url in urls("postgresql", "gssencmode=require gssencmode=prefer"):
         with pytest.raises(ValueError, match="cannot enforce"):
             parse_url(url, {})
     for url in urls("postgresql", "sslmode=prefer sslrootcert=ca.pem"):

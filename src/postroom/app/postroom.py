@@ -221,17 +221,23 @@ class Postroom(DeclaresTasks):
         cls,
         url: object,
         *,
+        engine_options: Mapping[str, object] | None = None,
         settings: Settings | None = None,
         observers: Iterable[Observer] | None = None,
         patient: bool = False,
         **options: Unpack[SettingsArguments],
     ) -> Self:
-        """Create a SQLAlchemy engine for `from_engine`; it is async if the URL's client is."""
+        """Create a SQLAlchemy engine for `from_engine`; it is async if the URL's client is.
+
+        The engine reads the URL as the store does, and checks idle connections before it uses them.
+        `engine_options`, such as `pool_size`, go to SQLAlchemy's `create_engine`.
+        """
         from postroom.app.resources import importing_sqlalchemy
 
         with importing_sqlalchemy():
             from postroom.sessions.database import engine_for
-        engine, store_options = engine_for(url_text(url))
+        check_arguments(Postroom.from_url, SettingsError, engine_options=engine_options)
+        engine, store_options = engine_for(url_text(url), engine_options or {})
         return cls.from_engine(
             engine,
             store_options=store_options,

@@ -2,7 +2,7 @@
 
 import sqlite3
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import cached_property
 from importlib import import_module
@@ -10,7 +10,7 @@ from importlib.util import find_spec
 from typing import Any
 from weakref import WeakSet, ref
 
-from sqlalchemy import Engine, NullPool, QueuePool, create_engine, event, make_url
+from sqlalchemy import URL, Engine, NullPool, QueuePool, create_engine, event, make_url
 from sqlalchemy.exc import ArgumentError
 from sqlalchemy.ext.asyncio import (
     AsyncEngine,
@@ -43,7 +43,9 @@ _STORE_OPTIONS = (
     "busy_timeout",
     "verify_external",
 )
-_BACKENDS = {"postgres": "postgresql", "sqlserver": "mssql"}
+_BACKENDS = {"postgres": "postgresql", "mysql2": "mysql", "sqlserver": "mssql"}
+_QUEUE_OPTIONS = ("pool_size", "max_overflow", "pool_timeout", "pool_use_lifo")
+"""Ignored without a pool, so that one program runs on both SQLite and a server."""
 _CLIENTS = {
     "postgresql": ("psycopg", "psycopg2"),
     "mysql": ("pymysql", "MySQLdb"),
@@ -175,7 +177,9 @@ async def _async_scoped_transaction(sessions: async_scoped_session[Any]) -> Asyn
         await sessions.remove()
 
 
-def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
+def engine_for(
+    text: str, engine_options: Mapping[str, Any]
+) -> tuple[Engine | AsyncEngine, dict[str, object]]:
     """Return an engine for a URL, async if its client is, and the options meant for the store."""
     try:
         url = make_url(text.strip())
@@ -187,15 +191,8 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
             key: url.query[key] for key in _STORE_OPTIONS if key in url.query
         }
         url = url.set(drivername=f"{backend}+{client}".rstrip("+")).difference_update_query(options)
-        create = create_async_engine if url.get_dialect().is_async else create_engine
-        if backend == "sqlite":  # an open SQLite connection does not survive a fork
-            if url.database in {None, "", ":memory:"}:  # each connection would have its own
-                raise SettingsError(CANNOT_OPEN)
-            return begin_immediately(create(url, poolclass=NullPool)), options
-        # SQLAlchemy caches statements itself; asyncpg's cache would name its type lookups.
-        engine = create(
-            url, connect_args={"statement_cache_size": 0} if client == "asyncpg" else {}
-        )
+        new_engine = _sqlite_engine if backend == "sqlite" else _server_engine
+        return new_engine(url, engine_options), options
     except (ArgumentError, ValueError):  # their text may have the password
         raise SettingsError(
             "from_url() takes a SQLAlchemy URL, such as sqlite:///shop.db or "
@@ -207,10 +204,38 @@ def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
         raise SettingsError(
             f"from_url() needs the client library {error.name}: install {package}"
         ) from error
+
+
+def _sqlite_engine(url: URL, options: Mapping[str, Any]) -> Engine | AsyncEngine:
+    if url.database in {None, "", ":memory:"}:  # each connection would have its own
+        raise SettingsError(CANNOT_OPEN)
+    if "poolclass" not in options:  # an open SQLite connection does not survive a fork
+        options = {name: value for name, value in options.items() if name not in _QUEUE_OPTIONS}
+        options["poolclass"] = NullPool
+    return begin_immediately(_create_engine(url, options))
+
+
+def _server_engine(url: URL, options: Mapping[str, Any]) -> Engine | AsyncEngine:
+    from postroom.sessions.client_options import connect_like_store  # noqa: PLC0415
+    from postroom.sessions.liveness import check_idle_connections  # noqa: PLC0415
+
+    engine = _create_engine(url, options)
     sync_engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
+    connect_like_store(sync_engine)
     adapt_to_poolers(sync_engine)
+    if "pool_pre_ping" not in options:
+        check_idle_connections(sync_engine)
     _created.add(sync_engine)
-    return engine, options
+    return engine
+
+
+def _create_engine(url: URL, options: Mapping[str, Any]) -> Engine | AsyncEngine:
+    create = create_async_engine if url.get_dialect().is_async else create_engine
+    try:
+        return create(url, **options)
+    except (TypeError, ArgumentError) as error:
+        create(url)  # raises if the URL is at fault
+        raise SettingsError(f"engine_options: {error}") from None
 
 
 def _renew_pool_after_fork(engine: Engine) -> None:

@@ -12,7 +12,7 @@ from sqlalchemy import Engine
 from postroom._internal.in_memory import IN_MEMORY, path_of_uri
 from postroom.errors import SettingsError
 
-_CLIENT_ARGUMENTS = {
+CLIENT_ARGUMENTS = {
     *("autocommit", "context", "connection_factory", "cursor_factory", "row_factory", "conv"),
     *("cursorclass", "connection_class", "record_class", "prepared_statement_name_func", "loop"),
     *("max_cached_statement_lifetime", "max_cacheable_statement_size", "statement_cache_size"),
@@ -68,7 +68,7 @@ def _connect_args(engine: Engine) -> dict[str, object]:
     arguments = {
         name: value
         for name, value in closure["cparams"].items()
-        if value not in (None, from_url.get(name)) and name not in _CLIENT_ARGUMENTS
+        if value not in (None, from_url.get(name)) and name not in CLIENT_ARGUMENTS
     }
     arguments |= arguments.pop("server_settings", {})
     if isinstance(tls := arguments.get("ssl"), Mapping):  # the MySQL clients

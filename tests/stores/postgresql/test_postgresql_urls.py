@@ -65,15 +65,16 @@ async def test_urls_of_other_clients_connect(secured, url, monkeypatch):
     await connect(url.format(secured[0]))
 
 
-async def test_system_certificates_reject_an_unknown_authority(secured):
+@pytest.mark.parametrize(
+    "option", ["sslrootcert=system", "sslmode=verify-full", "channel_binding=require"]
+)
+async def test_system_certificates_reject_an_unknown_authority(secured, option):
     with pytest.raises(StoreError, match="certificate verify failed"):
-        await connect(f"postgresql://{secured[0]}?sslmode=require&sslrootcert=system")
+        await connect(f"postgresql://{secured[0]}?sslmode=require&{option}")
 
 
 @pytest.mark.soak_two_thirds
-@pytest.mark.parametrize(
-    "option", ["channel_binding=require", "gssencmode=require", "require_auth=md5"]
-)
+@pytest.mark.parametrize("option", ["sslaccept=strict", "gssencmode=require", "require_auth=md5"])
 async def test_an_unenforceable_security_option_is_refused(secured, option):
     with pytest.raises(SettingsError, match=r"cannot enforce.*sslmode=verify-full") as caught:
         await connect(f"postgresql://{secured[0]}?{option}")

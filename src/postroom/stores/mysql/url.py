@@ -40,6 +40,7 @@ _ALIASES = {
     "verifyservercertificate": "ssl_verify_cert",
     "ssl_verify_server_cert": "ssl_verify_identity",
     "socket": "unix_socket",
+    "socketpath": "unix_socket",
     "usessl": "ssl",
     "allowpublickeyretrieval": "allow_public_key_retrieval",
 }

@@ -1,8 +1,10 @@
-"""Translate URLs written for libpq, SQLAlchemy or a hosted service into arguments of asyncpg.
+"""Translate URLs written for any client or hosted service into arguments of asyncpg or libpq.
 
 asyncpg sends every option that it does not know to the server as a setting, which refuses it.
 """
 
+import math
+import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from configparser import ConfigParser
@@ -27,6 +29,16 @@ _IGNORED = {
     *("async_fallback", "uselibpqcompat", "client_encoding", "load_balance_hosts"),
     *("sslcompression", "max_protocol_version"),
 }
+_LIBPQ = re.compile(
+    r"(ssl|gss|krb|require|keepalives|oauth_|scram_)\w*|(min|max)_protocol_version|hostaddr|dbname"
+    r"|user|password|passfile|service(file)?|options|(fallback_)?application_name|client_encoding"
+    r"|channel_binding|tcp_user_timeout|replication|target_session_attrs|load_balance_hosts"
+)
+"""The options that libpq gets as they are; it refuses a misspelt one about security itself."""
+_NO_CHANNEL_BINDING = (
+    "asyncpg has no channel binding, so it verifies the server's certificate and host name "
+    "instead; to say so in the URL, replace channel_binding=require with sslmode=verify-full"
+)
 _VERIFY = "verify the server with sslmode=verify-full&sslrootcert=system (or your CA file)"
 _UNSUPPORTED: Mapping[str, tuple[tuple[str, ...], str]] = {
     "channel_binding": (("disable", "prefer"), _VERIFY),
@@ -71,17 +83,15 @@ class ParsedUrl:
 
 def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
     """Parse the URL. Raises ValueError, with a message that repeats no part of a password."""
-    match = _URL.fullmatch(url.strip())
-    if match is None:
-        raise ValueError("expected a URL such as postgresql://host:5432/database")
-    pairs = parse_qsl(match["query"] or "")
-    options = {name: value for name, value in pairs if name not in _IGNORED}
-    for name, value in pairs:
-        if name in _UNSUPPORTED and value.lower() not in _UNSUPPORTED[name][0]:
-            options[name] = value  # a later, harmless value must not hide it
-        elif name == "ssl_min_protocol_version":
-            options[name] = max(options[name], value)
-    warnings = tuple(_pop_unsupported(options, environ))
+    match, pairs = _split(url)
+    options = {name: value for name, value in _merge(pairs).items() if name not in _IGNORED}
+    warnings: tuple[str, ...] = ()
+    needs_binding = options.get("channel_binding", "").lower() == "require"
+    if needs_binding:  # both prove that nobody is between the client and the server
+        options["channel_binding"] = "disable"
+        pairs.append(("sslmode", "verify-full"))
+        warnings += (_NO_CHANNEL_BINDING,)
+    warnings += tuple(_pop_unsupported(options, environ))
     if options.get("target_session_attrs", "any") not in _SESSION_ATTRS:
         raise ValueError(f"target_session_attrs must be one of {', '.join(_SESSION_ATTRS)}")
     for name in {"host", "port"}.intersection(options):
@@ -94,6 +104,8 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
     if "sslrootcert" in options and mode in {"allow", "prefer"}:
         warnings += (f"sslrootcert has no effect with sslmode={mode}: set sslmode=verify-full",)
     hosts = _pop_hosts(options, match["hosts"] or "", environ)
+    if needs_binding and (not hosts or any(host.startswith("/") for host, _ in hosts)):
+        raise ValueError("channel_binding=require needs TLS: name a host instead of a socket")
     timeout = _pop_timeout(options)
     base = f"postgresql://{match['user'] or ''}{match['path'] or ''}"
     service = _service(options.get("service") or environ.get("PGSERVICE"), environ)
@@ -106,6 +118,44 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
         names_role=names_role,
         warnings=warnings,
     )
+
+
+def libpq_options(url: str, environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the URL's options for psycopg and psycopg2, except `host` and `port`."""
+    _, pairs = _split(url)
+    given = _merge(pairs)
+    _normalize_tls(given, pairs, environ)
+    if given.get("sslaccept") in _UNSUPPORTED["sslaccept"][0]:
+        del given["sslaccept"]
+    if "database" in given:
+        given["dbname"] = given.pop("database")
+    timeout = _pop_timeout(given)
+    options = {name: value for name, value in given.items() if _LIBPQ.fullmatch(name)}
+    # asyncpg sends the others to the server as settings.
+    for name in sorted(given.keys() - {*options, *_IGNORED, "host", "port"}):
+        setting = re.sub(r"[\s\\]", r"\\\g<0>", f"{name}={given[name]}")
+        options["options"] = f"{options.get('options', '')} -c {setting}".lstrip()
+    if timeout:
+        options["connect_timeout"] = str(math.ceil(timeout))
+    return options
+
+
+def _split(url: str) -> tuple[re.Match[str], list[tuple[str, str]]]:
+    match = _URL.fullmatch(url.strip())
+    if match is None:
+        raise ValueError("expected a URL such as postgresql://host:5432/database")
+    return match, parse_qsl(match["query"] or "")
+
+
+def _merge(pairs: Sequence[tuple[str, str]]) -> dict[str, str]:
+    """Of a repeated option, keep the last value, or the strictest if it is about security."""
+    options = dict(pairs)
+    for name, value in pairs:
+        if name in _UNSUPPORTED and value.lower() not in _UNSUPPORTED[name][0]:
+            options[name] = value
+        elif name == "ssl_min_protocol_version":
+            options[name] = max(options[name], value)
+    return options
 
 
 def _pop_unsupported(options: dict[str, str], environ: Mapping[str, str]) -> Iterator[str]:
@@ -162,6 +212,18 @@ def _normalize_tls(
         modes.append("verify-full")
     if modes:
         options["sslmode"] = max(modes, key=_SSL_MODES.index)
+    if "verify-full" in modes and not _has_own_authority(options, environ):
+        options["sslrootcert"] = "system"
+
+
+def _has_own_authority(options: Mapping[str, str], environ: Mapping[str, str]) -> bool:
+    """Return whether a CA file is named, or is in libpq's default place."""
+    service = _service(options.get("service") or environ.get("PGSERVICE"), environ)
+    if "sslrootcert" in {*options, *service} or environ.get("PGSSLROOTCERT"):
+        return True
+    folder = f"{environ.get('APPDATA')}/postgresql" if os.name == "nt" else "~/.postgresql"
+    # Unlike `Path`, these do not raise for a user without a readable home.
+    return os.access(os.path.expanduser(f"{folder}/root.crt"), os.F_OK)  # noqa: PTH111
 
 
 def _pop_timeout(options: dict[str, str]) -> float | None:

@@ -1,0 +1,70 @@
+"""Replace a pooled connection that was ended while it was idle.
+
+SQLAlchemy's `pool_pre_ping` would add a round trip to every transaction of a busy worker.
+"""
+
+import select
+import time
+from typing import Any
+
+from sqlalchemy import Engine, event
+from sqlalchemy.exc import DisconnectionError
+
+_PING_AFTER = 1.0
+"""Idle seconds after which a connection is tested with a round trip."""
+_REPLACE_AFTER = 180.0
+"""Gateways forget a connection after a few idle minutes, and a ping would then hang."""
+_RETURNED_AT = "postroom_returned_at"
+
+
+def check_idle_connections(engine: Engine) -> None:
+    """Test each connection as it leaves the pool, which replaces one that fails."""
+    dialect = engine.dialect
+
+    def note_return(connection: Any, record: Any) -> None:
+        if connection is not None:
+            record.info[_RETURNED_AT] = time.monotonic()
+
+    def check(connection: Any, record: Any, _proxy: object) -> None:
+        returned_at = record.info.pop(_RETURNED_AT, None)
+        if returned_at is None:  # a new connection
+            return
+        idle = time.monotonic() - returned_at
+        if idle > _REPLACE_AFTER:
+            raise DisconnectionError("the connection was idle for too long")
+        try:
+            if idle > _PING_AFTER or _has_input(record.driver_connection):
+                dialect.do_ping(connection)
+        except Exception as error:  # the clients also raise errors of their transports
+            raise DisconnectionError("the idle connection was closed") from error
+
+    event.listen(engine, "checkin", note_return)
+    event.listen(engine, "checkout", check)
+
+
+def _has_input(client: Any) -> bool:
+    """Return whether the socket is closed or readable, as it is after the server has ended it."""
+    descriptor = _descriptor(client)
+    if descriptor is None:
+        return False
+    if descriptor < 0:
+        return True
+    if not hasattr(select, "poll"):  # Windows; elsewhere, `select` refuses high descriptors
+        return bool(select.select([descriptor], [], [], 0)[0])
+    poller = select.poll()
+    poller.register(descriptor, select.POLLIN)
+    return bool(poller.poll(0))
+
+
+def _descriptor(client: Any) -> int | None:
+    """Return that of the client's socket: -1 if it is closed, and None if it is not known."""
+    socket = getattr(client, "_sock", None) or client  # PyMySQL
+    if hasattr(socket, "fileno"):
+        return int(socket.fileno())
+    for name in ("_transport", "_writer"):  # asyncpg and asyncmy; aiomysql
+        if hasattr(client, name):
+            stream = getattr(client, name)
+            if stream is None or stream.is_closing():
+                return -1
+            return int(stream.get_extra_info("socket").fileno())
+    return None

@@ -1,0 +1,136 @@
+"""The engine of `from_url`: other clients' options, idle connections, and engine options."""
+
+from contextlib import asynccontextmanager
+from unittest.mock import Mock
+
+import pytest
+from sqlalchemy import text
+from sqlalchemy.exc import OperationalError
+
+from postroom import Postroom
+from postroom.app.wiring import resources_of
+from postroom.errors import SettingsError
+from tests.support import mysql
+from tests.support.servers import client as import_client
+from tests.support.servers import mysql_servers, needed, postgresql_servers
+from tests.support.waiting import until
+
+POSTGRESQL = pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
+MYSQL = pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+
+
+@asynccontextmanager
+async def engine_query(url, **arguments):
+    """Yield a function that runs one query in `app.begin()`; the store stays closed."""
+    app = Postroom.from_url(url, **arguments)
+    database = resources_of(app).database
+
+    async def scalar(sql):
+        if database.engine.dialect.is_async:
+            async with app.begin() as session:
+                return await session.scalar(text(sql))
+        with app.begin() as session:
+            return session.scalar(text(sql))
+
+    scalar.engine = database.engine
+    try:
+        yield scalar
+    finally:
+        await database.release()
+
+
+@pytest.fixture(params=["psycopg", "psycopg_async", "psycopg2", "asyncpg"])
+def postgresql_url(request, server):
+    return server.url.replace("://", f"+{request.param}://")
+
+
+@pytest.fixture(params=["pymysql", "mysqldb", "asyncmy", "aiomysql"])
+def mysql_url(request, server):
+    if request.param == "mysqldb":
+        import_client("MySQLdb")
+    return server.url.replace("://", f"+{request.param}://")
+
+
+@POSTGRESQL
+async def test_postgresql_clients_read_the_same_options(postgresql_url):
+    options = "pgbouncer=true&sslmode=prefer&connect_timeout=60s&search_path=a,%20b&keepalives=1"
+
+    async with engine_query(f"{postgresql_url}?{options}") as scalar:
+        assert await scalar("show search_path") == "a, b"
+
+
+@MYSQL
+async def test_mysql_clients_read_the_same_options(mysql_url):
+    options = "ssl-mode=PREFERRED&reconnect=true&init_command=set%20@shop%3D7"
+
+    async with engine_query(f"{mysql_url}?{options}") as scalar:
+        assert await scalar("select @shop") == 7
+
+
+@MYSQL
+async def test_no_mysql_client_continues_without_required_tls(mysql_url, server):
+    lacks_tls = ("have_ssl", "DISABLED") in mysql.query(
+        server.url, "show variables like 'have_ssl'"
+    )
+    cipher = "show session status where variable_name = 'Ssl_cipher' and value <> ''"
+
+    async with engine_query(f"{mysql_url}?ssl-mode=REQUIRED") as scalar:
+        if lacks_tls:
+            with pytest.raises(OperationalError):
+                await scalar(cipher)
+        else:
+            assert await scalar(cipher)
+
+
+@POSTGRESQL
+async def test_a_connection_that_postgresql_has_ended_is_replaced(postgresql_url):
+    async with engine_query(postgresql_url) as scalar, engine_query(postgresql_url) as admin:
+        ended = await scalar("select pg_backend_pid()")
+        await admin(f"select pg_terminate_backend({ended}, 60000)")
+
+        assert await scalar("select pg_backend_pid()") != ended
+
+
+@MYSQL
+async def test_a_connection_that_mysql_has_ended_is_replaced(mysql_url, server):
+    listed = "select 1 from information_schema.processlist where id = %s"
+    async with engine_query(mysql_url) as scalar:
+        ended = await scalar("select connection_id()")
+        mysql.query(server.url, f"kill {ended}")
+        await until(lambda: not mysql.query(server.url, listed, ended))
+
+        assert await scalar("select connection_id()") != ended
+
+
+@POSTGRESQL
+@pytest.mark.parametrize("has_socket", [True, False])
+async def test_only_an_idle_connection_costs_a_round_trip(postgresql_url, has_socket, monkeypatch):
+    clock = Mock(return_value=0)
+    monkeypatch.setattr("postroom.sessions.liveness.time", Mock(monotonic=clock))
+    if not has_socket:  # a client has renamed a private attribute
+        monkeypatch.setattr("postroom.sessions.liveness._descriptor", lambda _: None)
+    async with engine_query(postgresql_url) as scalar:
+        ping = scalar.engine.dialect.do_ping = Mock(wraps=scalar.engine.dialect.do_ping)
+        first = await scalar("select pg_backend_pid()")
+
+        for clock.return_value, pings, is_kept in [(0.5, 0, True), (5, 1, True), (600, 1, False)]:
+            assert (await scalar("select pg_backend_pid()") == first) == is_kept
+            assert ping.call_count == pings
+
+
+@POSTGRESQL
+async def test_engine_options_reach_the_pool_and_the_client(postgresql_url):
+    arguments = {"application_name": "shop"}
+    if "asyncpg" in postgresql_url:
+        arguments = {"server_settings": arguments, "command_timeout": 60}
+    options = {"pool_size": 2, "connect_args": arguments}
+
+    async with engine_query(postgresql_url, engine_options=options) as scalar:
+        assert await scalar("show application_name") == "shop"
+        assert scalar.engine.pool.size() == 2
+
+
+@pytest.mark.parametrize("options", [{"pool_size": 2, "pool_sise": 2}, "pool_size=2"])
+def test_wrong_engine_options_are_named(options):
+    with pytest.raises(SettingsError, match="engine_options"):
+        Postroom.from_url("sqlite:///shop.db", engine_options=options)
