@@ -153,6 +153,7 @@ async def test_an_insert_is_a_transaction_before_it_has_a_place(
         if wrong:
             # After a checkpoint, nextval takes a transaction id, unless its value is cached.
             await writer.execute("alter sequence postroom_place cache 2")
+            store._sql["position-for-marks"] = store._sql["position"]  # marks despite the cache
             await writer.execute("select nextval('postroom_place')")
         writing = asyncio.ensure_future(put(writer, store, message("paused")))
         await waiting(sandbox, gate)
