@@ -1,0 +1,52 @@
+"""The Makefile and its scripts need only what macOS has: BSD tools, Bash 3.2 and Make 3.81."""
+
+import re
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[1]
+SCRIPTS = [path for path in sorted((ROOT / ".ci").iterdir()) if path.is_file() and not path.suffix]
+_OPTIONS = r"(?: +-\w+)* +-\w*"
+_TOOLS = "cat|chmod|cp|cut|date|head|ln|ls|mkdir|mktemp|mv|rm|sed|stat|tee|touch|tr|wc|xargs"
+NOT_ON_MACOS = {
+    r"(?<![\w$-])(timeout|flock|nproc|setsid|stdbuf|tac|shuf|getent|sha\d+sum)(?![\w=-])": "nproc",
+    rf"\b({_TOOLS})( +-\w+)* +--\w": "mkdir --parents a",
+    rf"\b(mv|cp|ln){_OPTIONS}[Ttu]": "mv -fT a b",
+    rf"\b(readlink{_OPTIONS}[fem]|sed{_OPTIONS}[irz]|grep{_OPTIONS}P)": "sed -E -i s/a/b/ c",
+    rf"\b(stat{_OPTIONS}c|(date|xargs){_OPTIONS}d|head -n -|find .* -printf)": "date -d now",
+    r"\b(mapfile|readarray|coproc|globstar|lastpipe|inherit_errexit)\b": "mapfile lines",
+    r"\b(BASHPID|EPOCHSECONDS|EPOCHREALTIME)\b|\[\[ -v ": "kill $BASHPID",
+    rf"\b((declare|local){_OPTIONS}[Agnlu]|wait -[nfp])": "declare -A seen",
+    r"\$\{\w+(,|\^|@|\[-)|&>>|\|&|;&": "echo ${name,,}",
+    r"\.(ONESHELL|SHELLFLAGS|RECIPEPREFIX|WAIT)|\$\((file|let|intcmp) |--output-sync": ".ONESHELL:",
+    r"^\w+ *(!=|::=)|&:|^undefine ": "NOW != date",
+}
+"""Patterns, each with a line that it must find."""
+
+
+@pytest.mark.parametrize(("pattern", "example"), NOT_ON_MACOS.items(), ids=NOT_ON_MACOS.values())
+def test_no_script_uses_what_macos_lacks(pattern, example):
+    uses = [
+        f"{path.name}: {line}"
+        for path in (ROOT / "Makefile", *SCRIPTS)
+        for line in path.read_text("utf-8").splitlines()
+        if re.search(pattern, re.sub(r"(^|\s)#.*", "", line))
+    ]
+
+    assert re.search(pattern, example)
+    assert uses == []
+
+
+def test_the_time_limit_passes_on_the_output_and_the_exit_code():
+    command = [ROOT / ".ci/time-limit", "3600", "sh", "-c", "echo done; exit 7"]
+
+    ended = subprocess.run(command, capture_output=True, check=False)
+
+    assert (ended.returncode, ended.stdout) == (7, b"done\n")
+
+
+def test_the_time_limit_ends_a_command():
+    assert subprocess.call([ROOT / ".ci/time-limit", "0", "sleep", "3600"]) == -signal.SIGTERM
