@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import select
 import signal
 import socket
 import sys
@@ -197,9 +198,13 @@ class Parent:
     def _watch(self, pid: int) -> None:
         """Die when the parent ends; a graceful stop would wait for a handler that hangs."""
         if sys.platform == "win32":
-            with suppress(OSError):
-                while self._requests is not None and self._requests.recv(1):
-                    signals.deliver(signal.SIGTERM)
+            with suppress(OSError):  # the parent's end has closed
+                while self._requests is not None and windows.is_running(pid):
+                    readable, _, _ = select.select([self._requests], [], [], _INTERVAL)
+                    if readable:
+                        if not self._requests.recv(1):
+                            break
+                        signals.deliver(signal.SIGTERM)
             os._exit(1)
         else:
             while os.getppid() == pid:

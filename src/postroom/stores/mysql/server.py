@@ -25,6 +25,7 @@ _OLDEST = {False: ("MySQL", (8, 0, 16)), True: ("MariaDB", (10, 6, 0))}
 _NO_TLS = {1043, 2003, 2013, 2026}
 """The errors of a TLS handshake with a server that does not offer TLS."""
 _NO_PUBLIC_KEY = 2061
+_WINDOWS_INVALID_PARAMETER = 87
 _GRANT = "grant the privileges listed in docs/drivers/mysql.md"
 _FIXES = {
     1142: _GRANT,
@@ -140,7 +141,7 @@ class MysqlServer:
                     raise
                 # Any other failure, such as a restart, must not lead to a login without TLS.
                 if "unix_socket" in url.options or not await lacks_tls(*host):
-                    self._raise_if_certificate_refused(error)
+                    self._raise_if_tls_cannot_work(error)
                     raise
                 if not optional:
                     raise StoreError(
@@ -185,12 +186,17 @@ class MysqlServer:
                 "ssl_key and ssl_cipher"
             ) from error
 
-    def _raise_if_certificate_refused(self, error: Exception) -> None:
+    def _raise_if_tls_cannot_work(self, error: Exception) -> None:
         cause = error.__cause__ or error.__context__
         if isinstance(cause, ssl.SSLCertVerificationError):
             raise StoreError(
                 f"{self.location}: the server's certificate is not accepted: "
                 f"{cause.verify_message}; set ssl_ca to its authority, and use the host name in it"
+            ) from error
+        if getattr(cause, "winerror", None) == _WINDOWS_INVALID_PARAMETER:
+            raise StoreError(
+                f"{self.location}: asyncmy has no TLS on Windows' default event loop: run on "
+                "asyncio.SelectorEventLoop, as docs/guides/windows.md shows"
             ) from error
 
     def _require_version(self, connection: MysqlConnection) -> None:
