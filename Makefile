@@ -39,7 +39,7 @@ PARALLEL = -n $(WORKERS) --dist worksteal
 # ONLY names a part. For `make soak`, any other value selects tests by name (pytest -k).
 SOAK_PARTS   := static sweep tests lab
 PYTHONS      := python3.12 python3.13 python3.14
-MATRIX_PARTS := $(PYTHONS) lowest rabbitmq4 fuzz
+MATRIX_PARTS := $(PYTHONS) lowest rabbitmq4 windows fuzz
 SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),$(SOAK_PARTS))
 # The sweep runs on virtual time, so it can use the CPU time that the lab leaves.
 SOAK_BESIDE := $(if $(ONLY),,soak-sweep)
@@ -144,7 +144,7 @@ soak-matching:
 	  *) false;; \
 	esac
 
-matrix: $(DEV) servers ## Test other versions of Python, dependencies and RabbitMQ, and fuzz; ONLY=lowest selects
+matrix: $(DEV) servers ## Test other versions of Python, dependencies and RabbitMQ, Windows, and fuzz; ONLY=lowest selects
 	@if [ -n "$(filter-out $(MATRIX_PARTS),$(MATRIX))" ]; then echo "No part '$(ONLY)'. Name python, or one of: $(MATRIX_PARTS)." >&2; exit 2; fi
 	@$(RESTART)
 	@$(RERUN) .ci/steps $(addprefix matrix-,$(MATRIX))
@@ -160,6 +160,10 @@ matrix-lowest: matrix-%:
 
 matrix-rabbitmq4: $(BUILT)
 	.ci/variant rabbitmq4 $(RECORD) -n $(WORKERS) --dist loadgroup -m "not lab" -k "rabbitmq and not uvloop"
+
+# The other tests' conftest.py needs POSIX.
+matrix-windows:
+	$(SERVERS) .ci/wine -m pytest -p tests.support.progress $(RECORD) -m soak --noconftest tests/system/windows
 
 matrix-fuzz: $(FUZZ)
 	$(BIN)/python -m tests.fuzz.run $(RECORD) --atheris $(dir $(FUZZ)) --seconds $(FUZZ_SECONDS) $(FUZZ_TARGETS)

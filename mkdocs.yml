@@ -97,6 +97,7 @@ nav:
       - guides/runbook.md
   - Testing and extending:
       - guides/testing.md
+      - guides/windows.md
       - guides/drivers.md
   - Concepts:
       - glossary.md

@@ -25,9 +25,11 @@ class Progress:
             self.passed = set(self.path.read_text("utf-8").splitlines())
         self.left_out = 0
 
+    @pytest.hookimpl(optionalhook=True)
     def pytest_configure_node(self, node):
         node.workerinput["passed"] = list(self.passed)
 
+    @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node):
         self.left_out = max(self.left_out, getattr(node, "workeroutput", {}).get("left_out", 0))
 
