@@ -67,7 +67,7 @@ jobs:
         with:
           python-version: "3.13"
       - run: python -m pip install --requirement requirements/installer.txt
-      - run: uv pip install --system --constraint requirements/dev.txt --requirement requirements/windows.txt .
+      - run: uv pip install --system --constraint requirements/dev.txt --requirement requirements/windows.txt --group windows .
       # `make matrix` runs the cases on database servers, under Wine.
       - run: python -m pytest -m soak -k "not postgresql and not mysql" --noconftest tests/system/windows
 
