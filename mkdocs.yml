@@ -90,6 +90,7 @@ nav:
       - guides/console.md
       - guides/incident.md
       - guides/reconcile.md
+      - guides/hosted-databases.md
       - guides/failover.md
       - guides/restore.md
       - guides/archive.md

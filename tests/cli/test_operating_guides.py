@@ -5,14 +5,19 @@ import json
 import re
 import shlex
 import sqlite3
+import sys
 from contextlib import closing, contextmanager
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 
+import psycopg
 import pytest
 
-from tests.cli.two_applications import apps, sql  # noqa: F401
+from tests.cli.two_applications import BILLING, apps, sql  # noqa: F401
 from tests.docs.generated import ROOT
+from tests.support import postgresql
+from tests.support.servers import needed, postgresql_servers
 
 # ruff: noqa: F811, S608
 pytestmark = pytest.mark.soak
@@ -57,13 +62,74 @@ def files_with(text):
     return files
 
 
-def test_restoring_a_consumers_database(apps):
+class SqliteBackup:
+    def take(self):
+        copy_database("billing.db", "backup.db")
+
+    def restore(self):
+        copy_database("backup.db", "billing.db")
+
+
+class PostgresqlBackup:
+    """Restores into a new database of the same name, which counts as another server."""
+
+    def __init__(self, admin, url, backup_url):
+        self._admin = admin
+        self._names = [address.rpartition("/")[2] for address in (url, backup_url)]
+
+    def take(self):
+        self._copy(*self._names)
+
+    def restore(self):
+        self._copy(*reversed(self._names))
+
+    def _copy(self, source, target):
+        billing_engine().dispose()
+        self._admin.execute(f"drop database {target} with (force)")
+        self._admin.execute(f"create database {target} template {source}")
+
+
+@pytest.fixture(params=[None, *needed(postgresql_servers(), "PostgreSQL")])
+def backup(request, apps):
+    """On PostgreSQL, billing has `on_failover="pause"`."""
+    if request.param is None:
+        yield SqliteBackup()
+        return
+    server = request.param.url
+    with (
+        psycopg.connect(server, autocommit=True) as admin,
+        postgresql.database(server) as url,
+        postgresql.database(server) as backup_url,
+    ):
+        source = BILLING.replace("sqlite:///billing.db", url)
+        Path("billing.py").write_text(source.replace("errors=", 'on_failover="pause", errors='))
+        del sys.modules["billing"]
+        apps.succeed("--app=billing:app", "init")
+        in_billing("create table bills (number int)")
+        yield PostgresqlBackup(admin, url, backup_url)
+        billing_engine().dispose()
+
+
+def billing_engine():
+    with import_module("billing").app.begin() as session:
+        return session.get_bind()
+
+
+def in_billing(statement):
+    with billing_engine().begin() as connection:
+        result = connection.exec_driver_sql(statement)
+        return result.scalars().all() if result.returns_rows else None
+
+
+def test_restoring_a_consumers_database(apps, backup):
+    bills = partial(in_billing, "select number from bills")
+    keys = partial(in_billing, "select key from postroom_outbox")
     refused = import_module("billing").refused
     refused.update({3, 42})
     apps.send(1)
     apps.send(42, key="customer-42")
     apps.bill()
-    copy_database("billing.db", "backup.db")
+    backup.take()
     apps.send(2, 3, 4)
     apps.bill()
     apps.succeed("--app=shop:app", "erase", "--key=customer-42", "billing:consumer", "--yes")
@@ -73,19 +139,24 @@ def test_restoring_a_consumers_database(apps):
 
     with following(apps, "restore.md", "A consumer's database") as run:
         run("audit")
-        copy_database("backup.db", "billing.db")
-        assert (apps.bills(), files_with("customer-42")) == ([1], ["billing.db"])
+        backup.restore()
+        assert bills() == [1]
+        assert "customer-42" in keys()
         run("reconcile")
+        assert len(in_billing("select id from postroom_outbox where state = 'ready'")) == 4
         records = json.loads(Path("audit.json").read_text())["records"]
         (detail,) = (record["detail"] for record in records if record["action"] == "discard")
         run("discard", ID=json.loads(detail)["ids"][0])
-        run("pause")
+        run("erase")
+        pauses = isinstance(backup, PostgresqlBackup)
+        run("consume", code=int(pauses))
+        assert (bills() == [1]) is pauses
         run("resume")
-        run("erase", KEY="customer-42")
-        run("consume")
+        apps.succeed("--app=billing:app", "consume", "--until-empty")  # it would still be running
         assert "5 sent messages: none missing" in run("reconcile").out
 
-    assert (apps.bills(), files_with("customer-42")) == ([1, 2, 4, 5], [])
+    assert (bills(), files_with("customer-42")) == ([1, 2, 4, 5], [])
+    assert "customer-42" not in keys()
     with following(apps, "restore.md", "Follow-up messages") as run:
         assert run("find").out.count("invoice") == 3
 

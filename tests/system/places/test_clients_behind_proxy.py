@@ -165,13 +165,13 @@ def each_failed_login(proxy):
 
 @asynccontextmanager
 async def running(app, begin, *, is_async=False, topic="orders"):
-    """Run a relay and a consumer; yield the ids that it has handled. Their errors end the block."""
+    """Run a relay and a consumer; yield the handled keys. Their errors end the block."""
     handled, stop = set(), asyncio.Event()
     retry = RetryPolicy(max_attempts=1)
     consumer = Consumer("billing", begin=begin, store=app.store, probe=SOON, retry=retry)
 
     def handle(message, _context):
-        handled.add(message.id)
+        handled.add(message.key)
 
     async def handle_async(message, context):
         handle(message, context)
@@ -208,8 +208,8 @@ async def assert_work_resumes(proxy, put, handled):
         await until(lambda: f"idle {proxy.ending}" in handled)
 
 
-def order(message_id, topic="orders"):
-    return Message(id=message_id, type="order", topic=topic, payload=b"{}")
+def order(key, topic="orders"):
+    return Message(key=key, type="order", topic=topic, payload=b"{}")
 
 
 @pytest.mark.soak
@@ -269,9 +269,9 @@ async def test_a_worker_outlasts_the_proxy_of_its_database(case, database, proxy
     engine = sa.create_engine(database.replace(":", f"+{client}:", 1), poolclass=sa.NullPool)
     is_async = case[0].split("-")[1] in ASYNC_CLIENTS
 
-    async def put(message_id):
+    async def put(key):
         with engine.begin() as connection:
-            app.put(connection, order(message_id))
+            app.put(connection, order(key))
 
     async with (
         transactions(case, proxy.url) as begin,
@@ -303,9 +303,9 @@ async def test_a_worker_outlasts_the_proxy_of_its_broker(broker_behind_proxy):
     proxy, proxied = broker_behind_proxy
     app = Postroom(Settings(store="memory:", broker=proxied.url, relay=OPTIONS), observers=())
 
-    async def put(message_id):
+    async def put(key):
         async with app.store.begin() as transaction:
-            await app.outbox.put(transaction, order(message_id, proxied.topic))
+            await app.outbox.put(transaction, order(key, proxied.topic))
 
     async with running(app, app.store.begin, is_async=True, topic=proxied.topic) as handled:
         await assert_work_resumes(proxy, put, handled)
