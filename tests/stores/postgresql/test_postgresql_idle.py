@@ -43,6 +43,17 @@ async def test_spare_connections_are_closed_without_losing_the_marks(sandbox, mo
     assert store._marks.resets == 0
 
 
+async def test_the_last_connection_is_replaced_after_a_long_idle_time(sandbox, monkeypatch):
+    monkeypatch.setattr(pool, "SPARE_SECONDS", 0.01)
+    monkeypatch.setattr(pool, "_LAST_SECONDS", 0.01)
+    store = await sandbox.store()
+    backend = await store._database.read(lambda tx: tx.value("backend"))
+
+    await until(lambda: all(idle.is_closed() for idle in store._database._pool._idle))
+
+    assert await store._database.read(lambda tx: tx.value("backend")) != backend
+
+
 async def test_the_poll_covers_only_the_given_lanes(sandbox):
     store = await sandbox.store()
     lanes = await lease(store)

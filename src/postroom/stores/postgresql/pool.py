@@ -13,6 +13,8 @@ from postroom.stores.connecting import AT_LIMIT, Slots
 
 SPARE_SECONDS = 3.0
 """How long a connection stays open unused, unless it is the last."""
+_LAST_SECONDS = 300.0
+"""The same for the last one: a firewall may drop an idle connection without telling either end."""
 _GROW_AFTER = 0.03
 """Seconds to wait for a busy connection before another is opened, which takes about as long."""
 
@@ -109,3 +111,6 @@ class Pool:
         if self.size > 1:
             del self._idle[connection]
             self._close_spare(connection)
+        else:
+            loop = asyncio.get_running_loop()
+            self._idle[connection] = loop.call_later(_LAST_SECONDS, connection.terminate)
