@@ -365,6 +365,17 @@ def test_errors_of_the_system_that_are_not_of_the_database() -> None:
         assert outage(caught.value) is None
 
 
+async def test_asyncpgs_errors_without_a_code_under_sqlalchemy(one_place: Sandbox) -> None:
+    engine = one_place.async_engine("asyncpg", poolclass=sa.NullPool)
+    async with engine.connect() as connection:
+        misuse = await error_of(connection.exec_driver_sql("select $1", (1, 2)))
+        (await connection.get_raw_connection()).driver_connection.terminate()
+        closed = await error_of(connection.exec_driver_sql("select 1"))
+
+    assert outage(misuse) is None
+    assert outage(closed) == "the connection to the database was lost"
+
+
 def test_a_closed_connection_on_top_of_what_closed_it(one_place: Sandbox) -> None:
     connection = psycopg2.connect(one_place.url)
     with connection.cursor() as cursor:

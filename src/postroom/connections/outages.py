@@ -316,7 +316,9 @@ def _sqlalchemy(error: Any) -> str | None:
     if isinstance(original, BaseException):
         if (state := sqlstate(original)) is not None:
             return outage_reason(state)
-        return _reason(original) or (_LOST if error.connection_invalidated else None)
+        # SQLAlchemy 2.1 wraps asyncpg's errors twice, and only the outer one has the attribute.
+        is_invalidated = getattr(error, "connection_invalidated", False)
+        return _reason(original) or (_LOST if is_invalidated else None)
     if getattr(error, "code", None) == _RECONNECT:
         return _LOST
     return _NO_CONNECTION if _is(error, "TimeoutError") else None
