@@ -15,8 +15,10 @@ from postroom.web import Console, User
 from tests.support.application import OrderPlaced
 from tests.support.waiting import until
 
-RARELY = RelayOptions(renewal=timedelta(hours=1), lease=timedelta(hours=4))
-OFTEN = RelayOptions(renewal=timedelta(milliseconds=50))
+RARELY = RelayOptions(
+    renewal=timedelta(hours=1), lease=timedelta(hours=4), idle_poll=timedelta(hours=1)
+)
+OFTEN = RelayOptions(renewal=timedelta(milliseconds=50), idle_poll=timedelta(seconds=1))
 
 
 @pytest.fixture(autouse=True)

@@ -7,16 +7,16 @@ no relay is needed. Invariant: an unsent row of a route to a broker ends the sta
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import UTC, datetime
 
 from postroom.app.resources import Resources
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import State
+from postroom.outbox import put_count
 from postroom.store import Query
 
 _PART = "database"
-_ANY_TIME = datetime(9999, 1, 1, tzinfo=UTC)
-"""A condition on the due time lets the database use its index of delayed rows."""
+_UNSENT = (State.READY, State.SCHEDULED, State.WAITING)
+"""Asked for one at a time, because each state has its own index."""
 
 
 class Standby:
@@ -39,6 +39,7 @@ class Standby:
         failures = 0
         while not self._needs_broker():
             self._wakeup.clear()
+            puts = put_count(self._resources.name)
             try:
                 with health.part(_PART, problem):
                     if await self._has_unsent():
@@ -52,16 +53,28 @@ class Standby:
                 problem = ""
                 has_read = True
                 failures = 0
-            delay = options.probe.delay(failures) if failures else options.renewal
+            delay = options.probe.delay(failures) if failures else options.idle_poll
             with health.part(_PART, problem), suppress(TimeoutError):
                 async with asyncio.timeout(delay.total_seconds()):
+                    await self._wait_for_change(puts)
+
+    async def _wait_for_change(self, puts: int) -> None:
+        """Wait for a put of this process, or for the broker's file; this costs no query.
+
+        The messages of other processes can wait longer: without that file, nobody has subscribed.
+        """
+        resources = self._resources
+        while not self._wakeup.is_set():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(resources.settings.relay.renewal.total_seconds()):
                     await self._wakeup.wait()
+            if put_count(resources.name) != puts or self._needs_broker():
+                return
 
     async def _has_unsent(self) -> bool:
         store = self._resources.store
         for name in (route.name for route in self._resources.routes if route.uses_broker):
-            ready = Query(route=name, states=(State.READY,))
-            later = Query(route=name, states=(State.SCHEDULED, State.WAITING), due_before=_ANY_TIME)
-            if await store.find(ready, limit=1) or await store.find(later, limit=1):
-                return True
+            for state in _UNSENT:
+                if await store.find(Query(route=name, states=(state,)), limit=1):
+                    return True
         return False
