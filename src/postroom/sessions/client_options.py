@@ -45,7 +45,6 @@ _MYSQL_OPTIONS: Mapping[str, Collection[str]] = {
 _MYSQL_OFFERS_TLS = 0x800
 """A flag in the server's greeting."""
 _MYSQL_TLS_ERROR = 2026
-_MYSQL_NO_TLS = {1043, 2003, 2013, 2026}
 
 
 def connect_like_store(engine: Engine) -> None:
@@ -142,7 +141,7 @@ class _MysqlConnector:
             try:
                 return connect(**self._tls_arguments(url))
             except self._dbapi.Error as error:
-                if mysql_errors.number(error) not in _MYSQL_NO_TLS:
+                if mysql_errors.number(error) not in mysql_errors.NO_TLS:
                     raise
         self._offers_tls = True  # if this fails, the server may have begun to require it
         return connect()

@@ -22,8 +22,6 @@ from postroom.stores.sql.unsupported_servers import refuse_by_name
 
 _OLDEST = {False: ("MySQL", (8, 0, 16)), True: ("MariaDB", (10, 6, 0))}
 """The first versions with JSON_TABLE, SKIP LOCKED and CHECK, by whether the server is MariaDB."""
-_NO_TLS = {1043, 2003, 2013, 2026}
-"""The errors of a TLS handshake with a server that does not offer TLS."""
 _NO_PUBLIC_KEY = 2061
 _WINDOWS_INVALID_PARAMETER = 87
 _GRANT = "grant the privileges listed in docs/drivers/mysql.md"
@@ -137,7 +135,7 @@ class MysqlServer:
             try:
                 return await self._open(host, self._tls())
             except MySQLError as error:
-                if mysql_errors.number(error) not in _NO_TLS:
+                if mysql_errors.number(error) not in mysql_errors.NO_TLS:
                     raise
                 # Any other failure, such as a restart, must not lead to a login without TLS.
                 if "unix_socket" in url.options or not await lacks_tls(*host):
