@@ -22,6 +22,7 @@ PARSER := $(VENV)/.installed-parser
 SITE := $(VENV)/.installed-docs
 HOOKS := $(VENV)/.installed-hooks
 PEERS := $(VENV)/.installed-peers
+PLACES := $(VENV)/.installed-places
 FUZZ := $(VENV)/fuzz/.installed
 
 FUZZ_SECONDS ?= 20
@@ -110,7 +111,7 @@ test: ## Run the checks and the deterministic tests: what CI runs
 
 check: test ## The same as test
 
-soak: $(DEV) servers $(BUILT) $(PARSER) ## Run the long and random tests; ONLY=kafka selects, RESUME=1 continues
+soak: $(DEV) servers $(BUILT) $(PARSER) $(PLACES) ## Run the long and random tests; ONLY=kafka selects, RESUME=1 continues
 	@if [ -n "$(filter python $(MATRIX_PARTS),$(ONLY))" ]; then echo "Run: make matrix ONLY=$(ONLY)" >&2; exit 2; fi
 	@$(RESTART)
 	@$(RERUN) BESIDE=$(SOAK_BESIDE) $(SERVERS) .ci/steps $(filter-out $(SOAK_BESIDE),$(addprefix soak-,$(SOAK)))
@@ -223,6 +224,10 @@ $(PARSER): .ci/tsql_parser.py | $(DEV)
 	@touch $@
 
 $(SITE): requirements/docs.txt requirements/demo.txt | $(UV)
+	$(INSTALL)
+	@touch $@
+
+$(PLACES): requirements/places.txt | $(DEV) servers
 	$(INSTALL)
 	@touch $@
 
