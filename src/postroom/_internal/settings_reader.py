@@ -290,10 +290,9 @@ _BARE = re.compile(
 _MISSPELLED_FLAG = re.compile(
     r"^[ \t]*[\w.]+\s*=\s*(?!true|false)(?i:true|false|yes|no|on|off)\b", re.MULTILINE
 )
-_ESCAPE_IN_PATH = re.compile(
-    r"(?:^sqlite:|(?:^|[=/])[a-z]:|\?.*(?:file|cert|key|creds)=)[^&]*[\b\t\n\f\r]", re.IGNORECASE
-)
-"""Matches a path with a control character, which TOML has made of a backslash and a letter."""
+_ESCAPED = re.compile(r"[\b\t\n\f\r]")
+"""What TOML makes of a backslash and a letter."""
+_PATH_START = re.compile(r"^sqlite:|^[a-z]:|=[a-z]:|(?:file|cert|_ca|key|creds)=", re.IGNORECASE)
 _BACKSLASH_HINT = (
     "between double quotes, a backslash starts an escape such as \\t: "
     "write a path with forward slashes, or between single quotes"
@@ -320,16 +319,20 @@ def parse(text: str, file: str) -> Mapping[str, Any]:
                 hint = f"; {_BACKSLASH_HINT}"
             hint = _invisible(written[column : column + 1], quotes=True) or hint
         raise SettingsError(f"{file}: not valid TOML: {error}{hint}") from error
-    _check_paths(document, f"{file}: ")
+    _check_paths(document, file)
     return document
 
 
-def _check_paths(table: Mapping[str, object], place: str) -> None:
-    for key, value in table.items():
-        if isinstance(value, dict):
-            _check_paths(value, f"{place}{key}.")
-        elif isinstance(value, str) and _ESCAPE_IN_PATH.search(value.strip()):
-            raise SettingsError(f"{place}{key} has a control character; {_BACKSLASH_HINT}")
+def _check_paths(document: Mapping[str, object], file: str) -> None:
+    """Refuse a URL in which the backslash of a Windows path has become a control character."""
+    values = {key: document.get(key) for key in ("store", "broker")}
+    for section in ("outboxes", "brokers"):
+        if isinstance(table := document.get(section), dict):
+            values |= {f"{section}.{name}": value for name, value in table.items()}
+    for key, value in values.items():
+        url = value.strip() if isinstance(value, str) else ""
+        if (escape := _ESCAPED.search(url)) and _PATH_START.search(url[: escape.start()]):
+            raise SettingsError(f"{file}: {key} has a control character; {_BACKSLASH_HINT}")
 
 
 def _invisible(text: str, *, quotes: bool = False) -> str:
