@@ -17,6 +17,8 @@ from postroom.cli.main import app
 from postroom.errors import SettingsError
 from postroom.settings import resolve_sqlite_url
 
+NEED_SELECTOR = ("psycopg", "asyncmy", "aiomysql", "pymysql", "MySQLdb")
+
 
 @pytest.mark.parametrize(
     "line",
@@ -95,11 +97,11 @@ def test_the_time_of_an_id_needs_no_system_call(monkeypatch):
     assert made == datetime(1970, 1, 1, 0, 0, 1, 1000, UTC)
 
 
-@pytest.mark.parametrize("client", ["psycopg", "asyncmy", "aiomysql"])
+@pytest.mark.parametrize("client", NEED_SELECTOR)
 def test_a_client_that_needs_the_selector_loop_gets_it(monkeypatch, client):
     with monkeypatch.context() as patch:
         patch.setattr(sys, "platform", "win32")
-        for name in ("psycopg", "asyncmy", "aiomysql"):
+        for name in NEED_SELECTOR:
             patch.delitem(sys.modules, name, raising=False)
         patch.setitem(sys.modules, "uvloop", None)
         without_client = loop_factory(Loop.AUTO)

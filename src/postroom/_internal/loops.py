@@ -10,7 +10,8 @@ from collections.abc import Callable
 
 LoopFactory = Callable[[], asyncio.AbstractEventLoop]
 
-_NEED_SELECTOR = frozenset({"psycopg", "asyncmy", "aiomysql"})
+_NEED_SELECTOR = frozenset({"psycopg", "asyncmy", "aiomysql", "pymysql", "MySQLdb"})
+"""With any MySQL client, the store imports asyncmy later."""
 _SIGNAL_INTERVAL = 0.1
 
 

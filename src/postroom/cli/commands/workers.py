@@ -1,6 +1,7 @@
 """The long-running commands `run`, `relay` and `consume`."""
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from functools import partial
@@ -9,6 +10,7 @@ from typing import Annotated
 import typer
 
 from postroom import events
+from postroom._internal.loops import LoopFactory, for_databases
 from postroom._internal.replacement import replaceable
 from postroom._internal.watchdog import watching_loop
 from postroom.app import Postroom, require_unique_names
@@ -56,6 +58,7 @@ from postroom.cli.worker_process import Launcher, Parent
 from postroom.connections.tracked_threads import TrackingExecutor
 from postroom.consumer import Consumer
 from postroom.consumer.lifespans import within_lifespans
+from postroom.drivers import scheme_of
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
@@ -152,7 +155,7 @@ def run_command(  # noqa: PLR0913 - one parameter per option
             )
         )
     elif until_empty:
-        factory = loop_factory(loop)
+        factory = _handlers_loop(context, loop)
         done, results = run(_run_until_empty(context, consumers, until, health), factory)
     else:
         done = serve(context, consumers, loop=loop, health=health, limits=limits)
@@ -245,7 +248,7 @@ def consume(
         fix = f"name them as MODULE:CONSUMER, or {IMPORT_CONSUMERS}"
         raise InvalidUsage("there is no consumer to run", fix=fix)
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
-    factory = loop_factory(loop)
+    factory = _handlers_loop(context, loop)
     if launcher:
         counts = run(_supervise(context, consumers, launcher, workers=1, health=health))
         done = consumer_counts(consumers, counter)
@@ -281,6 +284,16 @@ def consume(
         finish(done, results, as_json=as_json)
 
 
+def _handlers_loop(context: typer.Context, loop: Loop) -> LoopFactory | None:
+    if sys.platform == "win32" and loop is Loop.AUTO:
+        # A store from the settings imports its client only once the loop runs.
+        settings = global_options(context).settings()
+        urls = (settings.store, *settings.outboxes.values())
+        if any(scheme_of(url).startswith(("mysql", "mariadb")) for url in urls):
+            return for_databases()
+    return loop_factory(loop)
+
+
 def consumers_to_run(context: typer.Context, paths: list[str] | None) -> Sequence[AnyConsumer]:
     """Return the command's consumers; refuse those that cannot run together."""
     consumers = chosen_consumers(context, paths)
@@ -301,7 +314,7 @@ def serve(
 ) -> Summary:
     """Run the relay and the consumers in this process, inside `setup`, until a signal arrives."""
     counter, stop = EventCounter(), asyncio.Event()
-    counts, factory = partial(run_counts, counter), loop_factory(loop)
+    counts, factory = partial(run_counts, counter), _handlers_loop(context, loop)
 
     async def work() -> None:
         observers = [counter, *(worker_metrics() if parent else ()), *limits.observers(parent)]
