@@ -77,7 +77,7 @@ async def test_many_outboxes_warn_at_the_first_publish(postgresql, tmp_path, mon
     async with Outboxes(settings, observers=[observed.append]) as outboxes, outboxes["acme"] as app:
         await app.store.migrate()
         async with outboxes.running_relay():
-            await until(lambda: has_seen(events.RelayStarted))
+            await until(lambda: outboxes.health.report().ready)
             assert "no broker is configured" not in str(observed)
 
             with psycopg.connect(postgresql) as connection, connection.transaction():

@@ -485,13 +485,13 @@ class Outboxes:
                 self._warn_of_broker = False
                 self._emit(warning)
 
-        def warn_at_publish(event: events.Event) -> None:
-            if isinstance(event, events.Published) and event.route == "default":
+        def warn_at_first_use(event: events.Event) -> None:
+            if isinstance(event, events.Published | events.Paused) and event.route == "default":
                 warn()
 
         if uses_default_broker(self.settings, self._known_consumers()):
             warn()
-        return postroom.observing(warn_at_publish)
+        return postroom.observing(warn_at_first_use)
 
     def _known_consumers(self) -> list[Consumer]:
         return [*map(sample_of, self.consumers), *self._started.values()]
