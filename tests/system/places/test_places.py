@@ -7,9 +7,9 @@ from urllib.parse import urlsplit
 
 import psycopg
 import pytest
-from tests.support.closing_proxy import ClosingProxy
 
 from postroom.lab.servers.postgresql import unprivileged
+from tests.support.closing_proxy import ClosingProxy
 from tests.support.postgresql import database
 from tests.support.servers import missing, needed, postgresql_servers
 from tests.system.places.deployment import POSTROOM, get
