@@ -60,7 +60,7 @@ def test_the_engine_and_the_store_connect(server, tmp_path):
 @pytest.mark.soak
 @pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
 def test_verification_still_needs_its_certificate(server, tmp_path):
-    ended = connect(server.url.replace("://", "+asyncpg://") + "?ssl=verify-full", tmp_path)
+    ended = connect(server.url.replace("://", "+asyncpg://") + "?ssl=verify-ca", tmp_path)
 
     assert ended.returncode == 1
     assert "root certificate file" in ended.stderr

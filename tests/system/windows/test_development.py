@@ -172,7 +172,9 @@ def test_dev_restarts_gracefully_and_keeps_its_console(python, service, folder):
     dev.expect("second version")
     assert "SIGTERM: stopping" in dev.output
     assert "billing" in page(url)
-    assert "Traceback" not in dev.interrupt()
+    output = dev.interrupt()
+    # Wine refuses the second of two simultaneous wake-ups of a loop, which Python then reports.
+    assert output.count("Traceback") == output.count("send to the signal wakeup fd"), output
 
 
 @pytest.mark.parametrize("client", ["mysql"])
