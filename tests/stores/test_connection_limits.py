@@ -1,7 +1,7 @@
 """Under a connection limit, work waits for the connections that there are."""
 
 import asyncio
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from urllib.parse import urlsplit
 from uuid import uuid4
 
@@ -10,8 +10,9 @@ import pytest
 import sqlalchemy as sa
 
 from postroom import Postroom, events
-from postroom.consumer.attempts import classification
 from postroom.drivers import open_store
+from postroom.errors import StoreUnavailable
+from postroom.operations.status.doctor import fix_for
 from postroom.retry import RetryPolicy
 from tests.stores.mysql.fixtures import script
 from tests.support import mysql, postgresql
@@ -71,24 +72,25 @@ async def test_a_store_shares_its_only_connection(url):
 
             assert await asyncio.gather(*reads, return_exceptions=True) == [True] * 6
             assert await store.server(max_age=0)
+            with pytest.raises(StoreUnavailable) as refusal:
+                await open_store(limited).open()
+            assert "pools smaller" in fix_for(refusal.value)
         finally:
             await store.close()
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(120)
-@pytest.mark.parametrize("transaction", [True, False])
-async def test_more_tasks_than_connections_need_one_attempt_each(url, transaction):
+async def test_more_tasks_than_connections_need_one_attempt_each(url):
     attempts = {}
     with limited_user(url, 5) as limited:
         engine = engine_of(limited)
         app = Postroom.from_engine(engine, broker="memory:", observers=())
         sleep = sa.select((sa.func.pg_sleep if "postgresql" in url else sa.func.sleep)(0.1))
 
-        @app.task(transaction=transaction, retry=RetryPolicy(max_attempts=1))
+        @app.task(retry=RetryPolicy(max_attempts=1))
         def work(context, number: int):
-            with nullcontext(context.connection) if transaction else engine.begin() as connection:
-                connection.execute(sleep)
+            context.connection.execute(sleep)
             attempts[number] = context.attempt
 
         with app.begin() as session:
@@ -103,8 +105,7 @@ async def test_more_tasks_than_connections_need_one_attempt_each(url, transactio
 
 
 @pytest.mark.soak
-async def test_a_task_that_exceeds_the_limit_by_itself_dies(url, monkeypatch):
-    monkeypatch.setattr(classification, "_LIMIT_DELAYS", (0.01, 0.01))
+async def test_a_refusal_inside_a_task_counts_because_it_may_have_sent_its_mail(url):
     calls, seen = [], []
     with limited_user(url, 1) as limited:
         engine = engine_of(limited, poolclass=sa.NullPool)
@@ -121,4 +122,4 @@ async def test_a_task_that_exceeds_the_limit_by_itself_dies(url, monkeypatch):
             work.defer(session)
         await run_until(app, lambda: events.DeadLettered in map(type, seen))
 
-    assert calls == [1, 1, 1]
+    assert calls == [1]

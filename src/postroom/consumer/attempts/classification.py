@@ -4,7 +4,6 @@ Invariant: an outage counts as no attempt. Otherwise a long one would dead-lette
 the policy `ignore` would drop their effects.
 """
 
-import random
 from collections.abc import Awaitable
 from datetime import timedelta
 
@@ -18,7 +17,6 @@ from postroom.connections.outages import (
     caused_by_server,
     conflict,
     failed_statement,
-    too_many_connections,
 )
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.calls import CallFailedError
@@ -46,8 +44,6 @@ from postroom.store import Store
 
 _MAX_UNCOUNTED = 5
 _MIN_SECONDS = 10.0
-_LIMIT_DELAYS = (1, 2, 4, 8, 15, 30, 60, 120, 240, 480)
-"""The seconds before each uncounted retry of a handler that was refused a connection."""
 _CANCELLATION_SHARED = timedelta(seconds=30)
 """Longer than the delay of a locked message, and shorter than most replays take."""
 
@@ -109,8 +105,6 @@ class FailureClassifier:
         self._database = database
         self._deduplicator = deduplicator
         self._outages = OutageClassifier(options.clock)
-        self._refusals = BoundedCache[str, int]()
-        """By message id: how often a connection limit has failed its handler."""
         self.delayed = BoundedCache[str, RetryAfter | HandlerTimeout]()
         """By message id: a request that the next attempt must apply, without another call."""
 
@@ -124,8 +118,7 @@ class FailureClassifier:
         if isinstance(error, CallFailedError):
             raised = error.__cause__ or error
             raised.__traceback__ = from_handler(raised)
-            delayed = self._at_connection_limit(message, raised)
-            return delayed or self._by_policy(message, requested_retry(raised) or raised)
+            return self._by_policy(message, requested_retry(raised) or raised)
         if is_cancelled() or isinstance(error, KeyboardInterrupt):
             raise error
         cause = error.__cause__ if isinstance(error, NotBegunError) else None
@@ -185,7 +178,6 @@ class FailureClassifier:
         """Drop the error history of a message that is committed or dead."""
         self._outages.forget(message.id)
         if not will_be_retried:
-            self._refusals.pop(message.id, None)
             self._deduplicator.stopped.pop(message.id, None)
 
     def _refused_retry(self, message: Message, error: BaseException) -> Failed | None:
@@ -223,18 +215,7 @@ class FailureClassifier:
                 return Unavailable(reason)
             if not counts_at_once and self._outages.is_uncounted(message.id):
                 return Failed(AmbiguousError(reason_of(error)))
-        return self._at_connection_limit(message, error) or self._by_policy(message, error)
-
-    def _at_connection_limit(self, message: Message, error: BaseException) -> Failed | None:
-        """Count no attempt, though not for ever: the handler itself may open too many."""
-        has_own_rule = requested_retry(error) or self._policy_for(message).names(error)
-        refusals = self._refusals.get(message.id, 0)
-        if has_own_rule or refusals == len(_LIMIT_DELAYS) or not too_many_connections(error):
-            return None
-        self._refusals[message.id] = refusals + 1
-        # Handlers that were refused together must not return together.
-        delay = _LIMIT_DELAYS[refusals] * random.uniform(1, 1.5)  # noqa: S311
-        return Failed(RetryAfter(delay, reason_of(error), count_attempt=False))
+        return self._by_policy(message, error)
 
     def _by_policy(self, message: Message, error: BaseException) -> Failed | Unavailable:
         if self._policy_for(message).action(error) == "pause":

@@ -14,6 +14,7 @@ from postroom.checks import broker as broker_checks
 from postroom.checks import consumer as consumer_checks
 from postroom.checks import store as store_checks
 from postroom.checks.finding import POSTROOM, Finding, Program, diagnosed
+from postroom.connections.outages import too_many_connections
 from postroom.consumer import Consumer
 from postroom.errors import (
     BrokerUnavailable,
@@ -64,7 +65,11 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
     states_own_fix = " handlers" in error.reason or CANNOT_OPEN in error.reason
     match error:
         case StoreUnavailable():
-            return "nothing was changed; set POSTROOM_STORE if another database is meant"
+            return (
+                "make the workers' pools smaller: see docs/guides/hosted-databases.md"
+                if too_many_connections(error)
+                else "nothing was changed; set POSTROOM_STORE if another database is meant"
+            )
         case TopologyMissing():
             return (
                 "messages wait in the outbox meanwhile; if it exists under another name, add that "
