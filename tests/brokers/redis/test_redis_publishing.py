@@ -192,6 +192,16 @@ async def test_rights_for_some_streams_stop_the_others_only(
     assert await ids(server.url, f"{prefix}:allowed") == ["a"]
 
 
+async def test_a_ping_without_the_right_to_multi_writes_nothing(client, serve, prefix):
+    server = serve()
+    broker = await opened(client, server.url)
+    await outcome(broker, message("a"))
+    await ask(server.url, "ACL", "SETUSER", "default", "-@transaction")
+
+    assert not await pings(broker)
+    assert await ask(server.url, "XLEN", f"{prefix}:{TOPIC}") == 1
+
+
 async def test_without_the_right_to_publish_nothing_is_sent(client: Client, serve: Serve) -> None:
     server = serve()
     await ask(server.url, "ACL", "SETUSER", "reader", "on", ">pw", "+@all", "-xadd", "~*")

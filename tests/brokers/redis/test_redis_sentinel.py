@@ -107,6 +107,21 @@ async def test_a_switchover_loses_nothing_that_the_replica_confirmed(
 
 
 @pytest.mark.soak
+async def test_an_outdated_sentinel_that_remains_is_not_followed(serve, monitor, client, prefix):
+    old, new = serve(), serve()
+    current = [monitor(new, epoch=1), monitor(new, epoch=1)]
+    broker = await opened(client, url_of(monitor(old), *current))
+    await outcome(broker, message("a"))
+
+    for sentinel in current:
+        sentinel.kill()
+    await until(lambda: [answer.epoch for answer in broker._options.sentinels._primaries()] == [0])
+    await outcome(broker, message("b"))
+
+    assert await ids(new.url, f"{prefix}:{TOPIC}") == ["a", "b"]
+
+
+@pytest.mark.soak
 async def test_frozen_and_outdated_sentinels_are_passed_over(serve, monitor, client, prefix):
     old, new = serve(), serve()
     sentinels = [monitor(old), monitor(old), monitor(new, epoch=1)]

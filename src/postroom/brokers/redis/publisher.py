@@ -162,6 +162,8 @@ class Publisher:
         Queues a message in a transaction and discards it, which runs the server's usual checks.
         """
         count, head = self._head(self._last, 0, None)
+        # With this invalid id, nothing is written if the user may not run MULTI.
+        head = head.removesuffix(bulk(b"*")) + bulk(b"0-0")
         entry = b"*%d\r\n%b" % (count + 2, head) + bulk(b"") * 2
         confirm = (
             self._publish_options.confirm(_PROBING) if self._publish_options.confirmed else b""

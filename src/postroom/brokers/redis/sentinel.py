@@ -45,6 +45,8 @@ class Sentinels:
         self._timeout = timeout
         self._answers: dict[str, _Primary | str] = {}
         """By sentinel: its last answer, or why there was none."""
+        self._epoch = 0
+        """The highest one reported, also by a sentinel that no longer answers."""
         self._answered = asyncio.Event()
         self._pollers: list[asyncio.Task[None]] = []
 
@@ -54,9 +56,7 @@ class Sentinels:
 
         Sentinels never resolve a disagreement within an epoch, as after a pod got a new address.
         """
-        primaries = self._primaries()
-        epoch = max((primary.epoch for primary in primaries), default=0)
-        latest = [primary for primary in primaries if primary.epoch == epoch]
+        latest = [primary for primary in self._primaries() if primary.epoch == self._epoch]
         votes = Counter(primary.address for primary in latest)
         up = Counter(primary.address for primary in latest if not primary.is_down)
         return sorted(votes, key=lambda address: (up[address], votes[address], address))[::-1]
@@ -67,7 +67,10 @@ class Sentinels:
             self._pollers = [asyncio.create_task(self._poll(node)) for node in self._url.nodes]
         await self._answered.wait()
         if not (addresses := self.addresses):
-            reasons = "; ".join(f"{server} {why}" for server, why in sorted(self._answers.items()))
+            reasons = "; ".join(
+                f"{server} {why if isinstance(why, str) else 'has missed a failover'}"
+                for server, why in sorted(self._answers.items())
+            )
             raise BrokerUnavailable(
                 f"no sentinel reports the primary of {self._url.service!r}: {reasons}"
             )
@@ -101,6 +104,9 @@ class Sentinels:
                 self._answers[node.servers[0]] = await self._answer(client)
                 # The first to answer may have missed a failover, so wait for a majority to agree.
                 agreeing = max(Counter(self._primaries()).values(), default=0)
+                # Only a majority lowers the epoch, as after all sentinels were set up anew.
+                epochs = [primary.epoch for primary in self._primaries()]
+                self._epoch = max(epochs if len(epochs) > total / 2 else [self._epoch, *epochs])
                 if len(self._answers) == total or agreeing > total / 2:
                     self._answered.set()
                 await asyncio.sleep(_POLL_INTERVAL)
