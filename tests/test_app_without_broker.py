@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from postroom import Postroom, Settings, events
+from postroom.cli.runtime import is_broker_needed
 from postroom.errors import SchemaMismatch
 from postroom.operations import Operations
 from postroom.relay import RelayOptions
@@ -62,6 +63,7 @@ async def test_only_a_configured_broker_is_shown(arguments):
                 (await browser.get("http://localhost/")).raise_for_status().text,
             ]
 
+    assert is_broker_needed(app, app.consumers) == bool(arguments)
     for view in views:
         assert bool(re.search(r"(?i)\b(broker|relay)", view)) == bool(arguments), view
 

@@ -32,6 +32,7 @@ from postroom._internal.loops import LoopFactory, for_databases
 from postroom._internal.tasks import unless_stopped
 from postroom.app import Postroom
 from postroom.app.wiring import application_on, resources_of, runner_of
+from postroom.checks.broker import needs_broker
 from postroom.cli.application import (
     application_of,
     command_settings,
@@ -283,6 +284,11 @@ def _warn_of_memory(settings: Settings) -> None:
             eprint(
                 f"warning: the {what} is {MEMORY}:, which is empty at the start of every command"
             )
+
+
+def is_broker_needed(postroom: AnyApp, consumers: Iterable[AnyConsumer]) -> bool:
+    """Return False for an application with only tasks and local routes."""
+    return needs_broker(postroom.settings, postroom.brokers, list(map(sample_of, consumers)))
 
 
 def warn_of_new_broker(postroom: AnyApp, used: Container[str | None]) -> None:

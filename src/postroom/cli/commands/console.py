@@ -25,6 +25,7 @@ from postroom.cli.runtime import (
     covers_all,
     examples,
     global_options,
+    is_broker_needed,
     logging_to_stderr,
     opened,
     opened_all,
@@ -134,7 +135,8 @@ async def _configured(
 ) -> AsyncIterator[tuple[AnyApp, Sequence[AnyConsumer]]]:
     with logging_to_stderr(global_options(context).settings()) as logs:
         async with (opened_all if covers_all(context) else opened)(context, [logs]) as postroom:
-            if any(route.uses_broker for route in postroom.routes):
+            has_route = any(route.uses_broker for route in postroom.routes)
+            if has_route and is_broker_needed(postroom, consumers):
                 warn_of_new_broker(postroom, {DEFAULT_BROKER})
             yield postroom, consumers
 

@@ -15,6 +15,7 @@ from postroom.cli.runtime import (
     covers_all,
     examples,
     global_options,
+    is_broker_needed,
     logging_to_stderr,
     opened,
     opened_all,
@@ -84,7 +85,8 @@ def monitor(
         with logging_to_stderr(settings) as logs:
             opening = opened_all if covers_all(context) else partial(opened, patient=True)
             async with opening(context, [logs], health=address, consumers=consumers) as postroom:
-                warn_of_new_broker(postroom, {DEFAULT_BROKER})
+                if is_broker_needed(postroom, consumers):
+                    warn_of_new_broker(postroom, {DEFAULT_BROKER})
                 stop = asyncio.Event()
                 with postroom.health.part("monitor"), stopped_by_signals(stop, postroom):
                     await stop.wait()

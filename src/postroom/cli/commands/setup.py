@@ -10,7 +10,6 @@ import typer
 from postroom._internal.optional import Abilities
 from postroom._internal.redact import redacted
 from postroom.app import Postroom, driver_url
-from postroom.checks.broker import needs_broker
 from postroom.checks.store import alembic
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.outboxes import on_each
@@ -22,6 +21,7 @@ from postroom.cli.runtime import (
     covers_all,
     examples,
     global_options,
+    is_broker_needed,
     opened,
     opened_all,
     run,
@@ -33,7 +33,6 @@ from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.doctor import fix_for
 from postroom.outboxes.member import location_of
-from postroom.outboxes.outboxes import sample_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
 from postroom.store import Store
@@ -235,8 +234,7 @@ async def _ping(
     context: typer.Context, postroom: AnyApp, report: Callable[[str], None]
 ) -> dict[str, object]:
     urls = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
-    consumers = [sample_of(consumer) for consumer in chosen_consumers(context, ())]
-    is_needed = needs_broker(postroom.settings, postroom.brokers, consumers)
+    is_needed = is_broker_needed(postroom, chosen_consumers(context, ()))
     missing = []
     for name, broker in postroom.brokers.items() if is_needed else ():
         try:
