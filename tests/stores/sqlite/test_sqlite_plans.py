@@ -241,6 +241,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("ordered-columns", "ordered-rows", "ordered-page", "unused-positions"),
         *("may-read-positions", "may-change-positions", "add-positions"),
         *("recorded-server", "add-server", "change-server", "server-records"),
+        *("was-server", "rename-server"),
         *("claim", "may-prune-claims", "may-read-schedules"),
         *("assign-call", "may-prune-debounces", "queued-after"),
         *("schedules", "has-schedule", "add-schedule", "change-schedule"),
