@@ -1,14 +1,17 @@
 """The engine of `from_url`: other clients' options, idle connections, and engine options."""
 
+import asyncio
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import text
+from sqlalchemy import event, text
 from sqlalchemy.exc import OperationalError
 
 from postroom import Postroom
 from postroom.app.wiring import resources_of
+from postroom.connections.logins import connect_failure
+from postroom.connections.sqlalchemy import replace_pool
 from postroom.errors import SettingsError
 from tests.support import mysql
 from tests.support.servers import client as import_client
@@ -57,6 +60,41 @@ async def test_postgresql_clients_read_the_same_options(postgresql_url):
 
     async with engine_query(f"{postgresql_url}?{options}") as scalar:
         assert await scalar("show search_path") == "a, b"
+
+
+@POSTGRESQL
+async def test_a_later_listener_sets_the_arguments(server):
+    def set_path(_dialect, _record, _positional, arguments):
+        arguments["server_settings"] = {"search_path": "tenant"}
+
+    async with engine_query(server.url.replace("://", "+asyncpg://")) as scalar:
+        event.listen(scalar.engine, "do_connect", set_path)
+
+        assert await scalar("show search_path") == "tenant"
+
+
+@POSTGRESQL
+async def test_a_setting_in_the_url_adds_to_pgoptions(server, monkeypatch):
+    monkeypatch.setenv("PGOPTIONS", "-c search_path=tenant")
+
+    async with engine_query(f"{server.url}?statement_timeout=50s&encoding=utf8") as scalar:
+        assert await scalar("show search_path") == "tenant"
+        assert await scalar("show statement_timeout") == "50s"
+
+
+@POSTGRESQL
+async def test_a_replaced_async_pool_opens_connections_concurrently(server):
+    """On SQLAlchemy 2.0.24, which `make matrix` tests, this blocked the event loop."""
+    async with engine_query(server.url.replace("://", "+asyncpg://")) as scalar:
+        replace_pool(scalar.engine, close=False)
+
+        assert await asyncio.gather(*(scalar("select 1") for _ in range(4))) == [1] * 4
+
+
+def test_libpq_names_a_certificate_that_it_cannot_read():
+    cause = 'could not open certificate file "/home/shop/postgresql.crt": Permission denied'
+
+    assert cause in connect_failure(f'connection to server at "db", port 5432 failed: {cause}')
 
 
 @MYSQL

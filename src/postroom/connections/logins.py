@@ -25,6 +25,10 @@ _NOT_CONNECTED = re.compile(
     r"connection to server (?:at|on) |could not translate host name|failed to resolve host"
     r"|connection timeout expired"
 )
+_TLS_PROBLEM = re.compile(
+    r"(?:could not \w+ |root |server )*(?:certificate|private key) (?:file|for|verify) .*"
+    r"|server does not support SSL"
+)
 _POOL_RETRY_SECONDS = 180.0
 """Longer than psycopg_pool's longest default pause between two attempts to connect."""
 
@@ -47,6 +51,8 @@ def connect_failure(text: str) -> str | None:
         return None
     if reply := _SERVER_REPLY.search(text):
         return f"the database refused the connection: {reply[1].strip()}"
+    if problem := _TLS_PROBLEM.search(text):
+        return f"TLS could not be set up: {problem[0].strip()}"
     return NOT_REACHED
 
 

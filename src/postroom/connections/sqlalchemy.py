@@ -241,9 +241,21 @@ def release_when_idle(engine: Engine) -> None:
     handler_pools.kinds[engine] = PoolKind(count_idle, _dispose)
 
 
+def replace_pool(engine: Engine, *, close: bool = True) -> None:
+    """Dispose of the engine's pool; to close async connections, call it in `greenlet_spawn`."""
+    engine.dispose(close=close)
+    if engine.dialect.is_async:
+        # In SQLAlchemy 2.0.24, the new pool's first connections deadlock on a thread's lock.
+        # Adding a listener replaces it with an async one.
+        def listener(*_: object) -> None: ...
+
+        event.listen(engine.pool, "connect", listener)
+        event.remove(engine.pool, "connect", listener)
+
+
 async def _dispose(engine: Engine) -> None:
     if engine.dialect.is_async:
-        await greenlet_spawn(engine.dispose)
+        await greenlet_spawn(replace_pool, engine)
     else:
         await asyncio.to_thread(engine.dispose)
 

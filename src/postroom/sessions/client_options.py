@@ -52,14 +52,22 @@ def connect_like_store(engine: Engine) -> None:
     # Not a `do_connect` listener: `store_url` refuses an engine that has one.
     dialect: Any = engine.dialect
     url = store_url(engine, {})
+    unchanged = translated = dialect.connect
     if dialect.driver == "asyncpg":
-        dialect.connect = _asyncpg(dialect.connect, url)
+        translated = _asyncpg(unchanged, url)
     elif dialect.driver in {"psycopg", "psycopg2"}:
-        dialect.connect = partial(_connect_libpq, dialect.connect, url)
+        translated = partial(_connect_libpq, unchanged, url)
     elif dialect.driver in _MYSQL_OPTIONS:
-        dialect.connect = _MysqlConnector(dialect, url).connect
+        translated = _MysqlConnector(dialect, url).connect
     elif dialect.driver == "pymssql":
-        dialect.connect = partial(_connect_pymssql, dialect.connect, url)
+        translated = partial(_connect_pymssql, unchanged, url)
+
+    def connect(*positional: Any, **given: Any) -> Any:
+        # A listener that the application has added since then decides the arguments itself.
+        chosen = unchanged if dialect.dispatch.do_connect else translated
+        return chosen(*positional, **given)
+
+    dialect.connect = connect
 
 
 def _without_options(

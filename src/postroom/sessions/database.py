@@ -20,11 +20,12 @@ from sqlalchemy.ext.asyncio import (
     create_async_engine,
 )
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
+from sqlalchemy.util import greenlet_spawn
 
 from postroom._internal.forks import after_fork, notice_fork
 from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY
 from postroom.connections.call_scope import CallSessions
-from postroom.connections.sqlalchemy import begin_immediately
+from postroom.connections.sqlalchemy import begin_immediately, replace_pool
 from postroom.errors import SettingsError
 from postroom.sessions.handler_scope import (
     async_handler_transaction,
@@ -122,7 +123,7 @@ class Database:
         """Close the idle connections of our own engine, and async ones, whose loop may end now."""
         notice_fork()
         if self._async_engine is not None:
-            await self._async_engine.dispose()
+            await greenlet_spawn(replace_pool, self.engine)
         elif self.engine in _created:
             self.engine.dispose()
 
@@ -264,7 +265,7 @@ def _notice_fork_at_checkout(engine: Engine) -> None:
 def _drop_inherited_connections() -> None:
     for engine in _pooled:
         _inherited_pools.append(engine.pool)
-        engine.dispose(close=False)
+        replace_pool(engine, close=False)
 
 
 after_fork(_drop_inherited_connections)

@@ -28,6 +28,7 @@ _IGNORED = {
     *("sockettimeout", "pool_timeout", "pool_size", "pool_name", "max_allowed_packet"),
     *("local_infile", "allow_local_infile", "compress", "program_name", "use_pure", "buffered"),
     *("parsetime", "loc", "interpolateparams", "multistatements", "multi_statements", "encoding"),
+    *("serverversion", "max_idle_connection_lifetime", "max_connection_lifetime"),
 }
 """Options of the application's URL that do not concern the store's connections."""
 _ALIASES = {

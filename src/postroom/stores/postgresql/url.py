@@ -27,7 +27,8 @@ _IGNORED = {
     *("pgbouncer", "pool_mode", "pool_timeout", "connection_limit", "supa", "workaround"),
     *("prepare_threshold", "prepared_statement_cache_size", "statement_cache_size"),
     *("async_fallback", "uselibpqcompat", "client_encoding", "load_balance_hosts"),
-    *("sslcompression", "max_protocol_version"),
+    *("sslcompression", "max_protocol_version", "encoding"),
+    *("max_idle_connection_lifetime", "max_connection_lifetime"),
 }
 _LIBPQ = re.compile(
     r"(ssl|gss|krb|require|keepalives|oauth_|scram_)\w*|(min|max)_protocol_version|hostaddr|dbname"
@@ -134,7 +135,8 @@ def libpq_options(url: str, environ: Mapping[str, str]) -> dict[str, str]:
     # asyncpg sends the others to the server as settings.
     for name in sorted(given.keys() - {*options, *_IGNORED, "host", "port"}):
         setting = re.sub(r"[\s\\]", r"\\\g<0>", f"{name}={given[name]}")
-        options["options"] = f"{options.get('options', '')} -c {setting}".lstrip()
+        earlier = options.get("options", environ.get("PGOPTIONS", ""))
+        options["options"] = f"{earlier} -c {setting}".lstrip()
     if timeout:
         options["connect_timeout"] = str(math.ceil(timeout))
     return options
