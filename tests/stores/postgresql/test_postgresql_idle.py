@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import timedelta
+from unittest.mock import AsyncMock, Mock
 
 from postroom.outcome import Retry, Settled
 from postroom.stores.postgresql import pool
@@ -41,6 +42,24 @@ async def test_spare_connections_are_closed_without_losing_the_marks(sandbox, mo
     assert len(set(backends)) == 4
     assert await store._database.read(lambda tx: tx.value("backend")) in backends
     assert store._marks.resets == 0
+
+
+async def test_short_waits_add_up_to_another_connection(monkeypatch):
+    clock = Mock(return_value=1)
+    monkeypatch.setattr(pool, "time", Mock(monotonic=clock))
+    connect = AsyncMock(side_effect=lambda: Mock(is_closed=lambda: False))
+    connections = pool.Pool(2, connect, Mock())
+    held = await connections.acquire(60)
+
+    for _ in range(3):
+        waiter = asyncio.create_task(connections.acquire(60))
+        for _ in range(5):
+            await asyncio.sleep(0)
+        clock.return_value += 0.02
+        connections.release(held)
+        held = await waiter
+
+    assert connections.size == 2
 
 
 async def test_the_last_connection_is_replaced_after_a_long_idle_time(sandbox, monkeypatch):

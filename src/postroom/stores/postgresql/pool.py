@@ -4,6 +4,7 @@ asyncpg's own pool may try to connect while it has an idle connection, which fai
 """
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
@@ -16,7 +17,7 @@ SPARE_SECONDS = 3.0
 _LAST_SECONDS = 300.0
 """The same for the last one: a firewall may drop an idle connection without telling either end."""
 _GROW_AFTER = 0.03
-"""Seconds to wait for a busy connection before another is opened, which takes about as long."""
+"""Seconds of waiting for busy connections, within a second, after which another one is opened."""
 
 
 class Pool:
@@ -33,6 +34,8 @@ class Pool:
         """Whether each may be reused."""
         self._released = asyncio.Event()
         self._is_closed = False
+        self._waited = 0.0
+        self._counting_until = 0.0
 
     @property
     def size(self) -> int:
@@ -91,11 +94,16 @@ class Pool:
                     raise
 
     async def _wait_briefly(self) -> Any:
+        began = time.monotonic()
+        if began > self._counting_until:
+            self._waited = 0.0
+            self._counting_until = began + 1
         with suppress(TimeoutError):
-            async with asyncio.timeout(_GROW_AFTER):
+            async with asyncio.timeout(_GROW_AFTER - self._waited):
                 while self._busy and not self._idle:
                     self._released.clear()
                     await self._released.wait()
+        self._waited += time.monotonic() - began
         return self._take_idle()
 
     def _take_idle(self) -> Any:
