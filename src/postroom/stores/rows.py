@@ -287,3 +287,8 @@ def text_or_bytes(data: bytes) -> str | bytes:
         return data.decode()
     except UnicodeDecodeError:
         return data
+
+
+def columns_of(rows: Sequence[Mapping[str, object]]) -> dict[str, list[Any]]:
+    """Return the rows as one array for each column."""
+    return {column: [row[column] for row in rows] for column in rows[0]}

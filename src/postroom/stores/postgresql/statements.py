@@ -6,8 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from postroom.statement import Statement
 from postroom.store import Addressed
-from postroom.stores.postgresql.transaction import columns_of
-from postroom.stores.rows import new_row
+from postroom.stores.rows import columns_of, new_row
 from postroom.stores.sql.statements import Values
 
 _ARRAYS = {

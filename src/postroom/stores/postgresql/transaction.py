@@ -2,16 +2,10 @@
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from postroom.connections.paramstyle import translate
-
-T = TypeVar("T")
-
-
-def columns_of(rows: Sequence[Mapping[str, T]]) -> dict[str, list[T]]:
-    """Return the rows as one array for each column."""
-    return {column: [row[column] for row in rows] for column in rows[0]}
+from postroom.stores.rows import columns_of
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from postroom._internal.clock import span_micros
 from postroom.lane import LANES, Lane, LeasedLanes
 from postroom.stores.balancing import LaneId, Shares, share
 from postroom.stores.heartbeats import Heartbeat, classify
+from postroom.stores.rows import columns_of
 from postroom.stores.sql import pauses
 from postroom.stores.sql.dialect import Transaction
 
@@ -77,8 +78,7 @@ async def extend(tx: Transaction, requests: Sequence[Renewal]) -> list[LeasedLan
     rows = _heartbeat_rows(requests)
     relays: Sequence[Any] = ()
     if "extend-and-list-relays" in tx.sql:
-        columns = {column: [row[column] for row in rows] for column in rows[0]}
-        relays = await tx.rows("extend-and-list-relays", **columns)
+        relays = await tx.rows("extend-and-list-relays", **columns_of(rows))
     elif await tx.change_many("extend-lease", rows) == len(rows):
         relays = await tx.rows("relays")
     if not relays:
