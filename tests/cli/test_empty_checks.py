@@ -43,3 +43,18 @@ def test_a_discovery_without_outboxes(empty_shop, command):
 
     assert result.code == 1
     assert "lists no outbox" in result.out + result.err
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("command", "reason"), [("reconcile", "use no broker"), ("rehearse", "no call is unfinished")]
+)
+def test_an_application_with_only_tasks_is_told_why(empty_shop, command, reason):
+    source = "import postroom\napp = postroom.Postroom.from_url('sqlite:///jobs.db')\n"
+    (empty_shop.path / "jobs.py").write_text(f"{source}@app.task\ndef greet(): ...\n")
+    assert empty_shop.cli("--app=jobs:app", "init").code == 0
+
+    result = empty_shop.cli("--app=jobs:app", command)
+
+    assert result.code == 1
+    assert reason in result.err

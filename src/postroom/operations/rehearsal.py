@@ -84,6 +84,8 @@ class Rehearser:
                 "nothing was decoded; check the ignored types, and that this is the producer's "
                 "application, whose outbox has the sent messages"
             )
+            if not self._has_ignored and all(consumer.is_local for consumer in self._receivers):
+                text = "nothing was decoded: no call is unfinished, and finished ones are not kept"
             code = "not_checked" if self._has_ignored else "nothing_compared"
             sources.warn(code, text)
         types = sorted(self._types.values(), key=lambda row: (row.result == "ok", row.type))

@@ -111,6 +111,9 @@ def _unchecked_warnings(
         names -= {consumer.name for consumer in consumers if consumer.is_local}
     if not names:
         return []
+    if all(consumer.is_local for consumer in consumers):
+        text = "nothing was compared: tasks and local routes use no broker, and need no reconcile"
+        return [Notice(code="nothing_compared", message=text)]
     text = (
         f"nothing was compared for {', '.join(sorted(names))}: no sent message of this outbox "
         "matches; check the filters, and that this is the producer's application"
