@@ -1,11 +1,13 @@
 """The engine of `from_url`: other clients' options, idle connections, and engine options."""
 
 import asyncio
+import subprocess
+import sys
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
 import pytest
-from sqlalchemy import event, text
+from sqlalchemy import URL, create_engine, event, make_url, text
 from sqlalchemy.exc import OperationalError
 
 from postroom import Postroom
@@ -60,6 +62,75 @@ async def test_postgresql_clients_read_the_same_options(postgresql_url):
 
     async with engine_query(f"{postgresql_url}?{options}") as scalar:
         assert await scalar("show search_path") == "a, b"
+
+
+@POSTGRESQL
+async def test_options_name_the_database_and_the_schema(postgresql_url):
+    url = f"{postgresql_url}_missing?database={make_url(postgresql_url).database}&currentSchema=a"
+
+    async with engine_query(url) as scalar:
+        assert await scalar("show search_path") == "a"
+
+
+@POSTGRESQL
+async def test_a_blank_search_path_is_kept(server):
+    url = server.url.replace("://", "+asyncpg://")
+    options = {"connect_args": {"server_settings": {"search_path": ""}, "direct_tls": False}}
+
+    async with engine_query(url, engine_options=options) as scalar:
+        assert await scalar("select current_schema()") is None
+
+
+@POSTGRESQL
+@pytest.mark.parametrize(("read_only", "role"), [("off", "read-write"), ("on", None)])
+def test_libpq_prefers_a_writable_host(server, read_only, role):
+    url = make_url(server.url)
+    query = {"host": [f"{url.host}:{url.port}"] * 2, "default_transaction_read_only": read_only}
+    url = URL.create("postgresql", url.username, url.password, database=url.database, query=query)
+    engine = resources_of(
+        Postroom.from_url(url.render_as_string(hide_password=False))
+    ).database.engine
+
+    with engine.connect() as connection:
+        parameters = connection.connection.driver_connection.info.get_parameters()
+    engine.dispose()
+
+    assert parameters.get("target_session_attrs") == role
+
+
+def test_an_unknown_tls_argument_is_named_as_it_was_written():
+    engine = create_engine("mysql+pymysql://shop@db/shop", connect_args={"ssl": {"ssl_ca": "a"}})
+
+    with pytest.raises(SettingsError, match=r"connect_args\['ssl'\]\['ssl_ca'\].*store=URL"):
+        Postroom.from_engine(engine)
+
+
+FORK_AND_EXIT = """
+import os, sys
+from sqlalchemy import text
+from postroom import Postroom
+
+app = Postroom.from_url(sys.argv[1])
+
+def connection_id():
+    with app.begin() as session:
+        return session.scalar(text("select connection_id()"))
+
+before = connection_id()
+if os.fork() == 0:
+    sys.exit()
+os.wait()
+print(connection_id() == before)
+"""
+
+
+@pytest.mark.soak
+@MYSQL
+def test_the_exit_of_a_forked_child_keeps_the_parents_connection(server):
+    import_client("MySQLdb")
+    command = [sys.executable, "-c", FORK_AND_EXIT, server.url.replace("://", "+mysqldb://")]
+
+    assert subprocess.check_output(command, text=True) == "True\n"
 
 
 @POSTGRESQL

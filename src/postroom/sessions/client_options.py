@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 from sqlalchemy import Engine, make_url
 
 from postroom.connections import mysql_errors
+from postroom.connections.outages import too_many_connections
 from postroom.sessions.store_url import CLIENT_ARGUMENTS, store_url
 
 if TYPE_CHECKING:
@@ -94,7 +95,7 @@ def _asyncpg(connect: _Connect, url: str) -> _Connect:
 
 
 def _connect_libpq(connect: _Connect, url: str, /, *positional: Any, **given: Any) -> Any:
-    from postroom.stores.postgresql.url import libpq_options
+    from postroom.stores.postgresql.url import libpq_options, names_role
 
     arguments = _without_options(given, url, keep=("host", "port"))
     arguments |= libpq_options(url, os.environ)
@@ -103,6 +104,13 @@ def _connect_libpq(connect: _Connect, url: str, /, *positional: Any, **given: An
         arguments["sslrootcert"] = ssl.get_default_verify_paths().cafile or "system"
     if isinstance(given.get("prepare_threshold"), int):  # from `connect_args`
         arguments["prepare_threshold"] = given["prepare_threshold"]
+    if "," in arguments.get("host", "") and not names_role(arguments, os.environ):
+        # Like the store: a writable host, or else one that can serve queries.
+        try:
+            return connect(*positional, **arguments, target_session_attrs="read-write")
+        except Exception as error:
+            if "session is read-only" not in str(error) or too_many_connections(error):
+                raise
     return connect(*positional, **arguments)
 
 

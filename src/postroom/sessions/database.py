@@ -265,7 +265,17 @@ def _notice_fork_at_checkout(engine: Engine) -> None:
 def _drop_inherited_connections() -> None:
     for engine in _pooled:
         _inherited_pools.append(engine.pool)
+        if engine.dialect.driver == "mysqldb":
+            _never_free(engine.pool)
         replace_pool(engine, close=False)
+
+
+def _never_free(pool: object) -> None:
+    """The interpreter frees globals at its exit, and mysqlclient then ends the parent's session."""
+    with suppress(ImportError, AttributeError):  # only CPython has it
+        import ctypes  # noqa: PLC0415 - rarely needed
+
+        ctypes.pythonapi.Py_IncRef(ctypes.py_object(pool))
 
 
 after_fork(_drop_inherited_connections)

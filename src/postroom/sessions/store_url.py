@@ -18,6 +18,10 @@ CLIENT_ARGUMENTS = {
     *("max_cached_statement_lifetime", "max_cacheable_statement_size", "statement_cache_size"),
 }
 """They configure the application's client, not the connection to the server."""
+_MYSQL_TLS_KEYS = {
+    *("ca", "capath", "cert", "key", "cipher", "check_hostname"),
+    *("mode", "disabled", "verify_cert", "verify_identity", "verify_server_cert"),
+}
 _URL_PARTS = {
     "user": "username",
     **dict.fromkeys(("password", "passwd"), "password"),
@@ -71,7 +75,11 @@ def _connect_args(engine: Engine) -> dict[str, object]:
         if value not in (None, from_url.get(name)) and name not in CLIENT_ARGUMENTS
     }
     arguments |= arguments.pop("server_settings", {})
+    if arguments.pop("direct_tls", False):
+        arguments["sslnegotiation"] = "direct"
     if isinstance(tls := arguments.get("ssl"), Mapping):  # the MySQL clients
+        if unknown := sorted(tls.keys() - _MYSQL_TLS_KEYS):
+            raise _cannot_copy(f"connect_args['ssl'][{unknown[0]!r}]")
         arguments |= {"ssl": "true", **{f"ssl_{key}": tls[key] for key in tls}}
         if tls.keys() & {"ca", "capath"} and engine.dialect.driver == "pymysql":
             arguments.setdefault("ssl_check_hostname", "true")

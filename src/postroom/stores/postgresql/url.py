@@ -108,15 +108,15 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
     if needs_binding and (not hosts or any(host.startswith("/") for host, _ in hosts)):
         raise ValueError("channel_binding=require needs TLS: name a host instead of a socket")
     timeout = _pop_timeout(options)
-    base = f"postgresql://{match['user'] or ''}{match['path'] or ''}"
-    service = _service(options.get("service") or environ.get("PGSERVICE"), environ)
-    names_role = "target_session_attrs" in {*options, *service} or "PGTARGETSESSIONATTRS" in environ
+    # As in libpq, an option overrides the path; asyncpg would prefer the path.
+    path = "" if options.keys() & {"dbname", "database"} else match["path"] or ""
+    base = f"postgresql://{match['user'] or ''}{path}"
     return ParsedUrl(
         base=base,
         options=options,
         hosts=hosts,
         connect_timeout=timeout,
-        names_role=names_role,
+        names_role=names_role(options, environ),
         warnings=warnings,
     )
 
@@ -142,11 +142,23 @@ def libpq_options(url: str, environ: Mapping[str, str]) -> dict[str, str]:
     return options
 
 
+def names_role(options: Mapping[str, str], environ: Mapping[str, str]) -> bool:
+    """Return whether `target_session_attrs` is set, in these options or elsewhere."""
+    service = _service(options.get("service") or environ.get("PGSERVICE"), environ)
+    return "target_session_attrs" in {*options, *service} or "PGTARGETSESSIONATTRS" in environ
+
+
 def _split(url: str) -> tuple[re.Match[str], list[tuple[str, str]]]:
     match = _URL.fullmatch(url.strip())
     if match is None:
         raise ValueError("expected a URL such as postgresql://host:5432/database")
-    return match, parse_qsl(match["query"] or "")
+    pairs = []
+    for name, value in parse_qsl(match["query"] or "", keep_blank_values=True):
+        if name in {"search_path", "currentSchema"}:
+            pairs.append(("search_path", value or '""'))  # asyncpg drops a blank value
+        elif value:
+            pairs.append((name, value))
+    return match, pairs
 
 
 def _merge(pairs: Sequence[tuple[str, str]]) -> dict[str, str]:
