@@ -26,6 +26,10 @@ pytestmark = [pytest.mark.soak, pytest.mark.xdist_group("tsql-recorded")]
 
 _OPTIONAL = {"index-unsent", "insert-plain", "sent-if-ready", "delete-if-ready"}
 """SQL Server lacks these queries, so MySQL runs without them here."""
+_ONLY_MYSQL = {
+    *("without-transactions", "cluster-settings", "poll-committed"),
+    *("scheduled-routes", "count-scheduled", "overdue-since"),
+}
 _OURS = {MYSQL[name]: SQL[name] for name in MYSQL.keys() & SQL.keys()}
 _PIECES = re.compile("|".join(map(re.escape, sorted(_OURS, key=len, reverse=True))))
 
@@ -37,7 +41,7 @@ def checker():
 
 
 def _named(name, values, rows):
-    if name in {"without-transactions", "cluster-settings", "poll-committed"}:  # only on MySQL
+    if name in _ONLY_MYSQL:
         return
     yield SQL[name], values, rows if type(rows) is not int else ()
 
