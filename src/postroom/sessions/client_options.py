@@ -144,6 +144,8 @@ class _MysqlConnector:
         else:
             connection = connect(**self._tls_arguments(url))
         client = getattr(connection, "driver_connection", connection)
+        if self._client == "aiomysql":
+            client.close = partial(_close_aiomysql, client)
         offers_tls = self._offers_tls = bool(client.server_capabilities & _MYSQL_OFFERS_TLS)
         # Some clients continue without TLS, even if they were told to require it.
         if not offers_tls and url.ssl_mode not in {"disabled", "preferred"}:
@@ -179,6 +181,14 @@ class _MysqlConnector:
         if self._client == "pymysql" and url.ssl_mode == "disabled":
             return {"ssl_disabled": True}
         return {"ssl": url.tls()}
+
+
+def _close_aiomysql(client: Any) -> None:
+    """It does not await the TLS shutdown, so its socket could outlive the event loop."""
+    writer = getattr(client, "_writer", None)
+    type(client).close(client)
+    if writer is not None:
+        writer.transport.abort()
 
 
 def _mysqlclient_tls(url: "Url") -> dict[str, Any]:
