@@ -3,7 +3,7 @@
 import asyncio
 import subprocess
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psutil
@@ -18,6 +18,8 @@ pytestmark = pytest.mark.soak
 
 PROGRAM = """
 import asyncio, os, re, subprocess, sys, time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from postroom import Postroom, RetryPolicy
 
 app = Postroom.from_url({url!r})
@@ -60,6 +62,24 @@ def convert():
 @app.task(transaction=False, time_limit="2s")
 async def offload():
     await asyncio.to_thread(convert)
+
+@app.task(transaction=False)
+async def export():
+    await asyncio.gather(asyncio.to_thread(time.sleep, 600), asyncio.to_thread(convert))
+
+@app.task(transaction=False, time_limit="2s")
+def swallow(context):
+    child = subprocess.Popen(["sh", "-c", "echo $$ >> child; exec sleep 600"])
+    with suppress(Exception):
+        while child.poll() is None:
+            context.raise_if_cancelled()
+            time.sleep(0.05)
+
+@app.task(transaction=False, time_limit="2s", retry=RetryPolicy(max_attempts=1))
+def fan_out():
+    with ThreadPoolExecutor(1) as pool:
+        for _ in range(20):
+            pool.submit(lambda: note("item") or time.sleep(1))
 
 @app.task(transaction=False)
 def chain(context, left: int = 30):
@@ -176,3 +196,46 @@ async def test_a_call_that_blocks_each_worker_beyond_its_lease_is_not_repeated_f
 
     assert len(pids("mail")) <= 3
     assert all("blocked the event loop" in row.error for row in rows)
+
+
+def child_has_ended():
+    with suppress(psutil.NoSuchProcess):
+        return psutil.Process(int(pids("child")[0])).status() == psutil.STATUS_ZOMBIE
+    return True
+
+
+@pytest.fixture
+def sqlite_url(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    return f"sqlite:///{tmp_path}/shop.db"
+
+
+async def test_grace_ends_a_coroutines_threads_and_their_subprocesses(sqlite_url):
+    await asyncio.to_thread(prepare, sqlite_url, "export")
+    worker = await asyncio.create_subprocess_exec(*COMMAND, "run")
+    try:
+        await until(lambda: pids("child"))
+        worker.terminate()
+
+        assert await asyncio.wait_for(worker.wait(), 60) == 0
+    finally:
+        with suppress(ProcessLookupError):
+            worker.kill()
+    assert child_has_ended()
+    assert not pids("converted")
+
+
+async def test_a_caught_time_limit_fails_the_attempt_and_kills_its_subprocess(sqlite_url):
+    with workers(sqlite_url, 1, "swallow"):
+        (dead,) = await finished_rows(sqlite_url)
+        await until(child_has_ended)
+
+    assert "exceeded its time limit" in dead.error
+
+
+async def test_a_time_limit_drops_the_queue_of_a_calls_own_pool(sqlite_url):
+    with workers(sqlite_url, 1, "fan_out", "neighbour"):
+        await finished_rows(sqlite_url)
+
+    assert pids("neighbour-done")
+    assert 0 < len(pids("item")) < 15

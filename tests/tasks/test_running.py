@@ -340,7 +340,14 @@ async def test_a_time_limit_ends_a_thread_of_a_web_servers_pool(tmp_path, monkey
     await until(has_ended.is_set)
 
 
-async def test_a_time_limit_kills_the_subprocess_of_a_coroutine(tmp_path, monkeypatch):
+async def in_group(coroutine):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.wait_for(coroutine, 60))
+
+
+@pytest.mark.soak_cases("gather", "in_group")
+@pytest.mark.parametrize("wrap", [lambda coroutine: coroutine, asyncio.gather, in_group])
+async def test_a_time_limit_kills_the_subprocess_of_a_coroutine(tmp_path, monkeypatch, wrap):
     monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
     app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
     children = []
@@ -348,7 +355,7 @@ async def test_a_time_limit_kills_the_subprocess_of_a_coroutine(tmp_path, monkey
     @app.task(transaction=False, time_limit=0.5, retry=RetryPolicy(max_attempts=1))
     async def convert(seconds: str):
         children.append(await asyncio.create_subprocess_exec("sleep", seconds))
-        await children[0].wait()
+        await wrap(children[0].wait())
 
     async with app:
         await app.store.migrate()

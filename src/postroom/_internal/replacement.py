@@ -163,6 +163,12 @@ def replaceable(
         raise SystemExit(EXIT_CODE)
 
 
+def exit_soon_if(is_blocked: Callable[[], bool]) -> None:
+    """Bound the exit of a process that has stopped; Python would join the threads of its pools."""
+    if _state.reason is None:  # a replacement has its own deadline and code
+        _exit_after(_EXIT_TIMEOUT, 0, is_blocked)
+
+
 def _urgent_grace(grace: timedelta | None) -> timedelta:
     return _DEFAULT_GRACE if grace is None else grace
 
@@ -176,17 +182,21 @@ def _begin_exit(owner: _Owner, *, urgent: bool) -> None:
         owner.announce(timeout)
 
 
-def _exit_after(seconds: float) -> None:
+def _exit_after(
+    seconds: float, code: int = EXIT_CODE, is_needed: Callable[[], bool] = lambda: True
+) -> None:
     """Exit then, whatever the event loop, other threads and `atexit` functions wait for."""
 
     def watch() -> None:
         time.sleep(seconds)
+        if not is_needed():
+            return
         # In another thread, because the one that hangs may hold the lock of a stream.
         with suppress(RuntimeError):  # Python 3.12 starts no thread during its shutdown
             flushing = threading.Thread(target=_flush, daemon=True)
             flushing.start()
             flushing.join(_FLUSH_TIMEOUT)
-        os._exit(EXIT_CODE)
+        os._exit(code)
 
     threading.Thread(target=watch, name="postroom-exit", daemon=True).start()
 

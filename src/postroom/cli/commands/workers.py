@@ -57,6 +57,7 @@ from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.connections.tracked_threads import TrackingExecutor
 from postroom.consumer import Consumer
+from postroom.consumer.attempts.running import end_unfinished_handlers
 from postroom.consumer.lifespans import within_lifespans
 from postroom.drivers import scheme_of
 from postroom.operations.members import AnyApp, AnyConsumer
@@ -363,6 +364,7 @@ async def _working(
             if not has_started:
                 raise typer.Exit
             yield
+        end_unfinished_handlers()
 
 
 @asynccontextmanager

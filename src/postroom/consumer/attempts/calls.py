@@ -120,6 +120,11 @@ class Calls:
         """By seq and id: calls that succeeded, so that a database error does not repeat them."""
         self.running: set[object] = set()
         """An item for each running handler, also for a thread that is no longer awaited."""
+        self._cancelled: list[ContextScope] = []
+
+    def has_running(self) -> bool:
+        """Return whether a handler runs, or a pool's thread that a cancelled one has left."""
+        return bool(self.running) or any(map(threads_of, self._cancelled))
 
     def close(self) -> None:
         """Stop the threads."""
@@ -435,9 +440,13 @@ class Calls:
             for work in (task, *state.threads):
                 work.cancel()
             await asyncio.wait((task,))
+            scopes = [*self._cancelled, attempt.scope]
+            self._cancelled = [scope for scope in scopes if scope and threads_of(scope)]
             raise
-        # A coroutine may have swallowed its cancellation, whereas a thread has done all its work.
-        error = state.error if registration.is_async or not task.done() else None
+        # A coroutine may have swallowed its cancellation, whereas a thread has done all its work,
+        # unless `raise_if_cancelled` has raised a cancellation or time limit in it.
+        has_raised = attempt.forced is not None and attempt.forced.__traceback__ is not None
+        error = state.error if registration.is_async or has_raised or not task.done() else None
         error = error or task.result()
         if attempt.is_abandoned:
             for work in (task, *state.threads):

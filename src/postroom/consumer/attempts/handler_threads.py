@@ -8,14 +8,19 @@ import signal
 import sys
 import threading
 import traceback
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from subprocess import Popen
 from types import FrameType
+from typing import Any
 
 from postroom.connections.interrupts import Interruption
 from postroom.connections.tracked_threads import threads_working_for
 from postroom.consumer.scope import ContextScope
 
+_SUBPROCESSES = (asyncio.subprocess.Process, Popen)
 _FRAMES = 3
 _PLUMBING = re.compile(r"(postroom|asyncio|concurrent|contextlib|threading)\b")
 _START_TIME = 19
@@ -35,22 +40,46 @@ def threads_of(scope: ContextScope) -> set[int]:
     return threads
 
 
-def _coroutine_frames(scope: ContextScope) -> list[FrameType]:
-    """Return the frames of an async handler, the innermost first."""
+def _coroutine_frames(task: object) -> list[FrameType]:
+    """Return the frames of a task, the innermost first."""
     frames: list[FrameType] = []
-    awaited = scope.runner.get_coro() if isinstance(scope.runner, asyncio.Task) else None
+    awaited = task.get_coro() if isinstance(task, asyncio.Task) else None
     while (frame := getattr(awaited, "cr_frame", None)) is not None:
         frames.insert(0, frame)
         awaited = getattr(awaited, "cr_await", None)
     return frames
 
 
+def _thread_frames(thread: int) -> list[FrameType]:
+    """Return the frames of a thread, the innermost first."""
+    innermost = sys._current_frames().get(thread)  # noqa: SLF001 - documented
+    return [frame for frame, _ in traceback.walk_stack(innermost)] if innermost else []
+
+
+def _variables(scope: ContextScope) -> Iterator[object]:
+    """Yield the local values of a handler, its threads, and the tasks for which it waits."""
+    for thread in threads_of(scope):
+        for frame in _thread_frames(thread):
+            yield from list(frame.f_locals.values())
+    awaited: list[object] = [scope.runner]
+    while awaited:
+        future = awaited.pop()
+        if future is None:
+            continue
+        awaited += [getattr(future, "_fut_waiter", None), *getattr(future, "_children", ())]
+        for frame in _coroutine_frames(future):
+            yield from frame.f_locals.values()
+            if frame.f_code is asyncio.wait_for.__code__:
+                awaited.append(frame.f_locals.get("fut"))
+            elif frame.f_code is asyncio.TaskGroup.__aexit__.__code__:
+                awaited += getattr(frame.f_locals["self"], "_tasks", ())
+
+
 def location(scope: ContextScope) -> str:
     """Return the innermost lines at which the handler stands, without source code or values."""
-    frames = _coroutine_frames(scope)
-    by_thread = sys._current_frames()  # noqa: SLF001 - documented
-    for thread in sorted(threads_of(scope) & by_thread.keys())[:1]:
-        frames[:0] = (frame for frame, _ in traceback.walk_stack(by_thread[thread]))
+    frames = _coroutine_frames(scope.runner)
+    for thread in sorted(threads_of(scope))[:1]:
+        frames[:0] = _thread_frames(thread)
     frames = [frame for frame in frames if not _PLUMBING.match(frame.f_globals.get("__name__", ""))]
     # A library's frames can be many, so the outermost ones, which are the handler's, are kept too.
     shown = frames if len(frames) <= 2 * _FRAMES else frames[:_FRAMES] + frames[-_FRAMES:]
@@ -60,16 +89,24 @@ def location(scope: ContextScope) -> str:
     )
 
 
-def kill_subprocesses_later(scope: ContextScope, delay: float) -> None:
-    """Kill the asyncio subprocesses that an async handler holds; a cancellation leaves them."""
-    for frame in _coroutine_frames(scope):
-        for value in frame.f_locals.values():
-            if type(value) is asyncio.subprocess.Process:
-                asyncio.get_running_loop().call_later(delay, _kill_subprocess, value)
+def kill_subprocesses_later(scope: ContextScope, seconds: float, *, delay: float) -> None:
+    """Kill the subprocesses that a handler holds; neither a cancellation nor an error does.
+
+    The handler has run for `seconds`; an older subprocess is shared with other calls.
+    """
+    values: Iterator[Any] = _variables(scope)
+    for process in {value for value in values if type(value) in _SUBPROCESSES}:
+        with suppress(OSError):  # it has ended
+            if sys.platform != "linux" or _age(str(process.pid)) <= seconds:
+                asyncio.get_running_loop().call_later(delay, _kill_subprocess, process, scope)
 
 
-def _kill_subprocess(process: asyncio.subprocess.Process) -> None:
-    if process.returncode is None:
+def _kill_subprocess(
+    process: "asyncio.subprocess.Process | Popen[Any]", scope: ContextScope
+) -> None:
+    # A thread would take the kill for the end of its subprocess; `stop_threads` stops both.
+    is_awaited = isinstance(process, Popen) and threads_of(scope)
+    if process.returncode is None and not is_awaited:
         with suppress(OSError):  # it has ended
             _kill_children(Path(f"/proc/{process.pid}/task/{process.pid}"), math.inf)
             process.kill()
@@ -82,6 +119,7 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
     That can leave any library in a broken state, so the process must be replaced.
     """
     stopping = threads_of(scope) - {threading.get_ident()}
+    stopping = stopping.union(*map(_cancel_own_pool, stopping))
     for thread in threading.enumerate():
         if thread.ident in stopping:
             _cancel_django_statement(thread.ident)
@@ -93,10 +131,19 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
             _kill_children(Path(f"/proc/self/task/{thread.native_id}"), seconds)
 
 
+def _cancel_own_pool(thread: int) -> set[int]:
+    """Drop the queue of a pool whose `with` block the thread is leaving; return its threads."""
+    for frame in _thread_frames(thread):
+        if frame.f_code is ThreadPoolExecutor.shutdown.__code__:
+            pool = frame.f_locals["self"]
+            pool.shutdown(wait=False, cancel_futures=True)
+            return {worker.ident for worker in getattr(pool, "_threads", ())}
+    return set()
+
+
 def _cancel_django_statement(thread: int) -> None:
     """Cancel the PostgreSQL statement for which the thread waits, or it could autocommit."""
-    innermost = sys._current_frames().get(thread)  # noqa: SLF001 - documented
-    for frame, _ in traceback.walk_stack(innermost) if innermost else ():
+    for frame in _thread_frames(thread):
         if frame.f_globals.get("__name__") == "django.db.backends.utils":
             database = getattr(frame.f_locals.get("self"), "db", None)
             if database is not None and database.vendor == "postgresql":

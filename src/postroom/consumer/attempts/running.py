@@ -13,6 +13,7 @@ from weakref import WeakSet
 from postroom._internal import watchdog
 from postroom._internal.replacement import (
     ends_by_itself,
+    exit_soon_if,
     has_standby,
     owns_process,
     request_replacement,
@@ -31,6 +32,7 @@ from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.failures import CancelledByRequest, TimeLimitError
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
+from postroom.consumer.scope import ContextScope
 from postroom.errors import HandlerTimeout, printable
 
 _LONG = 3.0
@@ -40,6 +42,8 @@ _RETURN_WITHIN = 3.0
 _PATIENCE = 900.0
 """Seconds for which a replacement that would interrupt long attempts is put off."""
 _in_process: "WeakSet[RunningAttempts]" = WeakSet()
+_unfinished: list[tuple[ContextScope, float]] = []
+"""The handlers that a stop has left running in a worker process, each with its start."""
 
 
 class RunningAttempts:
@@ -86,8 +90,12 @@ class RunningAttempts:
             return
         if not attempt.is_batch:
             self.stats.add_attempt(attempt)
-        if self.limits and not isinstance(attempt.outcome, Result) and _is_in_handler(attempt):
+        if isinstance(attempt.outcome, Result):
+            return
+        if self.limits and _is_in_handler(attempt):
             self._forced.setdefault(attempt, attempt.started + self.time_limit(attempt))
+        if self.is_stopping and owns_process() and _is_in_handler(attempt):
+            _unfinished.append((attempt.scope, attempt.started))
 
     def long(self) -> list[Attempt]:
         """Return the attempts to record and to hand over; during a stop, all but the quick ones."""
@@ -168,7 +176,8 @@ class RunningAttempts:
         if place:  # the interruption destroys the evidence
             self.stats.note(attempt.message, f"{error}, while at {place}")
         if attempt.scope is not None:
-            kill_subprocesses_later(attempt.scope, _RETURN_WITHIN)
+            seconds = time.monotonic() - attempt.started
+            kill_subprocesses_later(attempt.scope, seconds, delay=_RETURN_WITHIN)
         self._interrupt(attempt)
 
     def _interrupt(self, attempt: Attempt) -> None:
@@ -197,6 +206,16 @@ class RunningAttempts:
     def _describe(self, attempt: Attempt) -> str:
         name = self._options.handlers.name_of(attempt.message)
         return f"{name} ({printable(attempt.message.id)}) of consumer {self._options.name}"
+
+
+def end_unfinished_handlers() -> None:
+    """Before a worker exits, end what has outlasted `grace`; it would run beside its repeat."""
+    scopes = [scope for scope, _ in _unfinished]
+    if scopes:
+        exit_soon_if(lambda: any(map(threads_of, scopes)))
+    while _unfinished:
+        scope, started = _unfinished.pop()
+        stop_threads(scope, time.monotonic() - started)
 
 
 def _is_in_handler(attempt: Attempt) -> bool:

@@ -90,9 +90,9 @@ class StoredMessages(LaneOwner):
     async def _leave(self, *, silently: bool) -> None:
         """Let the lease expire if a cancelled call continues, so that the process exits first."""
         has_call = False
-        if self._calls is not None and self._calls.running:
+        if self._calls is not None and self._calls.has_running():
             await asyncio.sleep(_CANCEL_SECONDS)
-            has_call = bool(self._calls.running)
+            has_call = self._calls.has_running()
         if not (silently or has_call or self._worker.has_tasks):
             await self._worker.handovers.release()
         silently |= has_call and self._worker.has_running_rows
