@@ -5,7 +5,7 @@ import asyncio
 import pytest
 import sqlalchemy as sa
 
-from postroom import Inbox, Postroom, Query, RetryPolicy, Settings
+from postroom import Inbox, Postroom, Query, RetryPolicy, Settings, State
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations import Operations, ReplayControl, Selection
 from tests.tasks.conftest import engine_url
@@ -317,3 +317,29 @@ async def test_a_discard_names_the_hook_that_keeps_the_arguments(app):
 
     assert hook.message.id in warning.message
     assert "hook_left" not in codes(both)
+
+
+async def test_a_replay_leaves_out_an_expired_call(app):
+    shop = Shop(app)
+    shop.order(expires_in=0.000001)
+    await run_all(app)
+
+    result = await replay(app, allow_duplicates=True)
+
+    assert (result.count, codes(result)) == (0, {"expired"})
+
+
+async def test_a_reprocess_leaves_out_an_expired_call(app):
+    shop = Shop(app)
+    expired, lasting = shop.order(expires_in=0.000001), shop.order("bob@example.com")
+    shop.execute("update postroom_outbox set state = 'sent', settled_at = created_at")
+
+    async with app:
+        selection = Selection(consumer="tasks", ids=[expired.id, lasting.id])
+        change = Operations(app).reprocess(selection, limit=1)
+        await change.preview()
+        result = await change.apply(actor="test")
+        ready = await app.store.find(Query(states=[State.READY]), limit=2)
+
+    assert [row.message.id for row in ready] == [lasting.id]
+    assert "expired" in codes(result)

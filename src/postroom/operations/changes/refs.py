@@ -61,6 +61,7 @@ class MessageRef:
     """When it died or is due, in microseconds."""
     error: str
     """The first line."""
+    expires_at: datetime | None = None
     hook_id: str | None = None
     """Of a dead call: the hook that its error names."""
     call_id: str | None = None
@@ -106,6 +107,7 @@ def make_ref(source: MessageSource, read: DeadMessage, index: int = 0) -> Messag
         since=since,
         time=None if time is None else to_micros(time),
         error=(read.error or "").partition("\n")[0],
+        expires_at=message.expires_at,
         hook_id=queued_hook_id(read.error),
         call_id=call_id_of(message),
     )

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from typing import NamedTuple
 
 from postroom.broker import Keeper
@@ -17,8 +18,10 @@ from postroom.operations.dead.causes import cause_id
 from postroom.operations.dead.scan import MessageScan, Scope
 from postroom.operations.dead.sources import BrokerSource, MessageSource, StoreSource
 from postroom.operations.groups import consumer_of_group, is_own_group
+from postroom.operations.notices import counted
 from postroom.operations.selection import ALL
 from postroom.operations.sources import Sources
+from postroom.route import task_name
 from postroom.store import Query
 
 STATES: Mapping[Action, Sequence[State]] = {
@@ -65,7 +68,7 @@ async def select(scan: MessageScan, action: Action, limit: int) -> Selected:
             others[ref] = cause
     scan.require_causes(seen)
     if action == "replay":
-        refs = await with_hook_states(scan.sources, refs)
+        refs = await replayable(scan.sources, refs)
     if dead:
         return Selected(in_key_order(refs), len(refs), others)
     return Selected(sorted(refs, key=lambda ref: (ref.since, ref.index)), scan.total, others)
@@ -91,7 +94,24 @@ async def select_pinned(sources: Sources, token: Token) -> list[MessageRef]:
                 unchanged.append(current[pin].pop(0))
         elif key is not None and token.action == "replay":
             stopped.add((route, key))  # it is dead again, and must not be overtaken
-    return await with_hook_states(sources, unchanged) if token.action == "replay" else unchanged
+    return await replayable(sources, unchanged) if token.action == "replay" else unchanged
+
+
+async def replayable(sources: Sources, refs: Sequence[MessageRef]) -> list[MessageRef]:
+    """Leave out the expired calls, which would only run their hooks again; add the hook states."""
+    expiries = {ref: ref.expires_at for ref in refs if ref.expires_at is not None}
+    now = datetime.now(UTC)
+    if expiries and not sources.main.down:
+        now = await sources.main.store.now()
+    expired = [ref for ref, expiry in expiries.items() if expiry <= now]
+    calls = {ref for ref in expired if task_name(ref.type)}
+    if calls:
+        text = f"left out {counted(len(calls), 'expired call')}; defer new ones, and discard these"
+        sources.warn("expired", text)
+    if others := len(expired) - len(calls):
+        text = f"{counted(others, 'expired message')} will be dead again: a replay keeps the expiry"
+        sources.warn("expired", text)
+    return await with_hook_states(sources, [ref for ref in refs if ref not in calls])
 
 
 def pinned_source(sources: Sources, action: Action, pins: Sequence[Pin]) -> MessageSource:

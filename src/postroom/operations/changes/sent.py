@@ -3,6 +3,8 @@
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field, replace
 
+from postroom._internal.clock import to_micros
+from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import State
 from postroom.operations.changes.execute import announce
@@ -13,7 +15,14 @@ from postroom.operations.changes.overtaking import overtaking_warnings
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
 from postroom.operations.positions import OriginalOrder, ordered_pages, unknown_order
-from postroom.operations.selection import Selection, query_of, scan_rows, stored_ids, with_spellings
+from postroom.operations.selection import (
+    ALL,
+    Selection,
+    query_of,
+    scan_rows,
+    stored_ids,
+    with_spellings,
+)
 from postroom.operations.sensitive import warn_of_sensitive
 from postroom.operations.sources import Sources
 from postroom.operations.task_types import with_task_type
@@ -50,11 +59,20 @@ class SentPlan:
         history = AuditHistory(home.store)
         await history.update()
         order, left = OriginalOrder(history), self.count
+        now, expired = to_micros(await home.store.now()), 0
+        # They would become dead letters. Only these stores can replay chosen rows.
+        skips_expired = self.consumer is not None and home.abilities.positioned is not None
         # The limit follows the current seqs, so that repeating the command takes the next rows.
         for query in self.queries:
-            async for page in ordered_pages(home.abilities, query, left):
-                await order.add(page)
-                left -= len(page)
+            async for page in ordered_pages(home.abilities, query, ALL if skips_expired else left):
+                rows = [row for row in page if not (skips_expired and _has_expired(row, now))]
+                expired += len(page) - len(rows)
+                await order.add(rows[:left])
+                left -= min(len(rows), left)
+                if not left:
+                    break
+        if expired:
+            sources.warn("expired", "expired messages are left out: they cannot run again")
         if self.consumer is None:
             await order.add_rest_of_keys()
         await order.sort()
@@ -90,6 +108,10 @@ class SentPlan:
         for query in self.queries if self.consumer is None else ():
             async for entry in scan_rows(self.sources.main.store, query):
                 yield Replayed(entry.route, entry.message)
+
+
+def _has_expired(row: SentRow, now: int) -> bool:
+    return row.expires_at is not None and row.expires_at <= now
 
 
 async def plan_sent(

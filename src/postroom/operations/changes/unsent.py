@@ -10,12 +10,12 @@ from postroom.message import Message, State
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import replay_risk, replay_warnings
-from postroom.operations.changes.hooks import warn_of_remaining_hooks, with_hook_states
+from postroom.operations.changes.hooks import warn_of_remaining_hooks
 from postroom.operations.changes.model import Action, ReplayProgress
 from postroom.operations.changes.order import MAX_BATCH, in_action_order, in_key_order
 from postroom.operations.changes.pacing import ControlledReplay, ReplayControl
 from postroom.operations.changes.refs import MessageRef, make_ref
-from postroom.operations.changes.select import open_scan, select
+from postroom.operations.changes.select import open_scan, replayable, select
 from postroom.operations.dead.scan import MessageScan, Scope
 from postroom.operations.dead.sources import BrokerSource, MessageSource, StoreSource
 from postroom.operations.notices import Notice, counted
@@ -81,7 +81,7 @@ class UnsentPlan:
         """Read dead rows again: one that has died again since must not be overtaken."""
         if self.action == "replay":
             current = [ref async for ref, _ in self._current()]
-            self.refs = in_key_order(await with_hook_states(self.sources, current))
+            self.refs = in_key_order(await replayable(self.sources, current))
 
     async def risk(self) -> str | None:
         """Return why a replay could repeat an effect."""
