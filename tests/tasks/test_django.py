@@ -69,7 +69,8 @@ import stock.tasks
 stock.tasks.cleanup.defer()
 """
 TESTS = """
-from django.db import transaction
+from asgiref.sync import sync_to_async
+from django.db import connections, transaction
 from django.test import TestCase
 from postroom.integrations.django import task
 from postroom.integrations.django.testing import drain, eager, outbox_events
@@ -92,7 +93,30 @@ class Tasks(TestCase):
         assert [len(debounced.defer()) for _ in range(2)] == [1, 0]
         assert drain() == 2
 
-runs = []
+    @eager()
+    def test_the_async_orm_has_the_tests_connection(self):
+        query.defer()
+        assert queried_on == [connections["default"]]
+
+    @eager()
+    def test_a_calls_commit_hook_runs_once(self):
+        with self.captureOnCommitCallbacks() as left:
+            with_hook.defer()
+        assert (hook_runs, left) == ([None], [])
+
+runs, queried_on, hook_runs = [], [], []
+
+@task(transaction=False)
+async def query():
+    queried_on.append(await sync_to_async(lambda: connections["default"])())
+
+@task
+def with_hook():
+    transaction.on_commit(after_hook.defer)
+
+@task
+def after_hook():
+    hook_runs.append(None)
 
 @task
 def sync():

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 from postroom.brokers.memory import MemoryBroker
 from postroom.codecs import encode
 from postroom.consumer import Consumer, Result
 from postroom.message import Message
+from postroom.testing.clock import ManualClock
 
 
 class ImmediateConsumer(Consumer):
@@ -37,7 +38,8 @@ async def deliver(consumer: Consumer, *events: object) -> list[Result]:
     results = []
     try:
         for message in addressed:
-            broker = MemoryBroker()
+            # The consumer must see an expired message, which the broker would never deliver.
+            broker = MemoryBroker(clock=ManualClock(datetime.min.replace(tzinfo=UTC)))
             async with broker.subscribe([message.topic], group="test", prefetch=1) as deliveries:
                 await broker.publish([message], timeout=timedelta(seconds=1))
                 results.append(await consumer.step(await anext(deliveries)))

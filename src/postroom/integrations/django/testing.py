@@ -1,19 +1,21 @@
 """Read the outbox and run handlers in Django's test cases, on the test's own connection."""
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import fields, replace
 from datetime import UTC, datetime
 from typing import Any, TypeVar, overload
 from unittest.mock import patch
 
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import Atomic
+from django.test import TestCase
 
 from postroom.codecs import decode
 from postroom.codecs.unique import debounce_name
-from postroom.connections.call_scope import with_call_scope
+from postroom.connections.call_scope import CallScope, with_call_scope
 from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import SettingsError
@@ -149,12 +151,31 @@ def eager(*consumers: DjangoConsumer) -> Iterator[None]:
             return
         is_draining = True
         try:
-            _drain(consumers, scheduled=False, failed=failed)
+            for _ in range(_MAX_ROUNDS):  # a commit hook may put again
+                with _running_commit_hooks():
+                    if not _drain(consumers, scheduled=False, failed=failed):
+                        return
+            raise AssertionError(f"commit hooks still put messages after {_MAX_ROUNDS} rounds")
         finally:
             drained_at, is_draining = put_count(None), False
 
     with patch.object(Atomic, "__exit__", leave_and_drain):
         yield
+
+
+@contextmanager
+def _running_commit_hooks() -> Iterator[None]:
+    """Run the block's `on_commit` functions once, which a test's transaction would never do."""
+    earlier = {connection: len(connection.run_on_commit) for connection in connections.all()}
+    try:
+        with ExitStack() as stack:
+            for connection in earlier:
+                hooks = TestCase.captureOnCommitCallbacks(using=connection.alias, execute=True)
+                stack.enter_context(hooks)
+            yield
+    finally:
+        for connection, count in earlier.items():
+            del connection.run_on_commit[count:]
 
 
 def check_handler(
@@ -176,11 +197,14 @@ def check_handler(
 def _on_test_connections(consumer: DjangoConsumer) -> Iterator[Consumer]:
     shared = connections.all()
 
-    @contextmanager
-    def sharing() -> Iterator[None]:
+    def share() -> None:
         # Handlers run in threads, which would otherwise connect anew and see no test data.
         for connection in shared:
             connections[connection.alias] = connection
+
+    @contextmanager
+    def sharing() -> Iterator[None]:
+        share()
         yield
 
     @contextmanager
@@ -189,10 +213,17 @@ def _on_test_connections(consumer: DjangoConsumer) -> Iterator[Consumer]:
         with sharing(), block as connection:
             yield connection
 
+    @asynccontextmanager
+    async def call_sessions(awaited: bool) -> AsyncIterator[CallScope]:
+        async with ThreadSensitiveContext():  # a new thread for the async ORM
+            if awaited:
+                await sync_to_async(share)()
+            yield sharing
+
     postroom = get_postroom(consumer.using)
     options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
     options["routes"] = consumer.routes or postroom.routes
-    options["begin"] = with_call_scope(begin, lambda _awaited: nullcontext(sharing))
+    options["begin"] = with_call_scope(begin, call_sessions)
     local = Consumer(**_ignoring_stored_rows(options))
     for connection in shared:
         connection.inc_thread_sharing()
