@@ -10,12 +10,12 @@ from functools import wraps
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Annotated, Any, Literal
-from uuid import UUID
+from uuid import UUID, uuid4
 
 import pytest
 from django.utils.datastructures import MultiValueDict
 from django.utils.functional import lazystr
-from pydantic import BaseModel, Field, HttpUrl, NaiveDatetime, SecretStr
+from pydantic import BaseModel, Field, HttpUrl, NaiveDatetime, PositiveInt, SecretStr
 from pydantic_core import core_schema
 from werkzeug.datastructures import MultiDict
 
@@ -326,3 +326,40 @@ def test_a_wrong_value_is_refused_by_name(app, annotation, value):
         run(app, task, value)
 
     assert "hunter2" not in str(refusal.value)
+
+
+class Patch(BaseModel):
+    name: str | None = None
+    email: str | None = None
+    id: UUID = Field(default_factory=uuid4)
+    others: dict[str, list["Patch"]] = {}
+
+
+@pytest.mark.parametrize(("annotation", "count"), [(Patch, 1), (Patch, 100), (Cat | Patch, 1)])
+def test_a_model_keeps_its_unset_fields(app, annotation, count):
+    received = []
+    patch = Patch(name="Ada", others={"secret": [Patch(email=None)] * count})
+
+    message = run(app, declare(app, annotation, received), patch)
+
+    assert received == [patch]
+    assert received[0].model_dump(exclude_unset=True) == patch.model_dump(exclude_unset=True)
+    assert "secret" not in str(message.headers)
+    if (annotation, count) == (Patch, 1):  # release 0.4 can run it
+        assert json.loads(message.payload).keys() == {"value"}
+
+
+@pytest.mark.parametrize("annotation", [PositiveInt, Annotated[int, Field(gt=0)] | None])
+def test_pydantics_constraints_on_plain_types_are_checked_at_defer(app, annotation):
+    task = declare(app, annotation, [])
+
+    assert run(app, task, 1).payload == b'{"value":1}'
+    with pytest.raises(InvalidMessage, match="greater than 0"):
+        run(app, task, -1)
+
+
+def test_drain_reports_an_expired_call(app):
+    task = declare(app, int, []).using(expires_in=0.000001)
+
+    with pytest.raises(AssertionError, match="expired"):
+        run(app, task, 1)

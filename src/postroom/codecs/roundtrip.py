@@ -103,7 +103,7 @@ def _content(value: object) -> object:
         if isinstance(value, container):
             return container(map(_content, value))
     cls = type(value)
-    if not (names := _fields(cls)):
+    if not (names := field_names(cls)):
         return value
     declared = getattr(cls, "__dataclass_fields__", {})
     compared = [name for name in names if name not in declared or declared[name].compare]
@@ -230,12 +230,12 @@ def _parts(value: object) -> Iterator[tuple[str, object]]:
         for index, item in enumerate(value):
             yield f"[{index}]", item
     else:
-        for name in _fields(type(value)):
+        for name in field_names(type(value)):
             if hasattr(value, name):
                 yield f".{name}", getattr(value, name)
 
 
-def _fields(cls: type) -> Iterable[str]:
+def field_names(cls: type) -> Iterable[str]:
     """Return the names of the fields of a struct, dataclass, pydantic model or attrs class."""
     for listed in ("__struct_fields__", "__dataclass_fields__", "__pydantic_fields__"):
         if hasattr(cls, listed):

@@ -64,6 +64,12 @@ def unsupported_class(annotation: Any) -> type | None:
     return None
 
 
+def contains_model(annotation: Any) -> bool:
+    """Return whether a value of a type that `reader` accepts can contain a pydantic model."""
+    kinds = nested_kinds(msgspec.inspect.type_info(annotation))
+    return any(_is_model(getattr(kind, "cls", None)) for kind in kinds)
+
+
 def _is_readable(cls: Any) -> bool:
     if _builtin_base(cls) is not None or _is_model(cls) or issubclass(cls, PurePath):
         return True

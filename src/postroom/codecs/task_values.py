@@ -8,7 +8,7 @@ from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from importlib.util import find_spec
-from typing import Any, NamedTuple, get_origin
+from typing import Any, NamedTuple, get_args, get_origin
 from uuid import UUID
 
 import msgspec
@@ -159,6 +159,23 @@ def _member_of(annotation: Any) -> _Member:
         if codec is not None:
             return _Member(name, origin or annotation, *codec)
     raise TypeError(problem)
+
+
+def constraint_check(annotation: Any) -> Callable[[Any], object] | None:
+    """Return pydantic's validator for a type such as `PositiveInt`, which msgspec takes for int."""
+    if not _has_constraint(annotation) or find_spec("pydantic") is None:
+        return None
+    from postroom.codecs import pydantic_models  # noqa: PLC0415 - optional
+
+    codec = pydantic_models.codec_of(annotation)
+    return None if codec is None else codec[0]
+
+
+def _has_constraint(annotation: Any) -> bool:
+    metadata = getattr(annotation, "__metadata__", ())
+    if any(type(item).__module__.startswith(("pydantic", "annotated_types")) for item in metadata):
+        return True
+    return any(map(_has_constraint, get_args(annotation)))
 
 
 def _unchanged(value: Any) -> Any:

@@ -22,6 +22,8 @@ MODULE = "task-module"
 """The header with the module of a task that is named after its function."""
 POSITIONAL = "task-positional"
 """The header with the number of arguments that a decorated function was given by position."""
+UNSET = "task-unset"
+"""The header with the fields of pydantic arguments that the caller has not set."""
 HOOK_SUFFIX = ":failed"
 """Follows a task's name and type in those of its hook."""
 _TICK_IDS = UUID("5b0f1c0e-7a57-4c1b-9d53-0c6a1f4e8b21")

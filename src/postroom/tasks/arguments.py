@@ -18,10 +18,10 @@ from typing import (
 from postroom._internal.combinations import warn_once
 from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
-from postroom.codecs.serializers import unsupported_class
-from postroom.codecs.task_values import Converter, restore_untyped, store_untyped
+from postroom.codecs.serializers import contains_model, reader, to_json, unsupported_class
+from postroom.codecs.task_values import Converter, constraint_check, restore_untyped, store_untyped
 from postroom.consumer.handlers import UNEVALUATED
-from postroom.consumer.task_rules import TaskRules
+from postroom.consumer.task_rules import UNSET, TaskRules
 from postroom.errors import InvalidMessage, SettingsError, Undecodable, UnknownType
 from postroom.message import Message, is_sensitive, message
 from postroom.tasks.annotations import (
@@ -36,6 +36,8 @@ from postroom.tasks.annotations import (
 
 _SHAPES = "$types"
 """The payload's key for the shapes of `codecs/task_values.py`; no parameter can have this name."""
+_MAX_UNSET_HEADER = 1000
+"""Bytes; a longer value goes among the shapes, which workers of release 0.4 do not take."""
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _POSITIONAL = (Parameter.VAR_POSITIONAL, Parameter.POSITIONAL_ONLY)
 _JSON_TYPES = (str, int, float, bool, NoneType, list, dict, Any, object)
@@ -53,6 +55,9 @@ class _Layout(NamedTuple):
     keys: frozenset[str]
     untyped: frozenset[str]
     converters: Mapping[str, Converter]
+    constraints: Mapping[str, Callable[[Any], object]]
+    with_models: frozenset[str]
+    """The parameters whose values can contain pydantic models."""
 
 
 class _HiddenDict(dict[str, Any]):
@@ -124,13 +129,19 @@ class Arguments:
         fields: dict[str, Any] = {_SHAPES: NotRequired[dict[str, Any]]}
         converters: dict[str, Converter] = {}
         untyped: set[str] = set()
+        constraints: dict[str, Callable[[Any], object]] = {}
+        with_models: set[str] = set()
         for name, parameter in self.signature.parameters.items():
             annotation = self._annotation_of(parameter)
             converter = self._converter_for(parameter, annotation)
+            if converter is not None or contains_model(annotation):
+                with_models.add(name)
             if converter is not None:
                 converters[name], annotation = converter, Any
             elif _is_untyped(annotation):
                 untyped.add(name)
+            elif check := constraint_check(annotation):
+                constraints[name] = check
             fields[name] = annotation if is_required(parameter) else NotRequired[annotation]
         payload_class: type = cast("Any", TypedDict)(rules.name, fields)
         return _Layout(
@@ -144,6 +155,8 @@ class Arguments:
             keys=frozenset(fields),
             untyped=frozenset(untyped),
             converters=converters,
+            constraints=constraints,
+            with_models=frozenset(with_models),
         )
 
     def _annotation_of(self, parameter: Parameter) -> Any:
@@ -195,13 +208,15 @@ class Arguments:
                 values[name] = list(values[name])
         return values
 
-    def event_of(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Return what is put for these arguments; raises InvalidMessage for a wrong one."""
+    def event_of(self, values: Mapping[str, Any], headers: dict[str, str]) -> dict[str, Any]:
+        """Return what is put, and add to its headers; raises InvalidMessage for a wrong value."""
         layout = self.layout()
         event = layout.call_class(values)
         stored: tuple[object, object]
         for name, value in values.items():
             try:
+                if name in layout.constraints:
+                    layout.constraints[name](value)
                 if name in layout.converters:
                     stored = layout.converters[name].store(value)
                 elif name in layout.untyped and type(value) not in _PLAIN:
@@ -214,6 +229,9 @@ class Arguments:
             event[name], shape = stored
             if shape is not None:
                 event.setdefault(_SHAPES, {})[name] = shape
+        if layout.with_models:
+            models = {name: values[name] for name in values if name in layout.with_models}
+            _record_unset(models, event, headers)
         return event
 
     def value_of(self, name: str, values: Mapping[str, Any]) -> Any:
@@ -231,7 +249,7 @@ class Arguments:
             listed = ", ".join(sorted(unknown))
             raise UnknownType(f"task {self._rules.name} has no parameter {listed}")
         values: dict[str, Any] = decode(stored, layout.payload_class)
-        if layout.converters or _SHAPES in values:
+        if layout.with_models or _SHAPES in values:
             self._restore(stored, layout, values)
         return values
 
@@ -246,6 +264,10 @@ class Arguments:
             except JSON_ERRORS as error:
                 detail = type(error).__name__ if is_sensitive(stored) else error
                 raise Undecodable(f"{stored.type}, parameter {name}: {detail}") from None
+        if UNSET in stored.headers:
+            _restore_unset(values, stored.headers[UNSET].encode())
+        elif UNSET in shapes:
+            _restore_unset(values, to_json(shapes[UNSET]))
 
     def as_deferred(
         self, values: Mapping[str, Any], positional: str | None
@@ -269,6 +291,33 @@ class Arguments:
         if Parameter.VAR_POSITIONAL in kinds:
             return bound.args, bound.kwargs
         return _split(bound, kinds.count(Parameter.POSITIONAL_ONLY))
+
+
+def _record_unset(
+    values: Mapping[str, Any], event: dict[str, Any], headers: dict[str, str]
+) -> None:
+    """Without this, `model_dump(exclude_unset=True)` would return every field in the worker."""
+    from postroom.codecs.unset_fields import unset_fields  # noqa: PLC0415 - only with pydantic
+
+    try:
+        unset = unset_fields(values)
+    except RecursionError:  # the put refuses a value that contains itself
+        return
+    encoded = to_json(unset)
+    if len(encoded) > _MAX_UNSET_HEADER:
+        event.setdefault(_SHAPES, {})[UNSET] = unset
+    elif unset:
+        headers[UNSET] = encoded.decode()
+
+
+def _restore_unset(values: Mapping[str, Any], encoded: bytes) -> None:
+    from postroom.codecs.unset_fields import mark_unset  # noqa: PLC0415 - only with pydantic
+
+    try:
+        unset: Any = reader(dict[str, list[str]])(encoded)
+    except JSON_ERRORS as error:
+        raise Undecodable(f"{UNSET}: {error}") from None
+    mark_unset(values, unset)
 
 
 def _split(bound: inspect.BoundArguments, count: int) -> tuple[Sequence[Any], Mapping[str, Any]]:

@@ -25,7 +25,7 @@ from postroom.connections import (
     SyncConnection,
 )
 from postroom.consumer import AsyncCallContext, AsyncContext, CallContext, Consumer, Context
-from postroom.consumer.task_rules import MODULE, POSITIONAL
+from postroom.consumer.task_rules import MODULE, POSITIONAL, UNSET
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.outbox import QueuedMessages
@@ -35,6 +35,7 @@ from postroom.tasks.options import DeferOptions, TaskOptions, put_options_of, re
 if TYPE_CHECKING:
     from postroom.tasks.registration import TaskRegistration
 
+_CALL_HEADERS = frozenset({MODULE, POSITIONAL, UNSET})
 P = ParamSpec("P")
 R = TypeVar("R")
 H = TypeVar("H", bound=Callable[..., object])
@@ -141,14 +142,15 @@ class BaseTask(Generic[P, R]):
             options.setdefault("key", arguments.value_of(self._key, values))
         elif self._is_periodic or (rules.schedule is not None and values.keys() <= {"at"}):
             options.setdefault("key", rules.name)  # never at the same time as a tick
+        call_headers = dict(rules.call_headers)
+        call = arguments.event_of(values, call_headers)
         headers = options.get("headers") or {}
         if isinstance(headers, Mapping):  # the put refuses anything else
             # They may be copied from another call.
-            own = {name: headers[name] for name in headers if name not in {MODULE, POSITIONAL}}
+            own = {name: headers[name] for name in headers if name not in _CALL_HEADERS}
             if args and hasattr(self._function, "__wrapped__"):
                 own[POSITIONAL] = str(len(args))
-            options["headers"] = {**own, **rules.call_headers}
-        call = arguments.event_of(values)
+            options["headers"] = {**own, **call_headers}
         if not isinstance(target, Context | CallContext | AsyncContext | AsyncCallContext):
             return self._put(target, call, **options)
         if self._check_context is not None and target.consumer != self.consumer.name:

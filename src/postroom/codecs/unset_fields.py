@@ -1,0 +1,35 @@
+"""Record which fields of pydantic models were not set; their JSON has all of them."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any
+
+from postroom.codecs.roundtrip import field_names
+
+
+def unset_fields(values: Mapping[str, object]) -> dict[str, list[str]]:
+    """Return the names by the path of their model; a path has no values, which may be sensitive."""
+    by_path = {
+        path: [name for name in type(model).model_fields if name not in model.model_fields_set]
+        for path, model in _models(values.items(), "")
+    }
+    return {path: names for path, names in by_path.items() if names}
+
+
+def mark_unset(values: Mapping[str, object], by_path: Mapping[str, Iterable[str]]) -> None:
+    """Apply a result of `unset_fields` to the decoded values."""
+    for path, model in _models(values.items(), ""):
+        model.model_fields_set.difference_update(by_path.get(path, ()))
+
+
+def _models(parts: Iterable[tuple[object, object]], parent: str) -> Iterator[tuple[str, Any]]:
+    for step, value in parts:
+        path = f"{parent}/{step}"
+        if isinstance(value, Mapping):
+            yield from _models(enumerate(value.values()), path)
+        elif isinstance(value, list | tuple):
+            yield from _models(enumerate(value), path)
+        else:
+            if getattr(value, "__pydantic_fields_set__", None) is not None:
+                yield path, value
+            fields = [(name, getattr(value, name, None)) for name in field_names(type(value))]
+            yield from _models(fields, path)
