@@ -4,6 +4,7 @@ import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
+from zoneinfo import ZoneInfo
 
 import pytest
 import sqlalchemy as sa
@@ -11,6 +12,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 from postroom import Context, Message, Postroom, RetryPolicy, State
+from postroom.consumer.failures import FailurePolicy
 from postroom.errors import PutRefused, SettingsError
 from postroom.testing.harness import Harness
 from tests.tasks.test_tasks import TWICE, app, effects, run_all, write  # noqa: F401 - a fixture
@@ -78,6 +80,50 @@ async def test_a_hook_has_the_error_rules_of_its_task(app):
         ship.defer(session)
 
     assert [(row.state, row.attempts) for row in await run_all(app)] == [(State.DEAD, 1)] * 2
+
+
+async def test_a_hook_does_not_ignore_what_its_task_ignores(app):
+    @app.task(retry=TWICE, errors={KeyError: "ignore"})
+    def ship():
+        raise OSError
+
+    @ship.on_failure
+    def refund(_error):
+        raise KeyError
+
+    with app.begin() as session:
+        ship.defer(session)
+
+    assert [(row.state, row.attempts) for row in await run_all(app)] == [(State.DEAD, 2)] * 2
+
+
+@pytest.mark.parametrize(("kind", "action"), [(Exception, "pause"), (OSError, "dead")])
+def test_only_a_named_error_overrides_the_consumers_pause(app, kind, action):
+    task = app.task(name="send", errors={kind: "dead"})(lambda: None)
+    call = Message(type="postroom:tasks:send", payload=b"{}")
+
+    policy = FailurePolicy(errors={TimeoutError: "pause"}).for_message(call, task.consumer.handlers)
+
+    assert policy.action(TimeoutError()) == action
+
+
+@pytest.mark.parametrize("options", [{"key": "shop"}, {"expires_in": "1h"}])
+def test_a_schedule_is_refused_if_its_ticks_would_ignore_an_option(app, options):
+    @app.task(**options)
+    def sync(shop: str = "main"): ...
+
+    with pytest.raises(SettingsError, match=r"calls sync.defer\(context\)"):
+        app.periodic("1h")(sync)
+
+
+def test_an_expiry_lasts_its_duration_when_the_clocks_change(app):
+    task = app.task(name="remind", expires_in="2h")(lambda: None)
+    due_at = datetime(2060, 3, 28, 1, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+
+    with app.begin() as session:
+        (call,) = task.using(deliver_at=due_at).defer(session)
+
+    assert call.expires_at.timestamp() - due_at.timestamp() == 7200
 
 
 async def test_a_reprocessed_call_runs_no_hook(app):

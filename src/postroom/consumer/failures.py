@@ -93,8 +93,14 @@ class FailurePolicy:
         if task is None and not handlers.lacks_task(message):
             return self
         own = {} if task is None else task.errors
-        # A task's rule also covers the subclasses for which the consumer has one.
-        errors = {kind: rule for kind, rule in self.errors.items() if not issubclass(kind, (*own,))}
+        # A task's rule also covers the subclasses for which the consumer has one, but a catch-all
+        # must not turn an outage into dead letters.
+        named = tuple(own.keys() - {Exception, BaseException})
+        errors = {
+            kind: rule
+            for kind, rule in self.errors.items()
+            if not issubclass(kind, named if rule == "pause" else tuple(own))
+        }
         errors |= own
         # A catch-all rule must not end a call that waits for a newer worker.
         errors.setdefault(UnknownType, self.errors.get(UnknownType, "retry"))

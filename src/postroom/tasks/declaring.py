@@ -69,6 +69,12 @@ class Declarer:
         def declare(function: Callable[..., Any]) -> BaseTask[Any, Any]:
             if not isinstance(function, BaseTask):
                 return self._declare(options, function, schedule=schedule, missed=missed)
+            original = registration_of(function)
+            if original.key is not None or (original.options | options).get("expires_in"):
+                raise SettingsError(
+                    f"ticks cannot have the key or expires_in of task {function.name}: declare a "
+                    f"periodic task that calls {function.name}.defer(context)"
+                )
             if options.keys() & {"name", "consumer"}:
                 return self._copy(function, options, schedule=schedule, missed=missed)
             if options:
@@ -76,7 +82,7 @@ class Declarer:
                     f"task {function.name} has its own options: move {', '.join(options)} to its "
                     "declaration, or pass name= for a separate periodic task"
                 )
-            registration_of(function).set_schedule(schedule, missed)
+            original.set_schedule(schedule, missed)
             return function
 
         return declare

@@ -102,7 +102,8 @@ def put_options_of(name: str, given: DeferOptions, expires_in: Duration | None) 
         raise ValueError(f"{name}: give expires_in or expires_at, not both")
     if expires_in is not None:
         due_at = options.get("deliver_at") or datetime.now(UTC)
-        options["expires_at"] = due_at + _span("expires_in", expires_in)
+        # In a time zone, a sum follows the wall clock through a change of daylight saving.
+        options["expires_at"] = due_at.astimezone(UTC) + _span("expires_in", expires_in)
     return options
 
 

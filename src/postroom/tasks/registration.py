@@ -46,6 +46,7 @@ class TaskRegistration:
         self.function = function
         self._consumer = consumer
         self.options = options
+        self.key = key
         self.hook: tuple[Callable[..., Any], bool] | None = None
         """Its `on_failure` function, and whether that has a transaction."""
         self._engine_is_async = engine_is_async
@@ -142,7 +143,8 @@ class TaskRegistration:
             message_type=rules.message_type + HOOK_SUFFIX,
             sensitive=rules.sensitive,
             retry=rules.retry,
-            errors=rules.errors,
+            # An error that is harmless for the task would drop its compensation without a trace.
+            errors={kind: action for kind, action in rules.errors.items() if action != "ignore"},
             module=rules.module,
             decode=self._decode,
         )
