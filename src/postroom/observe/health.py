@@ -299,9 +299,14 @@ class Health:
         """Return what holds up a consumer of this process."""
         with self._lock:
             now, part = self._elapsed(), self._part(f"consumer {consumer}")
-            began = min((began for began, _ in part.handlers.values()), default=now)
-            # The attempt after a pause may take long to fail again.
-            reason = next((reason for until, reason in part.pauses.values() if began < until), "")
+            starts = [now, *(began for began, _ in part.handlers.values())]
+            # The attempt after a pause may take long to fail again; an earlier one says nothing.
+            reasons = (
+                reason
+                for until, reason in part.pauses.values()
+                if now < until or any(until - _SLOW <= start < until for start in starts)
+            )
+            reason, began = next(reasons, ""), min(starts)
         return Stall(redacted(reason.partition("\n")[0]), now - began if now - began > _SLOW else 0)
 
     def served(self, address: str) -> AbstractAsyncContextManager[str]:
@@ -425,9 +430,11 @@ class Health:
             part.handlers[event.message.id] = self._elapsed(), event
             return
         part.handlers.pop(event.message.id, None)
-        if part.pauses and not part.repeats_pause and isinstance(event, events.Committed):
+        if part.pauses and isinstance(event, events.Committed):
+            # Between repeated pauses, a commit is no recovery until it has stayed up for a while.
+            ended_before = self._elapsed() if part.repeats_pause else math.inf
             part.pauses = {
-                side: pause for side, pause in part.pauses.items() if pause[0] == math.inf
+                side: pause for side, pause in part.pauses.items() if pause[0] >= ended_before
             }
 
     def _note_operator_pause(self, event: events.OperatorPaused) -> None:
