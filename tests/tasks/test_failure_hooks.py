@@ -1,6 +1,7 @@
 """A task's `on_failure` hook belongs to its call."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 import sqlalchemy as sa
@@ -343,3 +344,51 @@ async def test_a_reprocess_leaves_out_an_expired_call(app):
 
     assert [row.message.id for row in ready] == [lasting.id]
     assert "expired" in codes(result)
+
+
+async def test_a_replay_of_many_calls_leaves_out_those_whose_hooks_have_run(app):
+    shop = Shop(app)
+    refunded = shop.order()
+    await run_all(app)
+    shop.broken.add("refund")
+    unrefunded = shop.order("bob@example.com")
+    await run_all(app)
+    shop.broken.clear()
+    async with app:
+        preview = await Operations(app).preview("replay")
+        forced = await Operations(app).replay_dead(EVERYTHING, allow_duplicates=True).preview()
+    with pytest.raises(DuplicateRisk):
+        await replay(app, Selection(ids=[refunded.id, unrefunded.id]))
+
+    assert "hook_skipped" in codes(await replay(app))
+
+    assert ([call.id for call in preview.messages], forced.count) == ([unrefunded.id], 2)
+    assert [row.message.id for row in await run_all(app)] == [refunded.id]
+    assert shop.effects == [("refund", "ada@example.com"), ("ship", "bob@example.com")]
+
+
+async def test_a_replay_by_type_warns_of_an_earlier_dead_call_of_its_key(app):
+    book, ship = (app.task(name=name, retry=ONCE)(lambda: 1 / 0) for name in ("book", "ship"))
+    with app.begin() as session:
+        book.using(key="order-1").defer(session)
+        ship.using(key="order-1").defer(session)
+    await run_all(app)
+
+    async with app:
+        first = await Operations(app).replay_dead(Selection(type="book")).preview()
+        second = await Operations(app).replay_dead(Selection(type="ship")).preview()
+
+    assert codes(second) - codes(first) == {"overtakes_dead"}
+
+
+async def test_a_canary_names_an_operators_pause(app):
+    Shop(app).order()
+    await run_all(app)
+    async with app:
+        await Operations(app).pause(consumer="tasks", actor="test")
+    control = ReplayControl(canary=1, timeout=timedelta(milliseconds=1))
+
+    result = await replay(app, control=control, allow_duplicates=True)
+
+    assert result.count == 0
+    assert "postroom resume" in result.progress.detail

@@ -439,7 +439,13 @@ class Operations:
         """
         check_arguments(Operations.replay_dead, InvalidOperation, control=control)
         scope = Scope(selection=selection, broker=broker, causes=causes)
-        plan = partial(plan_unsent, action="replay", scope=scope, control=control)
+        plan = partial(
+            plan_unsent,
+            action="replay",
+            scope=scope,
+            control=control,
+            allow_duplicates=allow_duplicates,
+        )
         return self._change(plan, selection, consumers, limit, allow_duplicates=allow_duplicates)
 
     def discard_dead(

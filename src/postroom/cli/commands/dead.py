@@ -90,7 +90,8 @@ app = typer.Typer(
 _BROKER_POSITION = "postroom-broker-position"
 _HINTS = {
     "inbox_not_found": "or name it with --consumer MODULE:CONSUMER",
-    "overtakes_dead": "to keep the order, add each with --cause",
+    "overtakes_dead": "to keep the order, select only by cause, and add each with --cause",
+    "hook_skipped": "replay or discard them in a second step",
 }
 
 From = Annotated[

@@ -45,8 +45,8 @@ _LISTED_WITHIN = 5.0
 """Seconds from the start of an attempt to the heartbeat that lists it."""
 _POLL = 0.25
 _TEXTS = {
-    "cancelled": "{name} was cancelled; it is a dead letter now, which can be replayed. If its "
-    "thread had to be stopped, its worker exits to be replaced",
+    "cancelled": "{name} was cancelled; it is a dead letter now, and any on_failure hook runs. "
+    "If its thread had to be stopped, its worker exits to be replaced",
     "stopping": "{name} has not stopped yet; its worker ({process}) is ending it, and it becomes a "
     "dead letter unless it finishes first",
     "requested": "the request to cancel {name} is recorded; its worker ({process}) has not "

@@ -186,8 +186,8 @@ def replay_warnings(
         others = " (and others)" if len(set(keys)) > 1 else ""
         message = (
             f"the key {keys[0][:100]!r}{others} was released or never parked: if later messages "
-            "of that key were delivered meanwhile, they have overtaken the dead one, and the "
-            "replay is out of order"
+            "of that key were delivered meanwhile or are still waiting, they have overtaken the "
+            "dead one, and the replay is out of order"
         )
         yield Notice(code="out_of_order", message=message)
     if earlier := overtaken(refs, list(other_causes)):
@@ -195,6 +195,6 @@ def replay_warnings(
         named = ", ".join(causes[:_NAMED_CAUSES]) + (", ..." if causes[_NAMED_CAUSES:] else "")
         message = (
             f"the replay would overtake {counted(len(earlier), 'earlier dead message')} of the "
-            f"same keys with another cause ({named})"
+            f"same keys outside the selection (causes: {named})"
         )
         yield Notice(code="overtakes_dead", message=message)

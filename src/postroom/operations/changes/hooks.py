@@ -164,6 +164,14 @@ def hook_risks(refs: Sequence[MessageRef]) -> Iterator[str]:
             yield text
 
 
+def without_hook_risks(sources: Sources, refs: list[MessageRef]) -> list[MessageRef]:
+    """Leave out what a hook makes unsafe, unless that is everything, which the guard refuses."""
+    safe = [ref for ref in refs if ref.hook_state not in _RISKS]
+    for risk in hook_risks(refs) if safe else ():
+        sources.warn("hook_skipped", f"left out, because {risk}")
+    return safe or refs
+
+
 def hook_warnings(refs: Sequence[MessageRef]) -> Iterator[Notice]:
     """Warn of the hooks that a replay discards, and of what could not be checked."""
     for state, (code, template) in _WARNINGS.items():

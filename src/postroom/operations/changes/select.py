@@ -1,6 +1,6 @@
 """Step 1 of a change: select its messages, by a scope or a token, and put them in order."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import NamedTuple
@@ -9,10 +9,10 @@ from postroom.broker import Keeper
 from postroom.errors import InvalidOperation
 from postroom.message import State
 from postroom.operations.changes.guard import require_filter
-from postroom.operations.changes.hooks import with_hook_states
+from postroom.operations.changes.hooks import with_hook_states, without_hook_risks
 from postroom.operations.changes.model import Action
 from postroom.operations.changes.order import in_key_order
-from postroom.operations.changes.refs import MessageRef, Pin, make_ref
+from postroom.operations.changes.refs import MessageRef, Pin, by_source, make_ref
 from postroom.operations.changes.token import Token
 from postroom.operations.dead.causes import cause_id
 from postroom.operations.dead.scan import MessageScan, Scope
@@ -40,7 +40,7 @@ class Selected(NamedTuple):
     """Oldest first, and those of each key in their order; there may be more than the limit."""
     total: int
     other_causes: dict[MessageRef, str]
-    """The dead messages with a key that `causes` left out, each with the id of its cause."""
+    """The dead messages with a key that a filter left out, each with the id of its cause."""
 
 
 async def open_scan(sources: Sources, action: Action, scope: Scope) -> MessageScan:
@@ -53,7 +53,9 @@ async def open_scan(sources: Sources, action: Action, scope: Scope) -> MessageSc
     return await MessageScan(sources, scope).open()
 
 
-async def select(scan: MessageScan, action: Action, limit: int) -> Selected:
+async def select(
+    scan: MessageScan, action: Action, limit: int, *, allow_duplicates: bool = False
+) -> Selected:
     """Read the matches; dead ones are all read, for their causes and the order of their keys."""
     causes, dead = scan.scope.causes, State.DEAD in scan.scope.states
     refs: list[MessageRef] = []
@@ -68,10 +70,34 @@ async def select(scan: MessageScan, action: Action, limit: int) -> Selected:
             others[ref] = cause
     scan.require_causes(seen)
     if action == "replay":
+        matched = {(ref.route, ref.id) for ref in (*refs, *others)}
         refs = await replayable(scan.sources, refs)
+        if not (allow_duplicates or scan.scope.picks or scan.scope.selection.ids):
+            refs = without_hook_risks(scan.sources, refs)
+        others |= await _filtered_out(scan, refs, matched)
     if dead:
         return Selected(in_key_order(refs), len(refs), others)
     return Selected(sorted(refs, key=lambda ref: (ref.since, ref.index)), scan.total, others)
+
+
+async def _filtered_out(
+    scan: MessageScan, refs: Sequence[MessageRef], matched: Container[tuple[str, str]]
+) -> dict[MessageRef, str]:
+    """Return the dead rows of the same keys that have another type or time, with their causes."""
+    selection = scan.scope.selection
+    others: dict[MessageRef, str] = {}
+    if not (selection.type or selection.since or selection.until):
+        return others
+    keyed = (ref for ref in refs if ref.key is not None)
+    for (source, route), selected in by_source(keyed).items():
+        if not isinstance(source, StoreSource):
+            continue
+        keys = {ref.key for ref in selected}
+        query = Query(states=[State.DEAD], route=route, key=selection.key)
+        async for dead in StoreSource(source.database, query).read():
+            if dead.message.key in keys and (route, dead.message.id) not in matched:
+                others[make_ref(source, dead)] = cause_id(route, scan.cause(dead))
+    return others
 
 
 async def select_pinned(sources: Sources, token: Token) -> list[MessageRef]:

@@ -32,10 +32,11 @@ async def plan_unsent(
     action: Action,
     scope: Scope,
     control: ReplayControl | None = None,
+    allow_duplicates: bool = False,
 ) -> "UnsentPlan":
     """Select the messages, and add what an operator should know to the warnings."""
     scan = await open_scan(sources, action, scope)
-    selected = await select(scan, action, limit)
+    selected = await select(scan, action, limit, allow_duplicates=allow_duplicates)
     refs, pacer = selected.refs[:limit], None
     if action == "replay":
         sources.warnings += replay_warnings(refs, selected.other_causes)

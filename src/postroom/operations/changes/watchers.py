@@ -12,7 +12,7 @@ from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
 from postroom.operations.running import waits_without_failure
 from postroom.operations.selection import ALL, live_relays, scan_rows
-from postroom.store import Query, consumer_of, inbox_route
+from postroom.store import Query, consumer_of, inbox_route, route_title
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +37,8 @@ class RowWatcher:
 
     async def not_running(self) -> str | None:
         """Return why no process would take the messages, going by the heartbeats."""
+        if self.route in await self.abilities.pauses():
+            return f"an operator has paused {route_title(self.route)} (`postroom resume` ends that)"
         relays = (await self.abilities.quick_stats()).relays
         serving = live_relays(relays, self.route)
         if any(self.route not in one.paused_routes for one in serving):

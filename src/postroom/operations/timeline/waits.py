@@ -8,6 +8,7 @@ from typing import Literal
 from postroom._internal.running_rows import is_handed_over
 from postroom.abilities.workers import Worker, running_in
 from postroom.app import Postroom
+from postroom.consumer.failure_hooks import queued_hook_id
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.notices import first_line, paused_by
@@ -192,7 +193,10 @@ def _own_wait(row: Entry, head: Entry | None) -> Wait:
     match row.state:
         case State.DEAD:
             parks = ", and it parks its key" if row.blocks and row.message.key is not None else ""
-            replay = _change("replay_dead", "fix the cause, then replay it", row)
+            advice = "fix the cause, then replay it"
+            if queued_hook_id(row.error):
+                advice = "check what its on_failure hook has done before you replay it"
+            replay = _change("replay_dead", advice, row)
             text = f"it is dead{parks}: {error}"
             return Wait(code="dead", route=route, text=text, repairs=(replay,))
         case State.WAITING if waits_for_version(error):
