@@ -517,3 +517,21 @@ async def test_the_hung_message_of_a_batch_is_found_and_charged(tmp_path):
         (dead,) = await rows(app, State.DEAD)
 
     assert (dead.message.id, dead.attempts, sizes) == ("1", 1, [3, 1, 1, 1])
+
+
+@pytest.mark.soak
+async def test_a_replacement_waits_for_the_call_that_follows_the_hung_one(tmp_path, monkeypatch):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    async with jobs.worker(lease=15) as app:
+        hung = defer(app, app.long, "hung", key="k", obeys=False)
+        defer(app, app.long, "next", key="k")
+        await recorded(app)
+        await Operations(app).cancel(hung, actor="ann")
+        await until(lambda: "next" in jobs.names())
+        await asyncio.sleep(2.5)  # two checks
+        before = replacement.replacement_reason()
+        jobs.release.set()
+        await until(replacement.replacement_reason)
+
+    assert before is None

@@ -146,13 +146,18 @@ class RunningAttempts:
         if self._replacement is not None:
             reason, since = self._replacement
             may_drain = has_standby()
-            should_wait = ends_by_itself() or self._process_has_long_attempts()
+            should_wait = ends_by_itself() or self._process_has_long_attempts(since)
             if may_drain or not should_wait or time.monotonic() - since > _PATIENCE:
                 self._replacement = None
                 request_replacement(reason, urgent=not may_drain)
 
-    def _process_has_long_attempts(self) -> bool:
-        return any(running.long() for running in _in_process if running.turns is self.turns)
+    def _process_has_long_attempts(self, since: float) -> bool:
+        """A young one counts if it began in place of the hung one; it may be as long."""
+        return any(
+            running.long() or any(attempt.started < since + _LONG for attempt in running.attempts)
+            for running in _in_process
+            if running.turns is self.turns
+        )
 
     def handlers(self) -> list[watchdog.Running]:
         """Return the running handlers; the watchdog's thread calls it."""
