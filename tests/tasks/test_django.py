@@ -72,7 +72,8 @@ TESTS = """
 from asgiref.sync import sync_to_async
 from django.db import connections, transaction
 from django.test import TestCase
-from postroom.integrations.django import task
+from postroom._internal.derived_ids import is_derived
+from postroom.integrations.django import get_postroom, task
 from postroom.integrations.django.testing import drain, eager, outbox_events
 from shop.tasks import place, send
 
@@ -103,6 +104,37 @@ class Tasks(TestCase):
         with self.captureOnCommitCallbacks() as left:
             with_hook.defer()
         assert (hook_runs, left) == ([None], [])
+
+    def test_calls_chain_through_their_contexts_inside_the_projects_middleware(self):
+        entered.clear()
+        first.defer()
+        drain()
+        names = [message.type.split(":")[-1] for message in entered]
+        assert names == ["first", "second", "third", "last"]
+        assert all(is_derived(message.id) for message in entered[1:])
+
+entered = []
+
+@get_postroom().middleware
+def enter(context):
+    entered.append(context.message)
+    yield
+
+@task(transaction=False)
+async def first(context):
+    await second.defer(context, 1)
+
+@task
+def second(context, number: int):
+    third.defer(context)
+
+@task
+def third():
+    last.defer()
+
+@task
+def last():
+    pass
 
 runs, queried_on, hook_runs = [], [], []
 

@@ -67,4 +67,4 @@ def frameworks(postroom: FlaskPostroom, session: Session) -> None:
     on_flask.defer(session, 7)
     on_django.defer(user_id=7)
     on_flask.defer(session, "7")  # type: ignore[call-overload]
-    on_django.defer(user_id="7")  # type: ignore[arg-type]
+    on_django.defer(user_id="7")  # type: ignore[call-overload]

@@ -177,10 +177,10 @@ class DeclaresTasks:
         )
 
     def _check_context(self, name: str, context: Any) -> None:
-        _require_same_database(name, context, self._task_store())
+        require_same_database(name, context, self._task_store())
 
 
-def _require_same_database(name: str, context: Any, own_store: Writer) -> None:
+def require_same_database(name: str, context: Any, own_store: Writer) -> None:
     """Refuse a call that would commit where no worker of the task reads."""
     store = store_of_context(context)
     own_url, url = getattr(own_store, "url", None), getattr(store, "url", None)

@@ -9,7 +9,7 @@ from postroom._internal.combinations import warn_once
 from postroom.connections import django_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.options import Begin, ConsumerOptions
-from postroom.integrations.django.outbox import get_postroom
+from postroom.integrations.django.outbox import get_postroom, project_middleware
 from postroom.store import Writer
 from postroom.tasks import DEFAULT_CONSUMER
 
@@ -45,6 +45,8 @@ class DjangoConsumer(_DjangoOptions, Consumer):
     def __post_init__(self) -> None:
         """Check the options."""
         super().__post_init__()
+        if self.handlers.app_middleware == ():  # no application has given it a list
+            self.handlers.app_middleware = project_middleware
         # A copy shares the handlers of its original.
         if self.name == DEFAULT_CONSUMER and self.broker is None and not any(self.handlers):
             _configure_tasks(self)

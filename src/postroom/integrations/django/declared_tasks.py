@@ -1,7 +1,7 @@
 """`task` and `periodic` for a Django project."""
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from datetime import datetime
 from functools import cache
@@ -16,19 +16,21 @@ from django.utils.module_loading import module_has_submodule
 from django.utils.timezone import get_default_timezone, make_aware
 
 from postroom._internal.durations import Duration
-from postroom.consumer import Consumer
+from postroom.consumer import AsyncCallContext, CallContext, Consumer, Context
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths
 from postroom.integrations.django.consumer import DjangoConsumer, default_task_consumer
 from postroom.integrations.django.outbox import put_task
 from postroom.message import Message
 from postroom.schedule import Missed
-from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext
+from postroom.tasks.annotations import CONTEXTS
+from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext, require_same_database
 from postroom.tasks.options import TaskOptions
 from postroom.tasks.task import BaseTask
 
 P = ParamSpec("P")
 R = TypeVar("R")
+C = TypeVar("C", bound=Consumer)
 _log = logging.getLogger("postroom")
 _consumers: dict[str, DjangoConsumer] = {}
 """The consumers that have tasks, by name."""
@@ -37,16 +39,34 @@ _consumers: dict[str, DjangoConsumer] = {}
 class DjangoTask(BaseTask[P, R]):
     """A function that runs in `manage.py postroom run` after the atomic block has committed."""
 
-    def defer(self, /, *args: P.args, **kwargs: P.kwargs) -> tuple[Message, ...]:
-        """Put a call into the open atomic block, or else commit it now; see `Task.defer`."""
+    @overload
+    def defer(
+        self, context: Context[Any] | CallContext, /, *args: P.args, **kwargs: P.kwargs
+    ) -> tuple[Message, ...]: ...
+
+    @overload
+    def defer(  # type: ignore[overload-overlap]
+        self, context: AsyncCallContext, /, *args: P.args, **kwargs: P.kwargs
+    ) -> Coroutine[Any, Any, tuple[Message, ...]]: ...
+
+    @overload
+    def defer(self, /, *args: P.args, **kwargs: P.kwargs) -> tuple[Message, ...]: ...
+
+    def defer(self, /, *args: Any, **kwargs: Any) -> object:
+        """Put a call into the open atomic block, or else commit it now; see `Task.defer`.
+
+        After a handler's context as the first argument, it commits with that handler's success.
+        """
         _import_namesakes()
         try:
-            messages: tuple[Message, ...] = self._defer(self.consumer, args, kwargs)
+            if args and isinstance(args[0], CONTEXTS):
+                require_same_database(self.name, args[0], _current(self.consumer).store)
+                return self._defer(args[0], args[1:], kwargs)
+            return self._defer(self.consumer, args, kwargs)
         except BaseException as error:
             self._hide_arguments(error)
             del args, kwargs
             raise
-        return messages
 
 
 class _Decorator(Protocol):
@@ -134,7 +154,7 @@ def loaded_consumers() -> list[Consumer]:
     return [_current(consumer) for consumer in _consumers.values()]
 
 
-def _current(consumer: DjangoConsumer) -> DjangoConsumer:
+def _current(consumer: C) -> C | DjangoConsumer:
     """Return the consumer, or the project's own consumer `tasks` in place of the default."""
     if consumer.name != DEFAULT_CONSUMER:
         return consumer

@@ -8,11 +8,16 @@ from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.dispatch import receiver
 
 from postroom.app import Postroom
+from postroom.app.wiring import share_middleware
 from postroom.codecs import PutOptions
+from postroom.consumer.handlers import Middleware
 from postroom.errors import NoTransaction
 from postroom.integrations.django.conf import settings_of
 from postroom.integrations.django.isolation import guard_opening
 from postroom.message import Message
+
+project_middleware: list[Middleware] = []
+"""What `get_postroom().middleware` has added; it applies to every `DjangoConsumer`."""
 
 
 def put(
@@ -63,6 +68,7 @@ def get_postroom(using: str | None = None) -> Postroom:
 @lru_cache(maxsize=256)
 def _postroom(alias: str, _name: object) -> Postroom:
     postroom = Postroom(settings_of(alias))
+    share_middleware(postroom, project_middleware)
     guard_opening(postroom.store, alias)
     return postroom
 
