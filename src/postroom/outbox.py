@@ -10,7 +10,13 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, Unpack, cast
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.derived_ids import RowCheck, current_ids, is_derived, warn_if_random
+from postroom._internal.derived_ids import (
+    RowCheck,
+    current_ids,
+    ids_for,
+    is_derived,
+    warn_if_random,
+)
 from postroom._internal.external import Replicating, check_message, unsupported
 from postroom.chain import chained
 from postroom.codecs import PutOptions, check, check_moment, encode_to
@@ -25,7 +31,7 @@ from postroom.connections import (
     run_async,
 )
 from postroom.connections.at_once import at_once
-from postroom.connections.await_check import must_await
+from postroom.connections.await_check import current_check, must_await
 from postroom.connections.clients import async_client, sync_client
 from postroom.connections.detect import unwrapped
 from postroom.connections.tenants import tenant_check
@@ -137,7 +143,8 @@ class SyncOutbox:
             return ()
         self._check(connection)
         unique = pop_unique(options, len(events)) if options else None
-        messages, spans = self._encoder.messages(events, options, unique)
+        with ids_for(connection, current_check):
+            messages, spans = self._encoder.messages(events, options, unique)
         with spans:
             rows = self._encoder.rows(messages)
             for row, exists in self._encoder.repeat_checks(rows):
@@ -232,7 +239,8 @@ class Outbox:
             return ()
         await self._check(connection)
         unique = pop_unique(options, len(events)) if options else None
-        messages, spans = self._encoder.messages(events, options, unique)
+        with ids_for(connection, current_check):
+            messages, spans = self._encoder.messages(events, options, unique)
         with spans:
             rows = self._encoder.rows(messages)
             for row, exists in self._encoder.repeat_checks(rows):

@@ -12,7 +12,7 @@ from postroom.operations import Operations
 from tests.cli.conftest import postgresql  # noqa: F401
 from tests.tasks.conftest import engine_url
 from tests.tasks.test_failure_hooks import Shop
-from tests.tasks.test_tasks import application, run_all
+from tests.tasks.test_tasks import TWICE, application, run_all
 
 
 @pytest.fixture
@@ -139,3 +139,31 @@ def test_the_guides_middleware_gives_each_message_of_a_batch_its_own_tenant(
 
     assert sorted(row[:2] for row in seen) == sorted(zip(tenants, tenants, strict=True))
     assert len({transaction for *_, transaction in seen}) < len(tenants)
+
+
+@pytest.mark.parametrize("transaction", [False, True])
+async def test_each_attempt_keeps_the_calls_of_its_own_transactions(
+    postgresql,  # noqa: F811
+    transaction,
+):
+    app = Postroom.from_engine(sa.create_engine(engine_url(postgresql), poolclass=sa.NullPool))
+    runs = []
+
+    @app.task
+    def reindex():
+        runs.append(None)
+
+    @app.task(transaction=transaction, retry=TWICE)
+    def import_page():
+        with app.begin() as session:
+            reindex.defer(session)
+            reindex.defer(session.connection())
+        raise TimeoutError
+
+    async with app:
+        await app.store.migrate()
+    with app.begin() as session:
+        import_page.defer(session)
+    await run_all(app)
+
+    assert len(runs) == 4

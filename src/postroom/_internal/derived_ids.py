@@ -3,11 +3,11 @@
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from itertools import count
-from typing import Protocol, runtime_checkable
+from typing import Any, Protocol, runtime_checkable
 
 from postroom._internal.combinations import warn_once
 from postroom.errors import PutRefused
@@ -37,13 +37,21 @@ class DerivedIds:
     """The ids of one attempt at one message. No release may change how they are computed."""
 
     def __init__(
-        self, consumer: str, tenant: str | None, cause: Message, *, by_content: bool
+        self,
+        consumer: str,
+        tenant: str | None,
+        cause: Message,
+        *,
+        by_content: bool,
+        is_default: bool = False,
     ) -> None:
         """Set `by_content` for puts that commit without an inbox row.
 
         The next run then sees this run's writes, and may put the next message in the same position.
         """
         self.consumer = consumer
+        self.is_default = is_default
+        """Whether nobody has asked for them; then only the handler's transaction gets them."""
         self._origin = (consumer, tenant, cause.id, cause.headers.get(REPROCESS))
         self._by_content = by_content
         self._ordinals: defaultdict[Identity, Iterator[int]] = defaultdict(count)
@@ -95,12 +103,33 @@ class BatchIds:
 
 
 current_ids = ContextVar[DerivedIds | BatchIds | None]("postroom_derived_ids", default=None)
+connections_in_use: set[int] = set()
+"""The `id` of each connection on which a consumer of this process is working."""
+_UNCHANGED = nullcontext()
+
+
+def ids_for(connection: Any, is_in_handler: Callable[[], object]) -> AbstractContextManager[None]:
+    """Return the block that encodes a put on this connection or session.
+
+    A handler's second transaction commits even if the attempt fails. With the same id, the put of
+    its retry would be dropped.
+    """
+    ids = current_ids.get()
+    if not (isinstance(ids, DerivedIds) and ids.is_default) or id(connection) in connections_in_use:
+        return _UNCHANGED
+    if hasattr(connection, "session_factory") and id(connection()) in connections_in_use:
+        return _UNCHANGED  # a scoped session
+    return _using(None) if is_in_handler() else _UNCHANGED
+
+
+def without_cause(consumer: str) -> AbstractContextManager[None]:
+    """Mark a transaction that has no single message, in a consumer with `derive_ids`."""
+    return _using(BatchIds(consumer))
 
 
 @contextmanager
-def without_cause(consumer: str) -> Iterator[None]:
-    """Mark a transaction that has no single message, in a consumer with `derive_ids`."""
-    token = current_ids.set(BatchIds(consumer))
+def _using(ids: BatchIds | None) -> Iterator[None]:
+    token = current_ids.set(ids)
     try:
         yield
     finally:

@@ -289,7 +289,12 @@ class ConsumerOptions:
         if not self.derives_ids:
             return None
         by_content = own_transaction or not self.handlers.uses_inbox(cause)
-        return DerivedIds(self.name, self.tenant, cause, by_content=by_content)
+        is_default = self.derive_ids is None
+        if by_content and is_default:
+            return None  # a retry's equal put may mean new work, and would be dropped
+        return DerivedIds(
+            self.name, self.tenant, cause, by_content=by_content, is_default=is_default
+        )
 
     def broker_copy_check(self) -> Callable[[Message], bool]:
         """Return a function that tells whether `put` also writes a message's type to this inbox."""

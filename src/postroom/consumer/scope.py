@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
-from postroom._internal.derived_ids import DerivedIds
+from postroom._internal.derived_ids import DerivedIds, connections_in_use
 from postroom.chain import caused_by
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, running_task_or_thread
@@ -18,8 +18,6 @@ _ENDED = (
     "this context's handler has returned, so its transaction has ended; finish the work before the "
     "handler returns (deliver_at delays a message), or open a new transaction"
 )
-connections_in_use: set[int] = set()
-"""The `id` of each connection on which a consumer of this process is working."""
 
 
 class HandlerBlock(Protocol):

@@ -11,8 +11,10 @@ from sqlalchemy import Connection, event
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
+from postroom._internal.derived_ids import ids_for
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
+from postroom.connections.await_check import current_check
 from postroom.connections.sqlalchemy_sessions import (
     check_bound_commits,
     check_unless_guarded,
@@ -39,7 +41,8 @@ class AppSessionOutbox(SessionOutbox):
     ) -> QueuedMessages:
         """Queue the events for the session's commit; see `SessionOutbox.put`."""
         inner = sync_session(session)
-        prepared = prepare_put(self._outbox, events, options)
+        with ids_for(session, current_check):
+            prepared = prepare_put(self._outbox, events, options)
         if not prepared.messages:
             return QueuedMessages()
         if inner.autobegin and not inner.in_transaction():

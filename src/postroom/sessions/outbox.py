@@ -10,11 +10,11 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
-from postroom._internal.derived_ids import require_single_cause
+from postroom._internal.derived_ids import ids_for, require_single_cause
 from postroom.codecs import PutOptions
 from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
-from postroom.connections.await_check import must_await
+from postroom.connections.await_check import current_check, must_await
 from postroom.connections.sqlalchemy import autoflush
 from postroom.connections.sqlalchemy_sessions import UNBOUND, check_outer_commit, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
@@ -146,7 +146,8 @@ class SessionOutbox:
         if not events:
             return QueuedMessages()
         pending, owner = self._open(inner)
-        prepared = prepare_put(self._outbox, events, options)
+        with ids_for(session, current_check):
+            prepared = prepare_put(self._outbox, events, options)
         messages = self._queue(session, pending, owner, prepared, self._outbox)
         if pending.writing:
             self._write(inner, pending)

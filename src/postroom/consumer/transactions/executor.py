@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from postroom._internal.derived_ids import without_cause
+from postroom._internal.derived_ids import connections_in_use, without_cause
 from postroom._internal.observers import Observers
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
@@ -51,7 +51,6 @@ from postroom.consumer.scope import (
     ContextScope,
     ScopedOutbox,
     ScopedSyncOutbox,
-    connections_in_use,
 )
 from postroom.consumer.transactions.connection_limit import (
     ConnectionQueue,
