@@ -43,9 +43,7 @@ insert into postroom_debounce values ('', '', 0) on conflict do nothing
 CLAIMS_LEFT = (
     "select from postroom_unique union all select from postroom_debounce where expires_at = 0"
 )
-GRANT = re.compile(
-    r"^grant ([a-z, ]+) on ((?:(?:schema|function) )?\S+) to shop_(\w+);(?: --.*)?$", re.MULTILINE
-)
+GRANT = re.compile(r"^grant ([a-z, ]+) on (schema |function |)(.+) to shop_(\w+);$", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,8 +58,9 @@ class Right:
 def rights() -> list[Right]:
     """Return what the page grants, one by one."""
     return [
-        Right(role=role, what=what.strip(), on=on)
-        for many, on, role in GRANT.findall(PAGE.read_text())
+        Right(role=role, what=what.strip(), on=kind + name)
+        for many, kind, names, role in GRANT.findall(PAGE.read_text())
+        for name in names.split(", ")
         for what in many.split(",")
     ]
 
