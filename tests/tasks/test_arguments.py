@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import date, datetime
 from decimal import Decimal
@@ -15,7 +15,16 @@ from uuid import UUID, uuid4
 import pytest
 from django.utils.datastructures import MultiValueDict
 from django.utils.functional import lazystr
-from pydantic import BaseModel, Field, HttpUrl, NaiveDatetime, PositiveInt, SecretStr
+from pydantic import (
+    BaseModel,
+    Field,
+    HttpUrl,
+    NaiveDatetime,
+    PositiveInt,
+    SecretStr,
+    StringConstraints,
+    create_model,
+)
 from pydantic_core import core_schema
 from werkzeug.datastructures import MultiDict
 
@@ -363,3 +372,42 @@ def test_drain_reports_an_expired_call(app):
 
     with pytest.raises(AssertionError, match="expired"):
         run(app, task, 1)
+
+
+class Loose(BaseModel):
+    price: Decimal = 0
+    note: str = None
+
+
+class ForOutput(BaseModel):
+    order_id: int = Field(serialization_alias="orderId")
+
+
+OtherCat = create_model("Cat", __module__="v2", name=(str, ...), age=(int, ...))
+
+
+@pytest.mark.parametrize(
+    ("annotation", "value", "expected"),
+    [
+        (Loose, Loose(), Loose()),
+        (list[ForOutput], [ForOutput(order_id=1)], [ForOutput(order_id=1)]),
+        (Cat | OtherCat, OtherCat(name="Tom", age=3), OtherCat(name="Tom", age=3)),
+        (Sequence[int] | None, (1, 2), [1, 2]),
+        (Annotated[str, StringConstraints(to_lower=True)], "AB", "ab"),
+    ],
+)
+def test_a_value_arrives_as_its_annotation_describes_it(app, annotation, value, expected):
+    received = []
+
+    run(app, declare(app, annotation, received), value)
+
+    assert received == [expected]
+
+
+def test_a_row_with_relationships_gets_a_warning(app, caplog):
+    class Team(BaseModel):
+        __sqlmodel_relationships__ = ("heroes",)
+
+    declare(app, list[Team], [])
+
+    assert "without its relationships" in caplog.text

@@ -18,10 +18,12 @@ _MAX_ERRORS = 3
 """The maximum number of validation errors to report; a wrong class fails on every field."""
 
 
-def write(event: object) -> bytes:
+def write(event: object, *, by_alias: bool = True, exclude_unset: bool = False) -> bytes:
     """Return the model as JSON that it can read back: with aliases, without computed fields."""
     cls: Any = type(event)
-    return _adapter(cls).dump_json(event, by_alias=True, round_trip=True, warnings="error")
+    return _adapter(cls).dump_json(
+        event, by_alias=by_alias, exclude_unset=exclude_unset, round_trip=True, warnings="error"
+    )
 
 
 def reader(cls: type) -> Callable[[bytes], object]:

@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cache
@@ -11,7 +12,14 @@ from uuid import UUID
 import msgspec
 
 from postroom.codecs.errors import JSON_ERRORS
-from postroom.codecs.serializers import nested_kinds, plain, reader, to_json, writer
+from postroom.codecs.serializers import (
+    lenient_writers,
+    nested_kinds,
+    plain,
+    reader,
+    to_json,
+    writer,
+)
 from postroom.errors import InvalidMessage
 
 
@@ -31,6 +39,12 @@ def payload_of(event: object, cls: Any) -> bytes:
     try:
         return _checked_payload(event, cls)
     except InvalidMessage:
+        # Only a task's call may take another form, because no other system reads it.
+        for write in lenient_writers() if _allows_naive(type(event)) else ():
+            with suppress(*JSON_ERRORS):
+                payload = write(event)
+                if is_same_content(event, reader(cls)(payload)):
+                    return payload
         if cls is not type(event) or (parameterized := _parameterized(event)) is None:
             raise
     return _checked_payload(event, parameterized)

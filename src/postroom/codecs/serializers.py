@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from functools import cache
+from functools import cache, partial
 from pathlib import PurePath
 from types import NoneType
 from typing import Any
@@ -64,10 +64,10 @@ def unsupported_class(annotation: Any) -> type | None:
     return None
 
 
-def contains_model(annotation: Any) -> bool:
-    """Return whether a value of a type that `reader` accepts can contain a pydantic model."""
+def models_in(annotation: Any) -> list[Any]:
+    """Return the outermost pydantic classes in a type that `reader` accepts."""
     kinds = nested_kinds(msgspec.inspect.type_info(annotation))
-    return any(_is_model(getattr(kind, "cls", None)) for kind in kinds)
+    return list(filter(_is_model, (getattr(kind, "cls", None) for kind in kinds)))
 
 
 def _is_readable(cls: Any) -> bool:
@@ -129,6 +129,25 @@ def _write_part(value: object) -> object:
     if not _is_model(cls):
         raise TypeError(f"Encoding objects of type {cls.__qualname__} is unsupported")
     return msgspec.Raw(to_json(value))
+
+
+def lenient_writers() -> Iterator[Callable[[object], bytes]]:
+    """Yield encoders for a pydantic model that cannot read its own JSON.
+
+    Its default may not fit its field, as in `price: Decimal = 0`, or its aliases are for output.
+    """
+
+    def write_part(value: object, **options: bool) -> object:
+        cls: Any = type(value)
+        if not _is_model(cls):
+            return _write_part(value)
+        from postroom.codecs import pydantic_models
+
+        return msgspec.Raw(pydantic_models.write(value, **options))
+
+    for by_alias, exclude_unset in ((False, False), (True, True), (False, True)):
+        hook = partial(write_part, by_alias=by_alias, exclude_unset=exclude_unset)
+        yield msgspec.json.Encoder(enc_hook=hook).encode
 
 
 def _is_lazy_text(cls: type) -> bool:

@@ -108,6 +108,10 @@ class Converter:
     def __init__(self, annotations: list[Any]) -> None:
         """Take the types of the union; raises TypeError for one that JSON cannot represent."""
         self._members = [_member_of(annotation) for annotation in annotations]
+        names = [member.name for member in self._members]
+        for index, annotation in enumerate(annotations):
+            if names.count(names[index]) > 1:  # as in `v1.Order | v2.Order`
+                self._members[index] = self._members[index]._replace(name=repr(annotation))
 
     def store(self, value: object) -> Stored:
         """Raise ValueError unless the value has one of the types, and would come back unchanged."""

@@ -1,5 +1,6 @@
 """Record which fields of pydantic models were not set; their JSON has all of them."""
 
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
@@ -25,8 +26,10 @@ def _models(parts: Iterable[tuple[object, object]], parent: str) -> Iterator[tup
     for step, value in parts:
         path = f"{parent}/{step}"
         if isinstance(value, Mapping):
-            yield from _models(enumerate(value.values()), path)
-        elif isinstance(value, list | tuple):
+            yield from _models(enumerate(value[key] for key in sorted(value, key=str)), path)
+        elif isinstance(value, set | frozenset):
+            yield from _models(enumerate(sorted(value, key=repr)), path)
+        elif isinstance(value, list | tuple | deque):
             yield from _models(enumerate(value), path)
         else:
             if getattr(value, "__pydantic_fields_set__", None) is not None:

@@ -18,7 +18,7 @@ from typing import (
 from postroom._internal.combinations import warn_once
 from postroom.codecs import decode
 from postroom.codecs.errors import JSON_ERRORS
-from postroom.codecs.serializers import contains_model, reader, to_json, unsupported_class
+from postroom.codecs.serializers import models_in, reader, to_json, unsupported_class
 from postroom.codecs.task_values import Converter, constraint_check, restore_untyped, store_untyped
 from postroom.consumer.handlers import UNEVALUATED
 from postroom.consumer.task_rules import UNSET, TaskRules
@@ -56,6 +56,8 @@ class _Layout(NamedTuple):
     untyped: frozenset[str]
     converters: Mapping[str, Converter]
     constraints: Mapping[str, Callable[[Any], object]]
+    sequences: frozenset[str]
+    """The parameters that take any sequence, and get a list."""
     with_models: frozenset[str]
     """The parameters whose values can contain pydantic models."""
 
@@ -130,18 +132,25 @@ class Arguments:
         converters: dict[str, Converter] = {}
         untyped: set[str] = set()
         constraints: dict[str, Callable[[Any], object]] = {}
+        sequences: set[str] = set()
         with_models: set[str] = set()
         for name, parameter in self.signature.parameters.items():
             annotation = self._annotation_of(parameter)
             converter = self._converter_for(parameter, annotation)
-            if converter is not None or contains_model(annotation):
+            models = members_of(annotation) if converter else models_in(annotation)
+            if models:
                 with_models.add(name)
+            if any(getattr(model, "__sqlmodel_relationships__", None) for model in models):
+                about = f"task {rules.name}, parameter {name}"
+                warn_once(about, "a table's row arrives without its relationships", "pass its id")
             if converter is not None:
                 converters[name], annotation = converter, Any
             elif _is_untyped(annotation):
                 untyped.add(name)
             elif check := constraint_check(annotation):
                 constraints[name] = check
+            elif Sequence in map(get_origin, members_of(annotation)):
+                sequences.add(name)
             fields[name] = annotation if is_required(parameter) else NotRequired[annotation]
         payload_class: type = cast("Any", TypedDict)(rules.name, fields)
         return _Layout(
@@ -156,6 +165,7 @@ class Arguments:
             untyped=frozenset(untyped),
             converters=converters,
             constraints=constraints,
+            sequences=frozenset(sequences),
             with_models=frozenset(with_models),
         )
 
@@ -216,11 +226,13 @@ class Arguments:
         for name, value in values.items():
             try:
                 if name in layout.constraints:
-                    layout.constraints[name](value)
-                if name in layout.converters:
+                    stored = layout.constraints[name](value), None
+                elif name in layout.converters:
                     stored = layout.converters[name].store(value)
                 elif name in layout.untyped and type(value) not in _PLAIN:
                     stored = store_untyped(value) or (value, None)
+                elif type(value) is tuple and name in layout.sequences:
+                    stored = list(value), None
                 else:
                     continue
             except ValueError as error:
