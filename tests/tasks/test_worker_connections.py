@@ -101,6 +101,28 @@ with transaction.atomic():
         as_tenant.defer(connection, name)
     by_hand.defer(connection)
 """
+LEFT_BEHIND = """
+import asyncio
+
+serial = app.consumer("serial", broker=None, concurrency=1, begin=django_transactions())
+
+def note(sql):
+    connection.cursor().execute("insert into " + {table!r} + " select 0, " + sql)
+
+@app.task(consumer=serial)
+def as_user():
+    note("coalesce(current_setting('app.user_id', true), 'unset')")
+    connection.cursor().execute("set local app.user_id = 7")
+
+@app.task(consumer=serial, transaction=False)
+async def in_pool(context):
+    sql = "pg_terminate_backend(pg_backend_pid())" if context.attempt == 1 else "'reconnected'"
+    await asyncio.to_thread(note, sql)
+
+with transaction.atomic():
+    for task in (*[as_user] * 4, in_pool):
+        task.defer(connection)
+"""
 LONG_CALL = """
 import pathlib, time
 
@@ -207,6 +229,17 @@ async def test_a_django_call_has_its_own_tenant_and_loses_no_manual_transaction(
         await until(lambda: len(place.query(query)) == 6)
 
     assert [note for (note,) in place.query(query)] == [*"abcd", "hook", "write"]
+
+
+@pytest.mark.soak
+async def test_a_django_call_inherits_no_custom_setting_and_no_lost_connection(place):
+    values = {"database": django_database(place.url), "table": f"{place.path}.run"}
+    query = "select settings from run where pid = 0 order by 1"
+
+    with worker(place, DJANGO + LEFT_BEHIND, change="select 1", **values):
+        await until(lambda: len(place.query(query)) == 5)
+
+    assert [note for (note,) in place.query(query)] == ["reconnected", *["unset"] * 4]
 
 
 @pytest.mark.soak

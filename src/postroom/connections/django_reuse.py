@@ -5,7 +5,9 @@ Invariant: Django sees each handler connect anew. It sets the session up and sen
 """
 
 import os
+import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -22,6 +24,8 @@ _CLIENT_SETTINGS = (
     "cursor_factory",
 )
 """What a handler can set in psycopg or psycopg2, where DISCARD ALL does not reach."""
+_CUSTOM_SETTING = re.compile(r'set(_config\b|\s+(local\s+|session\s+)?"?\w+"?\.)', re.IGNORECASE)
+"""DISCARD ALL leaves such a setting empty, where a new session has NULL."""
 
 
 def may_reuse(connection: Any) -> bool:
@@ -47,6 +51,12 @@ class SessionReuse:
         self._is_direct = False
         self._pid = os.getpid()
         connection.get_new_connection = self._get_connection
+        connection.execute_wrappers.insert(0, self._execute)
+
+    def _execute(self, execute: Callable[..., Any], sql: object, *arguments: object) -> Any:
+        if _CUSTOM_SETTING.search(str(sql)):
+            self._expires_at = 0.0
+        return execute(sql, *arguments)
 
     def _get_connection(self, parameters: dict[str, Any]) -> Any:
         arguments = dict(parameters), dict(self._connection.settings_dict["OPTIONS"])

@@ -5,6 +5,7 @@ import threading
 import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context, copy_context
 from types import FrameType
 from typing import ParamSpec, TypeVar
@@ -52,6 +53,18 @@ def _context_run_by(frame: FrameType) -> object:
     return None
 
 
+def _close_lost_django_connections() -> None:
+    """Django reconnects only between requests, which a pool's thread never sees."""
+    if not sys.modules["django.conf"].settings.configured:
+        return
+    for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+        has_failed = connection.errors_occurred and connection.connection is not None
+        # A new connection would hide the loss of an open transaction.
+        if has_failed and connection.autocommit and not connection.is_usable():
+            with suppress(Exception):
+                connection.close()
+
+
 class TrackingExecutor(ThreadPoolExecutor):
     """Runs the functions of `run_in_executor` and of Django's `sync_to_async`."""
 
@@ -73,6 +86,8 @@ class TrackingExecutor(ThreadPoolExecutor):
             tokens = [variable.set(context[variable]) for variable in inherited]
             working_for[threading.get_ident()] = check
             try:
+                if "django.db" in sys.modules:
+                    _close_lost_django_connections()
                 return fn(*args, **kwargs)
             finally:
                 working_for.pop(threading.get_ident(), None)
