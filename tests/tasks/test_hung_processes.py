@@ -18,9 +18,10 @@ pytestmark = pytest.mark.soak
 
 PROGRAM = """
 import asyncio, os, re, subprocess, sys, time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import suppress
-from postroom import Postroom, RetryPolicy
+from asgiref.sync import async_to_sync
+from postroom import Postroom, RetryPolicy, worker_lifespan
 
 app = Postroom.from_url({url!r})
 app.consumer("tasks", broker=None, lease="3s", retry=RetryPolicy(max_attempts=2))
@@ -80,6 +81,29 @@ def fan_out():
     with ThreadPoolExecutor(1) as pool:
         for _ in range(20):
             pool.submit(lambda: note("item") or time.sleep(1))
+
+async def items():
+    for _ in range(20):
+        note("item")
+        await asyncio.sleep(1)
+
+@app.task(transaction=False, time_limit="2s", retry=RetryPolicy(max_attempts=1))
+def bridge():
+    async_to_sync(items)()
+
+pools = []
+
+@worker_lifespan
+def processes():
+    with ProcessPoolExecutor(1) as pool:
+        if "WARM_POOL" in os.environ:
+            pool.submit(int).result()
+        pools.append(pool)
+        yield
+
+@app.task(transaction=False, time_limit="2s", retry=RetryPolicy(max_attempts=1))
+def compute():
+    pools[0].submit(time.sleep, 600).result()
 
 @app.task(transaction=False)
 def chain(context, left: int = 30):
@@ -233,8 +257,16 @@ async def test_a_caught_time_limit_fails_the_attempt_and_kills_its_subprocess(sq
     assert "exceeded its time limit" in dead.error
 
 
-async def test_a_time_limit_drops_the_queue_of_a_calls_own_pool(sqlite_url):
-    with workers(sqlite_url, 1, "fan_out", "neighbour"):
+def test_a_hung_job_in_a_lifespans_pool_does_not_prevent_the_exit(sqlite_url, monkeypatch):
+    monkeypatch.setenv("WARM_POOL", "1")
+    prepare(sqlite_url, "compute")
+
+    assert subprocess.run([*COMMAND, "run"], check=False, timeout=120).returncode == 75
+
+
+@pytest.mark.parametrize("task", ["fan_out", "bridge"])
+async def test_a_time_limit_ends_the_work_in_a_calls_own_pool(sqlite_url, task):
+    with workers(sqlite_url, 1, task, "neighbour"):
         await finished_rows(sqlite_url)
 
     assert pids("neighbour-done")

@@ -163,10 +163,10 @@ def replaceable(
         raise SystemExit(EXIT_CODE)
 
 
-def exit_soon_if(is_blocked: Callable[[], bool]) -> None:
-    """Bound the exit of a process that has stopped; Python would join the threads of its pools."""
-    if _state.reason is None:  # a replacement has its own deadline and code
-        _exit_after(_EXIT_TIMEOUT, 0, is_blocked)
+def exit_if_blocked(is_blocked: Callable[[], bool], *, has_lifespans: bool) -> None:
+    """Bound the exit of a process that has stopped: a pool's shutdown waits for its jobs."""
+    seconds = SHUTDOWN if has_lifespans else _EXIT_TIMEOUT
+    _exit_after(seconds, 0 if _state.reason is None else EXIT_CODE, is_blocked)
 
 
 def _urgent_grace(grace: timedelta | None) -> timedelta:

@@ -364,7 +364,8 @@ async def _working(
             if not has_started:
                 raise typer.Exit
             yield
-        end_unfinished_handlers()
+            end_unfinished_handlers(has_lifespans=True)
+        end_unfinished_handlers(has_lifespans=False)
 
 
 @asynccontextmanager

@@ -132,11 +132,18 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
 
 
 def _cancel_own_pool(thread: int) -> set[int]:
-    """Drop the queue of a pool whose `with` block the thread is leaving; return its threads."""
+    """Drop the queue of a pool whose `with` block the thread is leaving; return its threads.
+
+    `async_to_sync` has a pool too, whose one thread runs its event loop.
+    """
     for frame in _thread_frames(thread):
+        pool = None
         if frame.f_code is ThreadPoolExecutor.shutdown.__code__:
             pool = frame.f_locals["self"]
             pool.shutdown(wait=False, cancel_futures=True)
+        elif frame.f_code.co_qualname == "AsyncToSync.__call__":
+            pool = frame.f_locals.get("loop_executor")
+        if pool is not None:
             return {worker.ident for worker in getattr(pool, "_threads", ())}
     return set()
 

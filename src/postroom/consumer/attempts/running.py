@@ -13,7 +13,7 @@ from weakref import WeakSet
 from postroom._internal import watchdog
 from postroom._internal.replacement import (
     ends_by_itself,
-    exit_soon_if,
+    exit_if_blocked,
     has_standby,
     owns_process,
     request_replacement,
@@ -43,7 +43,7 @@ _PATIENCE = 900.0
 """Seconds for which a replacement that would interrupt long attempts is put off."""
 _in_process: "WeakSet[RunningAttempts]" = WeakSet()
 _unfinished: list[tuple[ContextScope, float]] = []
-"""The handlers that a stop has left running in a worker process, each with its start."""
+"""The handlers that a stop or a limit has left running in a worker process, each with its start."""
 
 
 class RunningAttempts:
@@ -94,7 +94,11 @@ class RunningAttempts:
             return
         if self.limits and _is_in_handler(attempt):
             self._forced.setdefault(attempt, attempt.started + self.time_limit(attempt))
-        if self.is_stopping and owns_process() and _is_in_handler(attempt):
+        if (
+            (self.is_stopping or attempt.is_abandoned)
+            and owns_process()
+            and _is_in_handler(attempt)
+        ):
             _unfinished.append((attempt.scope, attempt.started))
 
     def long(self) -> list[Attempt]:
@@ -213,13 +217,16 @@ class RunningAttempts:
         return f"{name} ({printable(attempt.message.id)}) of consumer {self._options.name}"
 
 
-def end_unfinished_handlers() -> None:
-    """Before a worker exits, end what has outlasted `grace`; it would run beside its repeat."""
+def end_unfinished_handlers(*, has_lifespans: bool) -> None:
+    """Before a worker exits, end the handlers that continue; they would run beside their repeats.
+
+    `has_lifespans` means that those have yet to stop.
+    """
+    _unfinished[:] = [(scope, started) for scope, started in _unfinished if threads_of(scope)]
     scopes = [scope for scope, _ in _unfinished]
     if scopes:
-        exit_soon_if(lambda: any(map(threads_of, scopes)))
-    while _unfinished:
-        scope, started = _unfinished.pop()
+        exit_if_blocked(lambda: any(map(threads_of, scopes)), has_lifespans=has_lifespans)
+    for scope, started in _unfinished:
         stop_threads(scope, time.monotonic() - started)
 
 
