@@ -3,10 +3,12 @@
 import os
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
+from importlib import import_module
 from math import inf
-from typing import cast
+from pathlib import Path
+from typing import Any, cast
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Histogram, generate_latest
 from prometheus_client.core import GaugeMetricFamily
@@ -65,9 +67,24 @@ class PrometheusExporter:
 
 
 def forget_process(pid: int) -> None:
-    """In multiprocess mode, drop the application's live gauges of a process that has ended."""
+    """In multiprocess mode, keep only the sums of a process that has ended."""
     mark_dead: Callable[[int], object] = mark_process_dead  # it has no types
     mark_dead(pid)
+    folder = Path(os.environ["PROMETHEUS_MULTIPROC_DIR"])
+    for kind in ("counter", "histogram", "summary"):
+        if (ended := folder / f"{kind}_{pid}.db").exists():
+            with suppress(ImportError, AttributeError, TypeError):  # the format is not public
+                _merge(ended, folder / f"{kind}_ended-{os.getpid()}.db")
+
+
+def _merge(ended: Path, sums: Path) -> None:
+    """Add a file's values to another and delete it; each scrape reads every file."""
+    mapped: Any = import_module("prometheus_client.mmap_dict").MmapedDict
+    values = list(mapped.read_all_values_from_file(ended))
+    with closing(mapped(sums)) as totals:
+        for key, value, timestamp, *_ in values:
+            totals.write_value(key, totals.read_value(key)[0] + value, timestamp)
+    ended.unlink()
 
 
 def _observe_all(histogram: Histogram, values: Sequence[float]) -> None:
