@@ -9,6 +9,7 @@ from typing import Literal
 from postroom._internal import shell
 from postroom._internal.clock import span
 from postroom._internal.optional import Abilities
+from postroom.abilities.debouncing import Debounces
 from postroom.abilities.tasks import ScheduleRecord, is_replayed, tick_time
 from postroom.abilities.workers import Worker, running_in
 from postroom.consumer import Consumer
@@ -98,10 +99,16 @@ def _last_run(record: ScheduleRecord, workers: Sequence[Worker]) -> PeriodicStat
 async def _oldest_call(store: Store, record: ScheduleRecord, last_row: Entry) -> Entry:
     """Return the first unfinished row of the task's key."""
     rows = [last_row]
-    # One query for all states would read the sent rows too.
-    for state in (State.READY, State.WAITING, State.HELD):
-        query = Query(states=(state,), route=inbox_route(record.consumer), key=record.name)
-        rows += await store.find(query, limit=1)
+    states = (State.READY, State.WAITING, State.HELD)
+    query = Query(states=states, route=inbox_route(record.consumer))
+    if isinstance(store, Debounces):  # this has an index, whereas `find` would read the backlog
+        # The first may be a dead letter that parks the key.
+        queued = await store.queued_after(replace(last_row, seq=0), limit=2)
+        if ids := [row.message_id for row in queued if row.seq < last_row.seq]:
+            rows += await store.find(replace(query, ids=ids), limit=len(ids))
+    else:
+        for state in states:  # one query for all would read the sent rows too
+            rows += await store.find(replace(query, states=(state,), key=record.name), limit=1)
     return min(rows, key=lambda row: row.seq)
 
 

@@ -278,9 +278,9 @@ class MemoryStore(MemoryWriter):
         query = Query(route=entry.route, key=entry.message.key, after_seq=entry.seq)
         return [
             QueuedRow(row.seq, row.message.id, row.state, row.message.headers)
-            for row in await self.find(query, limit=limit)
+            for row in await self.find(query, limit=2**31 - 1)
             if row.state is State.READY or row.blocks
-        ]
+        ][:limit]
 
     async def count_marked(self, consumer: str, message_ids: Sequence[str]) -> int:
         """Return how many of the distinct ids the consumer's inbox has."""
