@@ -10,6 +10,7 @@ import time
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 from fastapi.concurrency import run_in_threadpool
@@ -18,12 +19,13 @@ from sqlalchemy import event, text
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
 from postroom._internal import replacement
 from postroom._internal.reserved_rows import notes_id
-from postroom.abilities.workers import fingerprint, running_in
+from postroom.abilities.workers import HandOver, fingerprint, running_in
 from postroom.consumer.attempts import running
 from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.lane import lane_of
 from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
+from postroom.stores.sql import workers as sql_workers
 from postroom.stores.sql.store import SqlStore
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
@@ -535,3 +537,27 @@ async def test_a_replacement_waits_for_the_call_that_follows_the_hung_one(tmp_pa
         await until(replacement.replacement_reason)
 
     assert before is None
+
+
+async def test_a_handover_of_many_calls_takes_two_statements(jobs, monkeypatch):
+    hand_over, transactions, lease = sql_workers.hand_over, [], timedelta(minutes=1)
+
+    def counted(tx, *arguments, **options):
+        transactions.append(Mock(wraps=tx, single_writer=tx.single_writer))
+        return hand_over(transactions[0], *arguments, **options)
+
+    monkeypatch.setattr(sql_workers, "hand_over", counted)
+    async with jobs.app() as app:
+        await app.store.migrate()
+        for _ in range(5):
+            defer(app, app.long, "long")
+        granted = await app.store.lease(
+            "w", routes={"inbox:tasks": True}, lease=lease, renewal=lease / 3
+        )
+        lanes = {lane.number: lane for lane in granted}
+        calls = [HandOver(row, "w", lanes[row.lane]) for row in await rows(app, State.READY)]
+
+        assert len(await app.store.hand_over(calls, lease=lease)) == 5
+        assert len(await rows(app, State.WAITING)) == 5
+
+    assert (transactions[0].rows.call_count, transactions[0].change.call_count) == (1, 1)

@@ -766,6 +766,9 @@ select iif(object_id(N'postroom_worker', N'U') is null, 0, 1)
     * has_perms_by_name(N'postroom_cancel', N'OBJECT', N'SELECT')
     * has_perms_by_name(N'postroom_cancel', N'OBJECT', N'DELETE');
 
+-- name: set-waiting
+update entry set {as-waiting} from {chosen-to-change};
+
 -- name: still-handed-over
 {has-row} and state = 'waiting' and error = :error;
 

@@ -717,6 +717,9 @@ from information_schema.columns
 where table_schema = database() and table_name = 'postroom_cancel'
     and find_in_set('select', privileges);
 
+-- name: set-waiting
+update postroom_outbox force index (by_seq) set {as-waiting} where seq in :seqs;
+
 -- name: still-handed-over
 {has-row} and state = 'waiting' and cast(error as binary) = unhex(:error);
 

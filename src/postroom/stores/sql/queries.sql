@@ -230,17 +230,18 @@ delete from postroom_cancel where worker = :worker and fingerprint = :fingerprin
 -- name: delete-cancels
 delete from postroom_cancel where worker = :worker;
 
--- name: row-owner
-select entry.state, entry.error, lane.epoch, {now}
+-- name: row-owners
+select entry.seq, entry.id, entry.state, entry.error, lane.epoch, {now}
 from postroom_outbox as entry
 join postroom_lane as lane on lane.route = entry.route and lane.number = entry.lane
-where entry.seq = :seq and entry.id = :id;
+where {where-seqs};
+
+-- name: as-waiting
+state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
+    due_at = :due_at;
 
 -- name: set-waiting
-update postroom_outbox
-set state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
-    due_at = :due_at
-where seq = :seq;
+update postroom_outbox as entry set {as-waiting} where {where-seqs};
 
 -- name: set-dead
 update postroom_outbox

@@ -4,6 +4,7 @@ Invariant: a worker changes a row that it has handed over only under its lane's 
 the row waits with that worker's name. A sweep that makes the row ready thus fences the worker off.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from datetime import datetime, timedelta
 from typing import assert_never
@@ -63,15 +64,15 @@ async def request_cancel(tx: Transaction, worker: str, message_id: str, actor: s
 async def hand_over(tx: Transaction, rows: Sequence[HandOver], lease: timedelta) -> frozenset[int]:
     """Make the rows wait for `lease` from now; return the seqs of those that were changed."""
     await _lock_lanes(tx, rows)
-    changed = set()
-    for row in rows:
-        now = await _now_if_ours(tx, row)
-        if now is not None:
-            due_at = now + span_micros(lease)
-            values = {"blocks": True, "attempts": 0, "error": marked_error(row.entry, row.error)}
-            await tx.change("set-waiting", seq=row.entry.seq, due_at=due_at, **values)
-            changed.add(row.entry.seq)
-    return frozenset(changed)
+    ours, now = await _ours(tx, rows)
+    by_error: dict[str, list[int]] = defaultdict(list)
+    for row in ours:
+        by_error[marked_error(row.entry, row.error)].append(row.entry.seq)
+    due_at = now + span_micros(lease)
+    for error, seqs in by_error.items():
+        values = {"blocks": True, "attempts": 0, "error": error}
+        await tx.change("set-waiting", seqs=seqs, due_at=due_at, **values)
+    return frozenset(row.entry.seq for row in ours)
 
 
 async def settle_handed_over(
@@ -79,8 +80,8 @@ async def settle_handed_over(
 ) -> bool:
     """Record the outcome; return False if the row is no longer this worker's."""
     await _lock_lanes(tx, [row])
-    now = await _now_if_ours(tx, row)
-    if now is None:
+    ours, now = await _ours(tx, [row])
+    if not ours:
         return False
     entry = row.entry
     match outcome := settled.outcome:
@@ -90,9 +91,11 @@ async def settle_handed_over(
             due_at = now + span_micros(outcome.delay)
             # Never in the past, where a sweep on PostgreSQL would find it late.
             due_at = max(min(due_at, micros(entry.message.expires_at) or due_at), now)
-            await tx.change("set-waiting", due_at=due_at, **_failure(row, outcome))
+            await tx.change(
+                "set-waiting", seqs=[entry.seq], due_at=due_at, **_failure(row, outcome)
+            )
         case Dead():
-            await tx.change("set-dead", **_failure(row, outcome))
+            await tx.change("set-dead", seq=entry.seq, **_failure(row, outcome))
         case _:
             assert_never(outcome)
     if "note-orphaned" in tx.sql:
@@ -102,7 +105,6 @@ async def settle_handed_over(
 
 def _failure(row: HandOver, outcome: Retry | Dead) -> dict[str, object]:
     return {
-        "seq": row.entry.seq,
         "blocks": outcome.blocks,
         "attempts": int(outcome.attempted),
         "error": marked_error(row.entry, storable(outcome.error)),
@@ -115,12 +117,15 @@ async def _lock_lanes(tx: Transaction, rows: Sequence[HandOver]) -> None:
         await tx.change_many("lock-lanes", [{"route": route, "number": n} for route, n in lanes])
 
 
-async def _now_if_ours(tx: Transaction, row: HandOver) -> int | None:
-    """Return the store's time if the worker may change the row."""
-    entry = row.entry
-    for state, error, epoch, now in await tx.rows("row-owner", seq=entry.seq, id=entry.message.id):
-        if state == State.WAITING and error == marked_error(entry, row.error):
-            return int(now)
-        if state == State.READY and row.lane is not None and epoch == row.lane.epoch:
-            return int(now)
-    return None
+async def _ours(tx: Transaction, rows: Sequence[HandOver]) -> tuple[list[HandOver], int]:
+    """Return the rows that the worker may change and, if there are any, the store's time."""
+    by_seq = {row.entry.seq: row for row in rows}
+    stored = await tx.rows("row-owners", seqs=sorted(by_seq)) if rows else ()
+    ours = []
+    for seq, message_id, state, error, epoch, _ in stored:
+        row = by_seq[seq]
+        is_waiting = state == State.WAITING and error == marked_error(row.entry, row.error)
+        is_in_lane = state == State.READY and row.lane is not None and epoch == row.lane.epoch
+        if message_id == row.entry.message.id and (is_waiting or is_in_lane):
+            ours.append(row)
+    return ours, int(stored[0][-1]) if stored else 0
