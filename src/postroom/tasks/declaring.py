@@ -166,7 +166,7 @@ class DeclaresTasks:
         Given a task, it adds the schedule to that task.
 
         A parameter called `at` gets the tick's time. `missed` says which ticks still run if no
-        process has put them within a minute: only the `latest`, `all`, or none (`skip`).
+        process has started them within a minute: only the `latest`, `all`, or none (`skip`).
         """
         decorator: _Decorator = self._declarer().periodic(when, timezone, missed, options)
         return decorator
