@@ -5,6 +5,8 @@ directory is beside the database, and exists only while it has a file.
 """
 
 import json
+import os
+import sys
 import time
 from collections.abc import Collection
 from contextlib import suppress
@@ -73,7 +75,11 @@ class WorkerFiles:
         draft = directory / f"{name}.{token_hex(4)}.tmp"
         try:
             directory.mkdir(exist_ok=True)
-            draft.touch(self._database.stat().st_mode & 0o666)  # as private as the database
+            database = self._database.stat()
+            mode = database.st_mode & 0o666
+            _share(directory, database, mode | (mode & 0o444) >> 2)
+            draft.touch(mode)
+            _share(draft, database, mode)
             draft.write_text(text)
             _replace(draft, directory / name)
         except OSError as error:
@@ -81,6 +87,19 @@ class WorkerFiles:
                 f"cannot write to {directory}: {error.strerror}; use the worker's user, and make "
                 "the database's directory writable"
             ) from error
+
+
+def _share(path: Path, database: os.stat_result, mode: int) -> None:
+    """Give it the database's permissions and owner, as SQLite does with its own files."""
+    if sys.platform == "win32":
+        return
+    with suppress(OSError):  # another user has created it
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
+        try:
+            os.fchmod(descriptor, mode)
+            os.fchown(descriptor, database.st_uid if os.geteuid() == 0 else -1, database.st_gid)
+        finally:
+            os.close(descriptor)
 
 
 def _replace(draft: Path, target: Path) -> None:
