@@ -27,6 +27,7 @@ from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sql import workers as sql_workers
 from postroom.stores.sql.store import SqlStore
+from postroom.stores.sqlite.worker_files import WorkerFiles
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
 
@@ -561,3 +562,47 @@ async def test_a_handover_of_many_calls_takes_two_statements(jobs, monkeypatch):
         assert len(await rows(app, State.WAITING)) == 5
 
     assert (transactions[0].rows.call_count, transactions[0].change.call_count) == (1, 1)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("is_async", [False, True])
+async def test_a_hung_call_leaves_its_slot_to_a_new_thread(tmp_path, monkeypatch, is_async):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
+    consumer = app.consumer("tasks", broker=None, concurrency=1, retry=RetryPolicy(max_attempts=1))
+    started, release, stop = [], threading.Event(), asyncio.Event()
+
+    def hang(name: str):
+        started.append(name)
+        release.wait(60)
+
+    async def offload(context, name: str):
+        await context.run_sync(hang, name)
+
+    task = app.task(transaction=False, time_limit=1)(offload if is_async else hang)
+
+    async def are_dead():
+        return len(await rows(app, State.DEAD)) == 2
+
+    async with app:
+        await app.store.migrate()
+        for name in "ab":
+            defer(app, task, name)
+        worker = asyncio.create_task(app.run_consumer(consumer, stop))
+        await until(are_dead)
+        release.set()
+        stop.set()
+        await worker
+
+    assert sorted(started) == ["a", "b"]
+
+
+def test_sqlites_requests_have_the_permissions_of_the_database(tmp_path):
+    database = tmp_path / "shop.db"
+    database.touch()
+    database.chmod(0o660)
+
+    WorkerFiles(database, "postroom_").request_cancel("worker", "id", "ann")
+
+    (request,) = tmp_path.glob("*/*.cancel")
+    assert [path.stat().st_mode & 0o777 for path in (request, request.parent)] == [0o660, 0o770]

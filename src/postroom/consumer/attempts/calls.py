@@ -400,6 +400,7 @@ class Calls:
     async def _in_thread(
         self, call: _Call, await_check: AwaitCheck, sessions: CallScope, job: ThreadJob
     ) -> object:
+        job.in_call = True
         self.running.add(job)
         working_for[threading.get_ident()] = await_check
         try:

@@ -60,6 +60,8 @@ class ThreadJob:
         """The MySQL sessions that were disconnected to interrupt the handler."""
         self.block: ThreadBlock | None = None
         """The block in which the thread is now."""
+        self.in_call = False
+        """Whether it runs a function without a transaction, which has no block."""
         self.state_lock = threading.Lock()
         self.interrupting = threading.Lock()
         """Keeps the connection from going back to its pool while it is being interrupted."""
@@ -229,7 +231,7 @@ class ThreadPool:
                 job.timer.cancel()
             self._awaited -= 1
             if not job.done:
-                self._unfinished[job] = in_handler
+                self._unfinished[job] = in_handler or job.in_call
         error = job.aborted or job.error
         if error is not None:
             job.forget_error()
@@ -242,7 +244,7 @@ class ThreadPool:
         def end(_woken: object) -> None:
             self._awaited -= 1
             if not job.done:
-                self._unfinished[job] = job.cancel()
+                self._unfinished[job] = job.cancel() or job.in_call
             elif job.error is not None:
                 job.forget_error()
 

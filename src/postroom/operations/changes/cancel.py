@@ -268,7 +268,10 @@ async def _why_not_running(sources: Sources, message_id: str, consumer: str | No
                 advice = "`postroom discard` deletes it"
             reasons.append(f"it is {row.state} in route {row.route}; {advice}")
     if _possible_runners(timeline, consumer):
-        reasons.append("a process of release 0.4 or older does not list what it runs")
+        reasons.append(
+            "a process of release 0.4 or older does not list what it runs, nor does one whose "
+            "handlers fill a pooler's connections"
+        )
     reason = "; ".join(reasons) or "it was sent, and no consumer is known to have it"
     return f"{printable(timeline.id)} is not listed as running, so nothing was changed: {reason}"
 
