@@ -1,4 +1,9 @@
-"""The comparisons of `python -m bench --workers`, and their goals."""
+"""The comparisons of `python -m bench --workers`, and their goals.
+
+Without Postroom's checks and events, an attempt of only the inbox insert, the handler and the
+commit reached 0.74 to 0.84 of the hand-written workers, in noisy runs. Keeping SQLAlchemy's
+connection would save about 4%; fewer threads or rarer garbage collection saved nothing.
+"""
 
 import asyncio
 import sys

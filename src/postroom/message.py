@@ -131,7 +131,10 @@ class Entry:
     """An outbox row: the message and its delivery state."""
 
     seq: int
-    """The position in the order; a scheduled or replayed message gets a new one."""
+    """The position in the order; a scheduled or replayed message gets a new one.
+
+    A lower one does not indicate a duplicate, because a late commit also has one.
+    """
     route: str
     lane: int
     state: State
@@ -206,6 +209,17 @@ def message(
         class OrderPlaced:
             order_id: str
             amount: Decimal
+
+    A received JSON number passes through a `float`, which keeps about 15 digits and no trailing
+    zeros, if:
+
+    - an upcaster reads it, or it is in a pydantic model inside a non-pydantic class;
+    - pydantic reads it through a union other than `X | None`, an `AliasPath`, a custom `__init__`,
+      a `before`, `wrap` or `plain` validator, or a collection other than `list`, `set`,
+      `frozenset`, `dict` and `tuple[X, ...]`;
+    - a constraint such as `decimal_places` accepts only the rounded number.
+
+    Half a surrogate pair in JSON is decoded as U+FFFD.
     """
     check_arguments(
         message, SettingsError, name=name, aliases=aliases, key=key, version=version, topic=topic

@@ -1,4 +1,26 @@
-"""The guarantees, as rules over a journal. It imports nothing from Postroom."""
+"""The guarantees, as rules over a journal. It imports nothing from Postroom.
+
+Beside loss, repeated effects and order, it checks these rules:
+
+- A relay publishes, and a call starts, only under a valid lease. No lane moves during a publish, an
+  awaited call ends with its lease, and a call commits only while its process owns the lane.
+- A delivery is acknowledged only once its inbox row or its stored message is committed.
+- A confirmed message is published again, and a successful call repeated, only after a crash, a lost
+  lease, a failover or an operator's command.
+- Only a handler's own failure is an attempt, a failed run has no effect, and `RetryAfter` is
+  obeyed.
+- No paused or expired message is published or started. A paused consumer receives nothing, and in
+  the pause after a failover stores nothing.
+- A stored message behind a waiting or parked one is held.
+- A key's versions only rise, and no gap is skipped before its patience is over.
+- A replay from before a prune is refused, as is a replay or discard without a filter. A replay
+  after its key has continued gives a warning, and no repeated settle undoes a replay.
+- Each tick takes effect once and in order, or is in the audit log as skipped.
+- Each time a task becomes a dead letter, its hook takes effect once; no other hook runs.
+- A unique value has one message in each window, and a put that rolled back suppresses none.
+- A sensitive message leaves no row once it is done, and its secret is in no event, error, header,
+  audit record or archive.
+"""
 
 import math
 from collections import Counter

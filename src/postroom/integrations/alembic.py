@@ -39,6 +39,10 @@ def upgrade_tables(
     table is built concurrently, which commits Alembic's transaction first; `concurrently=False`
     stays in the transaction and blocks writers instead. Raises SettingsError for an unknown
     version.
+
+    Version 2 has the tables of release 0.1.0. Version 3 adds failed attempts, 4 the index of sent
+    keys, 5 replay positions, 6 failovers, 7 unique puts and schedules, 8 running work and
+    debounces, and 9 an index of due rows.
     """
     migration = _migration("upgrade_tables")
     tables, fetch = _tables(migration, schema, prefix), _fetch(migration)

@@ -51,6 +51,14 @@ class Outboxes:
 
         async with Outboxes.from_settings() as outboxes:
             await outboxes.serve(billing)
+
+    A put on another outbox's connection logs a warning if the database's name,
+    `schema_translate_map` or, since PostgreSQL 18, `search_path` shows it. That misses databases
+    that differ only by host, sessions with several open connections, and aiosqlite or SQL Server
+    without SQLAlchemy.
+
+    A scrape waits three seconds for the databases; a slower outbox keeps its previous values for up
+    to a minute. A removed outbox loses its gauges, but keeps its counters and histograms.
     """
 
     def __init__(

@@ -1,4 +1,8 @@
-"""Track the lanes and rows of the rounds in flight, so that no other round reads them."""
+"""Track the lanes and rows of the rounds in flight, so that no other round reads them.
+
+Reading ahead within a lane would help only a single busy lane, where the round trip per message
+dominates unless its keys are pipelined.
+"""
 
 import asyncio
 from collections import Counter

@@ -167,6 +167,9 @@ class DeclaresTasks:
 
         A parameter called `at` gets the tick's time. `missed` says which ticks still run if no
         process has started them within a minute: only the `latest`, `all`, or none (`skip`).
+
+        Behind a backlog that always exceeds the interval, `latest` still runs every second tick. A
+        task's calls with arguments do not wait for its running tick.
         """
         decorator: _Decorator = self._declarer().periodic(when, timezone, missed, options)
         return decorator

@@ -24,6 +24,10 @@ class DualWriteDetector:
 
     The calls still happen. The AssertionError is raised at the end of the block, where the
     application cannot catch it.
+
+    It sees smtplib, Django's mail, `http.client` (and so urllib and urllib3), requests, httpx,
+    aiohttp and Celery, and a publish through Postroom's brokers, kombu, amqp, pika, aio-pika,
+    confluent-kafka, aiokafka, kafka-python, nats-py, redis, valkey, boto3 or azure-servicebus.
     """
 
     def __init__(self, *, allow: Iterable[str] = ()) -> None:

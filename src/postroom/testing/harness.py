@@ -82,10 +82,12 @@ class _Puts:
 class Harness(PutAssertions):
     """Lists the events that an application has committed, and hands them to its handlers.
 
-    with Harness(app) as outbox:
-        place_order("42")
-        outbox.assert_put(OrderPlaced("42", 990))
-        outbox.drain()
+        with Harness(app) as outbox:
+            place_order("42")
+            outbox.assert_put(OrderPlaced("42", 990))
+            outbox.drain()
+
+    Its messages wait in an inbox of their own, so a relay on the same database does not send them.
     """
 
     def __init__(self, app: Postroom, *, engine: object = None, eager: bool = False) -> None:
@@ -158,6 +160,8 @@ class Harness(PutAssertions):
         """Work in the transaction of this SQLAlchemy connection, which the test will roll back.
 
         During the block, the assertions read on it, and each handler runs in a savepoint of it.
+
+        The assertions may include a put whose session is still open and has not committed.
         """
         from postroom.testing.joined import JoinedConnection  # noqa: PLC0415 - needs SQLAlchemy
 

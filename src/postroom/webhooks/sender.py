@@ -54,6 +54,9 @@ class WebhookSender:
         webhooks.send(session, OrderPlaced("42", 990))
 
     It adds the consumer `name` to the application, with the given `options`.
+
+    An endpoint must read the whole body: if it answers early and then resets the connection or
+    never reads, the webhook is retried. Its certificate is always verified against its host name.
     """
 
     def __init__(

@@ -1,4 +1,8 @@
-"""Send records through one librdkafka producer, used by one call and thread at a time."""
+"""Send records through one librdkafka producer, used by one call and thread at a time.
+
+A record counts as sent if no failure was reported, the queue is empty, and no call into librdkafka
+failed.
+"""
 
 import time
 from collections.abc import Callable, Mapping, Sequence

@@ -224,7 +224,7 @@ class TopologyOptions:
             "replay_policy": "instant",
             # Postroom limits attempts itself, and waiting retries must not block other messages.
             "max_deliver": -1,
-            "max_ack_pending": -1,
+            "max_ack_pending": -1,  # waiting retries would count against a limit
             "filter_subjects": [names.replay_subject(group), *subjects],
         }
         if self.ack_wait is not None:

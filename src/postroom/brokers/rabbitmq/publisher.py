@@ -75,7 +75,10 @@ class _Batch:
         self.low = max(self.low, end)
 
     def record_return(self, content: RawMessage) -> bool:
-        """Record a returned message; return whether it belongs to this batch."""
+        """Record a returned message; return whether it belongs to this batch.
+
+        It is matched by id and routing key, because AMQP omits its delivery tag.
+        """
         try:
             message_id = frames.read_header(content.header)[1].text(frames.MESSAGE_ID) or ""
         except frames.Malformed:

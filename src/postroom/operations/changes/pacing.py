@@ -30,7 +30,11 @@ _Origin = tuple[MessageSource, str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplayControl:
-    """The options of a controlled replay. Raises InvalidOperation for an invalid one."""
+    """The options of a controlled replay. Raises InvalidOperation for an invalid one.
+
+    A batch is one second's worth of `rate`, or 100 without one. Nothing is replayed twice, and
+    after a failure the key's later batches stay dead.
+    """
 
     canary: int = 0
     """Replay so many messages first, and continue only if all of them succeed."""

@@ -31,7 +31,11 @@ class ConsumerBalance:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reconciliation:
-    """The result of `Operations.reconcile`; pass it to `Operations.repair`."""
+    """The result of `Operations.reconcile`; pass it to `Operations.repair`.
+
+    Its counts leave out sensitive messages. It warns of the consumers' sensitive classes, but
+    cannot know of messages that are marked only by the header.
+    """
 
     sent: int
     """The number of sent messages that were compared."""

@@ -81,8 +81,14 @@ class _Reading:
 class Monitor:
     """Health and metrics of a `Postroom` or of `Outboxes`, with or without a relay or consumer.
 
-    async with postroom, Monitor(postroom, billing).running("127.0.0.1:8080"):
-        await postroom.serve(billing)
+        async with postroom, Monitor(postroom, billing).running("127.0.0.1:8080"):
+            await postroom.serve(billing)
+
+    Unlike `status`, it does not test a consumer's `begin`. So no alert fires if that uses another
+    database than the store with `mode="broker"`; in other modes the worker exits.
+
+    The gauge of `reconcile` is absent while a database or broker cannot be read, and for a consumer
+    for which nothing could be compared.
     """
 
     def __init__(

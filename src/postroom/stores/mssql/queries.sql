@@ -10,6 +10,7 @@
 -- lock, and `readcommittedlock` first waits for a transaction that is writing the row.
 
 -- name: database-time
+-- Microseconds since 1970 fit into the bigint result.
 datediff_big(microsecond, '19700101', sysutcdatetime());
 
 -- name: now
@@ -26,6 +27,7 @@ select quotename(name), is_read_committed_snapshot_on, snapshot_isolation_state,
 from sys.databases where name = db_name();
 
 -- name: lock-schema
+-- An application lock ends with its transaction, so nothing has to release it.
 declare @status int;
 exec @status = sys.sp_getapplock
     @Resource = N'postroom_migration', @LockMode = 'Exclusive', @LockTimeout = :milliseconds;
@@ -38,10 +40,14 @@ entry.settled_at, entry.[key], entry.type, entry.topic, entry.content_type, entr
 entry.headers, entry.payload;
 
 -- name: skip-locked
+-- READPAST needs READCOMMITTEDLOCK under row versioning. Never read ready rows with it, because a
+-- skipped row would be overtaken.
 -- ROWLOCK cannot be combined with READCOMMITTEDLOCK, so a migration turns page locks off.
 updlock, readpast, readcommittedlock;
 
 -- name: seek-seq
+-- UPDLOCK lasts until the commit, but may lock only the index that is read, so rows and lanes are
+-- locked through their primary key.
 forceseek, index(postroom_outbox_pk);
 
 -- name: seq-list
@@ -51,6 +57,7 @@ openjson(:seqs) with (seq bigint '$') as chosen;
 {seq-list} join postroom_outbox as entry with ({seek-seq}) on entry.seq = chosen.seq;
 
 -- name: chosen-to-change
+-- FORCESEEK takes no parameters on the target of a change.
 {seq-list} join postroom_outbox as entry with ({seek-seq}, rowlock) on entry.seq = chosen.seq;
 
 -- name: paired

@@ -1,4 +1,18 @@
-"""Implement the store contract on SQL Server."""
+"""Implement the store contract on SQL Server.
+
+Beside what `queries.sql` explains, it relies on these pages of Microsoft's Transact-SQL reference:
+
+- SET TRANSACTION ISOLATION LEVEL: with READ_COMMITTED_SNAPSHOT a query takes no locks, and SNAPSHOT
+  gives a transaction one snapshot.
+- CREATE SEQUENCE: sessions draw from one sequence outside their transactions, and a crash skips
+  cached numbers but repeats none.
+- NEXT VALUE FOR: a default that uses a sequence of the same owner needs no permission on it.
+- SET XACT_ABORT: while it is off, a violated constraint undoes only its statement. The page shows
+  that for a foreign key.
+- CREATE INDEX: a key has at most 900 bytes if clustered, and otherwise 1,700.
+- ALTER TABLE: LOCK_ESCALATION = DISABLE prevents table locks in most cases.
+- CAST and CONVERT: style 2 converts between hex and bytes.
+"""
 
 import logging
 from collections.abc import Collection, Sequence

@@ -156,6 +156,9 @@ where {one-row} and state = 'ready';
 update postroom_unique set expires_at = 0 where digest = unhex(:digest);
 
 -- name: claim-turn
+-- Waiting puts queue on this lock, because InnoDB would deadlock them after a rollback. That stays
+-- possible at SERIALIZABLE, on a cluster that refuses GET_LOCK, and between different values whose
+-- first transactions roll back together.
 sha2(concat(hex(database()), 'postroom_unique', hex(unhex(:digest))), 256);
 
 -- name: take-claim-turn

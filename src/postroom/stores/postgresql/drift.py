@@ -1,4 +1,7 @@
-"""Find schema drift in PostgreSQL's catalog, which every role may read."""
+"""Find schema drift in PostgreSQL's catalog, which every role may read.
+
+Added columns, added or renamed indexes, and `not null` are ignored.
+"""
 
 from postroom.diagnostics import Problem
 from postroom.stores.postgresql.names import Names, identifier, migrations

@@ -1,4 +1,18 @@
-"""Inspect the replication slot of external routes, and find the rows not yet seen in Kafka."""
+"""Inspect the replication slot of external routes, and find the rows not yet seen in Kafka.
+
+An offset is from before a restore if it is beyond the end of the log, or beyond one of these
+positions and not confirmed by the slot:
+
+- the end of the log at the server's start;
+- the first put since that start, where PostgreSQL does not tell the former: on Aurora, or after a
+  clean shutdown and a checkpoint;
+- a put before that start, while the connector was disconnected.
+
+This wrongly reports a connector that restarts, or takes a snapshot with an existing slot, before it
+has confirmed a retained put since the server's start. So does a restart of the server before it has
+saved the position of a slot that just caught up. It misses a restore if Kafka Connect commits
+offsets between the connector's first read and its saving the limit.
+"""
 
 import os
 import re

@@ -2,6 +2,9 @@
 
 The server's statement and idle timeouts do not apply while it waits for the rest of a statement, or
 for the client to read a result. See docs/decisions/stalled-sessions.md.
+
+Renewals and sweeps skip locked rows, so a check after lock timeouts alone would miss such a
+session.
 """
 
 import asyncio

@@ -1,4 +1,7 @@
-"""Record which server each consumer works with, and refuse outcomes from another server."""
+"""Record which server each consumer works with, and refuse outcomes from another server.
+
+A server must keep its identity in every release, or an upgrade would be taken for a failover.
+"""
 
 from collections import defaultdict
 from collections.abc import Sequence
