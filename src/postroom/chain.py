@@ -118,6 +118,12 @@ def trace_of(headers: Mapping[str, str]) -> TraceHeaders | None:
     return parent, header_of(headers, TRACESTATE) or ""
 
 
+def type_of_cause() -> str | None:
+    """Return the type of the message being handled, if any."""
+    cause = _cause.get()
+    return None if cause is None else cause.type
+
+
 def trace_of_cause() -> TraceHeaders | None:
     """Return the trace context of the message being handled, if any."""
     cause = _cause.get()

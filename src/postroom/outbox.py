@@ -10,6 +10,7 @@ from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, Unpack, cast
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import (
     RowCheck,
     current_ids,
@@ -18,7 +19,7 @@ from postroom._internal.derived_ids import (
     warn_if_random,
 )
 from postroom._internal.external import Replicating, check_message, unsupported
-from postroom.chain import chained
+from postroom.chain import chained, type_of_cause
 from postroom.codecs import PutOptions, check, check_moment, encode_to
 from postroom.codecs.encoding import UNIQUE_NEEDS_PUT
 from postroom.codecs.unique import Unique, pop_unique
@@ -38,7 +39,7 @@ from postroom.connections.tenants import tenant_check
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsError
 from postroom.message import SENSITIVE, Limits, Message
-from postroom.route import Routes
+from postroom.route import Routes, type_title
 from postroom.statement import Statement
 from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, consumer_of, driver_of
 from postroom.tracing import tracer
@@ -328,7 +329,20 @@ def claim_for(
         return True
     window = unique.window_of(message)
     statement = encoder.require_claims().claim(encoder.digest(message, unique), window)
-    return at_once(claims.claim(join(connection), statement, encoder.driver))
+    is_first = at_once(claims.claim(join(connection), statement, encoder.driver))
+    if not is_first:
+        _warn_if_own_type(message)
+    return is_first
+
+
+def _warn_if_own_type(duplicate: Message) -> None:
+    """A task that polls by deferring itself would stop at its own claim."""
+    if duplicate.type == type_of_cause():
+        warn_once(
+            type_title(duplicate.type),
+            "its handler's put of the same type was dropped, because its `unique` value is taken",
+            'to let it repeat itself, use unique_for="until_start"',
+        )
 
 
 async def _insert_unique(
@@ -345,6 +359,7 @@ async def _insert_unique(
     insert = encoder.insert(rows)
     claim = store.claim(digest, unique.window_of(message))
     if not await claims.claim(joined, claim, encoder.driver):
+        _warn_if_own_type(message)
         return False
     try:
         await joined.run(insert)
@@ -363,7 +378,7 @@ async def _insert_debounced(
     store = cast("Debounces", encoder.store)
     digest = encoder.digest(row.message, unique)
     insert = encoder.insert([row])
-    join_call = store.join_call(digest, row.route)
+    join_call = store.join_call(digest, row.route, row.message, _DEBOUNCE_GRACE)
     assign_call = store.assign_call(digest, row.message, _DEBOUNCE_GRACE)
     if not await claims.claim_until_start(joined, join_call, assign_call, encoder.driver):
         return False

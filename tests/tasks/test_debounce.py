@@ -353,3 +353,9 @@ async def test_an_id_from_the_value_outlasts_a_lost_claim(wiki):
         wiki.sql("delete from postroom_outbox")
 
     assert payments == [{"order": 7}]
+
+
+async def test_an_urgent_call_does_not_join_one_that_is_due_much_later(wiki):
+    results = [wiki.edit(delay=delay) for delay in ("2h", "2h", "1h", "2h", None)]
+
+    assert [len(result) for result in results] == [1, 0, 1, 0, 1]

@@ -27,11 +27,14 @@ class QueuedRow(NamedTuple):
 class Debounces(Protocol):
     """Optional: a store that records the latest call of each digest until `prune` deletes it."""
 
-    def join_call(self, digest: bytes, route: str) -> Sequence[Statement]:
+    def join_call(
+        self, digest: bytes, route: str, call: Message, grace: timedelta
+    ) -> Sequence[Statement]:
         """Return statements, to run until one counts 1: it has locked the digest's scheduled call.
 
         They wait for a concurrent transaction that is recording a call. All count 0 if the call or
-        its record has expired, and the record is then locked.
+        its record has expired, or it is due more than `grace` after the new `call`. The record is
+        then locked.
         """
         ...
 

@@ -18,7 +18,7 @@ from postroom.abilities.workers import Worker
 from postroom.desk import Desk
 from postroom.errors import StoreError
 from postroom.lane import Lane
-from postroom.message import State
+from postroom.message import Message, State
 from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Failure, Kept, Query
 from postroom.stores.postgresql import PostgresqlStore
@@ -145,7 +145,8 @@ async def plan(staff: RestrictedRole) -> None:
 async def debounce(connection, store: PostgresqlStore) -> None:
     """Run the statements of a debounced put, except for its insert."""
     digest = uuid4().bytes
-    for statement in (*store.join_call(digest, "none"), store.schedule_call("none", "m")):
+    joins = store.join_call(digest, "none", Message(type="t", payload=b""), timedelta(0))
+    for statement in (*joins, store.schedule_call("none", "m")):
         assert await run(connection, statement) == 0
     assert await run(connection, store.assign_call(digest, message("m"), SECOND)) == 1
 

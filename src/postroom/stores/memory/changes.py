@@ -109,11 +109,11 @@ class Changes:
         """Drop a claim of this transaction."""
         return int(self.claims.pop(digest, None) is not None)
 
-    def join_call(self, digest: bytes, route: str) -> int:
+    def join_call(self, digest: bytes, route: str, call: Message, grace: timedelta) -> int:
         """Lock the digest's call and return 1, if that is scheduled."""
         now = self.clock.now()
         record = self.debounces.get(digest) or self.tables.debounces.get(digest)
-        if record is None or record[1] <= now:
+        if record is None or not now < record[1] <= max(call.deliver_at or now, now) + 2 * grace:
             return 0
         return self._change(
             (row, row)

@@ -51,9 +51,13 @@ class MemoryWriter:
         """Return the statement that ends a claim which this transaction has taken."""
         return _statement("unclaim", lambda changes: changes.unclaim(digest))
 
-    def join_call(self, digest: bytes, route: str) -> Sequence[Statement]:
+    def join_call(
+        self, digest: bytes, route: str, call: Message, grace: timedelta
+    ) -> Sequence[Statement]:
         """Return the statement that locks the digest's call and counts 1, if that is scheduled."""
-        return [_statement("join-call", lambda changes: changes.join_call(digest, route))]
+        return [
+            _statement("join-call", lambda changes: changes.join_call(digest, route, call, grace))
+        ]
 
     def assign_call(self, digest: bytes, call: Message, grace: timedelta) -> Statement:
         """Return the statement that records the digest's call, until `grace` after that is due."""

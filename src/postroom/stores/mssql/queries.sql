@@ -147,6 +147,7 @@ select 1 from postroom_outbox with ({seek-id}, updlock, rowlock)
 where route = :route and id = (
     select message_id from postroom_debounce with (readcommitted)
     where digest = :digest and expires_at > {now}
+        and (expires_at - :length <= :deliver_at or expires_at - :length <= {now})
 ) and state = 'scheduled' and (expires_at is null or expires_at > {now});
 
 -- name: lock-debounce

@@ -119,7 +119,8 @@ on duplicate key update expires_at = expires_at;
 where digest = unhex(:digest) and expires_at <= {now};
 
 -- name: latest-call
-select hex(message_id) from postroom_debounce where digest = unhex(:digest) and expires_at > {now};
+select hex(message_id) from postroom_debounce where digest = unhex(:digest) and expires_at > {now}
+    and expires_at <= greatest(coalesce(:deliver_at, 0), {now}) + :length;
 
 
 -- name: locked-latest-call

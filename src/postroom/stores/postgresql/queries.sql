@@ -125,6 +125,7 @@ select 1 from postroom_outbox
 where route = cast(:route as text) and id = (
     select message_id from postroom_debounce
     where digest = cast(:digest as bytea) and expires_at > {now}
+        and expires_at <= greatest(cast(:deliver_at as bigint), {now}) + cast(:length as bigint)
 ) and state = 'scheduled' and coalesce(expires_at > {now}, true) and {planned-each-time}
 for share;
 

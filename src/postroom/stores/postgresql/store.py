@@ -26,7 +26,7 @@ from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.lane import Lane
-from postroom.message import Entry
+from postroom.message import Entry, Message
 from postroom.outcome import Settled
 from postroom.statement import Statement
 from postroom.store import Addressed, StoreFeatures, Swept
@@ -172,9 +172,11 @@ class PostgresqlStore(ServerStore):
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         return statements.statement(self._sql, name, rows, self._now())
 
-    def join_call(self, digest: bytes, route: str) -> Sequence[Statement]:
+    def join_call(
+        self, digest: bytes, route: str, call: Message, grace: timedelta
+    ) -> Sequence[Statement]:
         """Look again after waiting for a concurrent put: only a new statement sees its call."""
-        (join,) = super().join_call(digest, route)
+        (join,) = super().join_call(digest, route, call, grace)
         return [join, self._statement("lock-debounce", [{"digest": digest}]), join]
 
     async def located(self) -> Statement:

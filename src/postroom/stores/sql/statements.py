@@ -46,9 +46,13 @@ class SqlWriter:
         """Return the statement that ends a claim which this transaction has taken."""
         return self._statement("unclaim", [{"digest": digest}])
 
-    def join_call(self, digest: bytes, route: str) -> Sequence[Statement]:
+    def join_call(
+        self, digest: bytes, route: str, call: Message, grace: timedelta
+    ) -> Sequence[Statement]:
         """Return the statement that locks the digest's call and counts 1, if that is scheduled."""
-        return [self._statement("join-call", [{"digest": digest, "route": route}])]
+        row = {"digest": digest, "route": route, "deliver_at": micros(call.deliver_at)}
+        # The record expires one `grace` after its call is due.
+        return [self._statement("join-call", [{**row, "length": span_micros(2 * grace)}])]
 
     def assign_call(self, digest: bytes, call: Message, grace: timedelta) -> Statement:
         """Return the statement that records the digest's call, until `grace` after that is due."""

@@ -40,8 +40,10 @@ on conflict (digest) do update set expires_at = excluded.expires_at where held.e
 
 -- name: join-call
 update postroom_outbox set attempts = attempts
-where id = (select message_id from postroom_debounce where digest = :digest and expires_at > :now)
-    and route = :route and +state = 'scheduled' and coalesce(expires_at > :now, 1);
+where id = (
+    select message_id from postroom_debounce where digest = :digest and expires_at > :now
+        and expires_at <= max(coalesce(:deliver_at, 0), :now) + :length
+) and route = :route and +state = 'scheduled' and coalesce(expires_at > :now, 1);
 
 
 -- name: assign-call
