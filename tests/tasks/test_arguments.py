@@ -411,3 +411,11 @@ def test_a_row_with_relationships_gets_a_warning(app, caplog):
     declare(app, list[Team], [])
 
     assert "without its relationships" in caplog.text
+
+
+def test_a_refusal_names_the_field_that_would_change(app):
+    class Note(BaseModel):
+        extra: dict[str, Any]
+
+    with pytest.raises(InvalidMessage, match=r"'value'\].extra\['id'\] \(from UUID to str\)"):
+        run(app, declare(app, Note, []), Note(extra={"id": ID}))

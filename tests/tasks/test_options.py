@@ -339,3 +339,56 @@ async def test_an_eager_harness_awaits_calls_in_an_async_commit(tmp_path):
             send.defer(session, 1)
 
         assert done == [1]
+
+
+@pytest.mark.parametrize(
+    ("errors", "action"),
+    [([OSError], "retry"), ([KeyError], "ignore"), ([KeyError, ValueError], "dead")],
+)
+def test_error_rules_apply_inside_a_task_group(errors, action):
+    policy = FailurePolicy(errors={OSError: "retry", KeyError: "ignore", Exception: "dead"})
+    group = ExceptionGroup("outer", [ExceptionGroup("inner", [error() for error in errors])])
+
+    assert policy.action(group) == action
+    assert errors[0].__name__ in policy.store(group, 1).error
+
+
+@pytest.mark.parametrize("transaction", [True, False])
+async def test_a_task_that_its_own_claim_stops_gets_a_warning(app, caplog, transaction):
+    @app.task(name=f"poll-{transaction}", transaction=transaction)
+    def poll(context):
+        poll.using(unique="job").defer(context)
+
+    with app.begin() as session:
+        poll.using(unique="job").defer(session)
+    await run_all(app)
+
+    assert "until_start" in caplog.text
+
+
+async def test_the_dropped_puts_of_a_failed_call_are_reported(app, caplog):
+    @app.task(transaction=False, retry=TWICE)
+    def import_pages(context):
+        import_pages.defer(context)
+        raise TimeoutError
+
+    with app.begin() as session:
+        import_pages.defer(session)
+    await run_all(app)
+
+    assert caplog.text.count("put through its context was dropped") == 1
+
+
+def test_a_deferred_run_gets_its_time_in_the_schedules_zone(app):
+    days = []
+
+    @app.periodic("0 21 * * *", timezone="America/New_York")
+    def close_day(at: datetime):
+        days.append(at.day)
+
+    with Harness(app) as outbox:
+        with app.begin() as session:
+            close_day.defer(session, datetime(2030, 1, 1, 2, tzinfo=UTC))
+        outbox.drain()
+
+    assert days == [31]

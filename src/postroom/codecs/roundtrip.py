@@ -80,7 +80,7 @@ def _checked_payload(event: object, cls: Any) -> bytes:
     except (ArithmeticError, TypeError, ValueError, RecursionError):  # as for a signaling NaN
         same = False
     if not same:
-        raise InvalidMessage(_explain(event, None, _changed_key(event, back)))
+        raise InvalidMessage(_explain(event, None, _changed_part(event, back)))
     if cls is not Any and not allows_naive:
         _refuse_naive(event, cls)
     return payload
@@ -94,12 +94,15 @@ def is_same_content(value: object, decoded: object) -> bool:
         return False
 
 
-def _changed_key(event: object, decoded: object) -> str:
-    """Return the path of the first item of a dict that has changed; empty for other events."""
-    if isinstance(event, dict) and isinstance(decoded, dict):
-        for key in event:
-            if key in decoded and not is_same_content(event[key], decoded[key]):
-                return f"[{key!r:.40}]"
+def _changed_part(value: object, decoded: object) -> str:
+    """Return the path of the first part that has changed, with both types if they differ."""
+    are_dicts = isinstance(value, dict) and isinstance(decoded, dict)
+    if type(value) is not type(decoded) and not are_dicts:
+        return f" (from {type(value).__qualname__} to {type(decoded).__qualname__})"
+    decoded_parts = dict(_parts(decoded))
+    for step, part in _parts(value):
+        if step in decoded_parts and not is_same_content(part, decoded_parts[step]):
+            return step + _changed_part(part, decoded_parts[step])
     return ""
 
 

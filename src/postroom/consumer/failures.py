@@ -64,6 +64,8 @@ class CancelledByRequest(HandlerTimeout):
 _UNKNOWN_TYPE_DELAY = timedelta(seconds=30)
 """The longest delay between retries of an unknown type, which a newer worker may handle."""
 _DATABASE_IS_UP = " (raised in the handler, although the consumer's database is reachable)"
+_SAFEST_FIRST = ("pause", "retry", "dead", "ignore")
+"""Decides between the errors of a task group."""
 _FRAMES = -8
 """How many innermost frames of a traceback to keep, as a negative limit."""
 
@@ -115,10 +117,10 @@ class FailurePolicy:
         if isinstance(error, Undecodable):
             # Retrying cannot help, so only a rule for this exact class overrides `dead`.
             return self.errors.get(type(error), "dead")
-        for base in type(error).__mro__:
-            if base in self.errors:
-                return self.errors[base]
-        return "retry"
+        if isinstance(error, BaseExceptionGroup) and not self.names(error):
+            return min(map(self.action, error.exceptions), key=_SAFEST_FIRST.index)
+        rules = (self.errors[base] for base in type(error).__mro__ if base in self.errors)
+        return next(rules, "retry")
 
     def names(self, error: BaseException) -> bool:
         """Return whether `errors` has a rule for this error other than a catch-all."""
@@ -185,7 +187,10 @@ def reason_of(error: BaseException) -> str:
     """Return printable text for any error, without row values and credentials."""
     if isinstance(error, PostroomError) and not has_hidden_text(error):
         return without_credentials(error.reason)
-    return printable(f"{type(error).__name__}: {without_credentials(error_text(error))}")
+    reason = printable(f"{type(error).__name__}: {without_credentials(error_text(error))}")
+    if isinstance(error, BaseExceptionGroup) and not has_hidden_text(error):
+        return f"{reason}: {reason_of(error.exceptions[0])}"
+    return reason
 
 
 def reason_without_sql(error: BaseException) -> str:

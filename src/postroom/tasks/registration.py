@@ -233,11 +233,15 @@ class TaskRegistration:
     def _decode(self, stored: Message) -> dict[str, Any]:
         # A call with arguments has only copied the header.
         if TICK not in stored.headers or stored.payload != b"{}":
-            return self.arguments.decode(stored)
-        if "at" not in self.arguments.signature.parameters:
+            values = self.arguments.decode(stored)
+        elif "at" in self.arguments.signature.parameters:
+            values = {"at": datetime.fromisoformat(stored.headers[TICK])}
+        else:
             return {}
-        tick, schedule = datetime.fromisoformat(stored.headers[TICK]), self.rules.schedule
-        return {"at": tick if schedule is None else tick.astimezone(schedule.zone)}
+        schedule = self.rules.schedule
+        if schedule is not None and isinstance(at := values.get("at"), datetime) and at.tzinfo:
+            values["at"] = at.astimezone(schedule.zone)
+        return values
 
 
 def _name_of(function: object, given: str | None) -> str:

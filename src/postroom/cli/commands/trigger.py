@@ -7,7 +7,7 @@ import typer
 from postroom.cli.confirmation import actor
 from postroom.cli.filters import NamedConsumers
 from postroom.cli.outboxes import about
-from postroom.cli.output import echo, print_json
+from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import Json, examples
 from postroom.cli.targets import Target, Targets, run_on_targets
 from postroom.message import Message
@@ -53,6 +53,7 @@ def trigger(
         for outbox, message in messages.items():
             line = f"a run of {task} is queued as {message.id}"
             echo(about([outbox], line) if targets.many else line)
+        eprint(f"if it waits behind a failed run, use `postroom retry --type {task}`")
 
     run_on_targets(context, paths, command)
 

@@ -18,6 +18,7 @@ from typing import Any, cast
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.call_groups import CallGroups
+from postroom._internal.combinations import warn_once
 from postroom._internal.observers import Observers
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
@@ -66,6 +67,8 @@ _MAX_WITHOUT_SLOT = 32
 _POOL_THREAD_WAIT = 300.0
 """Seconds to wait for a failed coroutine's pool threads; one may be meant to run forever."""
 _UNKNOWN_COMMIT = "it is unknown whether the last call was recorded"
+_PUTS_DROPPED = "an attempt has failed, so what it had put through its context was dropped"
+_PUTS_FIX = "if its retry skips work that it has committed, put in that work's own transaction"
 _THREAD_FIX = (
     "give its client a timeout, call context.raise_if_cancelled() between its steps, or set "
     "`time_limit`"
@@ -352,6 +355,11 @@ class Calls:
             task = self._threads.start(ThreadJob(work, copy_context()))
         try:
             await self._supervise(task, state, registration, attempt)
+        except CallFailedError:
+            if count := sum(len(put.messages) for put in state.puts):
+                note(f"the failed attempt's puts were dropped: {count}")
+                warn_once(f"handler {name}", _PUTS_DROPPED, _PUTS_FIX)
+            raise
         finally:
             scope.runner = None
         while scope.puts:  # noqa: ASYNC110 - rare: another thread began one in time
