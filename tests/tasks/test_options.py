@@ -11,9 +11,10 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
-from postroom import Context, Message, Postroom, RetryPolicy, State
+from postroom import Context, Message, Postroom, RetryAfter, RetryPolicy, State
 from postroom.consumer.failures import FailurePolicy
-from postroom.errors import PutRefused, SettingsError
+from postroom.errors import InvalidOperation, PutRefused, SettingsError
+from postroom.operations import Operations, Selection
 from postroom.testing.harness import Harness
 from tests.tasks.test_tasks import TWICE, app, effects, run_all, write  # noqa: F401 - a fixture
 
@@ -392,3 +393,36 @@ def test_a_deferred_run_gets_its_time_in_the_schedules_zone(app):
         outbox.drain()
 
     assert days == [31]
+
+
+@pytest.mark.parametrize("transaction", [True, False])
+async def test_a_second_session_beside_a_transaction_gets_a_warning(app, caplog, transaction):
+    @app.task(name=f"report-{transaction}", transaction=transaction)
+    def report():
+        with app.begin():
+            pass
+
+    with app.begin() as session:
+        report.defer(session)
+    await run_all(app)
+
+    assert ("opens a second session" in caplog.text) is transaction
+
+
+def test_a_requested_retry_records_its_cause():
+    error = RetryAfter(1)
+    error.__cause__ = ConnectionError("refused")
+
+    assert FailurePolicy().store(error, 10).error.endswith("\nafter ConnectionError: refused")
+
+
+async def test_commands_say_what_they_cannot_do_with_a_plain_task(app):
+    with app.begin() as session:
+        app.task(name="send")(lambda: None).defer(session)
+
+    async with app:
+        result = await Operations(app).discard_waiting(Selection(type="send")).preview()
+        with pytest.raises(InvalidOperation, match="is not periodic"):
+            await Operations(app).trigger("send", actor="test")
+
+    assert [notice.code for notice in result.warnings] == ["ready_skipped"]

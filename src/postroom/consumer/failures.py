@@ -151,10 +151,13 @@ class FailurePolicy:
             # A newer worker may know the type, so no attempt is counted.
             delay = min(_UNKNOWN_TYPE_DELAY, self.retry.backoff.maximum)
             return Retry(delay=delay, error=reason_of(error), attempted=False)
-        describe = (
-            reason_of if isinstance(error, RetryAfter | CancelledByRequest) else _with_traceback
-        )
-        return self.decide(error, attempt, describe(error))
+        if not isinstance(error, RetryAfter | CancelledByRequest):
+            return self.decide(error, attempt, _with_traceback(error))
+        reason = reason_of(error)
+        cause = error.__cause__ if error.__suppress_context__ else error.__context__
+        if isinstance(error, RetryAfter) and cause is not None:
+            reason += f"\nafter {_with_traceback(cause)}"
+        return self.decide(error, attempt, reason)
 
 
 def requested_retry(error: BaseException) -> RetryAfter | None:

@@ -100,7 +100,7 @@ def _warn_if_unwritten(pending: PendingMessages) -> None:
     if (unwritten := pending.unwritten()) and pending.refusal is None:
         _log.warning(
             "a session ended without a commit, so what was put into it is not sent (%s); unless "
-            "the work failed, call put() before session.commit()",
+            "the work failed, call put() before session.commit(), and defer() too",
             ", ".join(sorted({item.message.type for item in unwritten})),
         )
 

@@ -40,12 +40,12 @@ def handler_transaction(factory: Any) -> Iterator[Session]:
         if async_session(reader) is None:
             end_reading(reader)
     if not isinstance(factory, scoped_session):
-        with factory.begin() as session, UsedSessions():
+        with factory.begin() as session, UsedSessions(session):
             yield session
         return
     with _own_sessions(factory) as own:
         session = own.transactional = factory()
-        with session.begin(), UsedSessions():
+        with session.begin(), UsedSessions(session):
             yield session
 
 
@@ -55,13 +55,13 @@ async def async_handler_transaction(factory: Any) -> AsyncIterator[Any]:
     for reader in sqlite_readers():
         await greenlet_spawn(end_reading, reader)
     if not isinstance(factory, async_scoped_session):
-        async with factory.begin() as session, UsedSessions():
+        async with factory.begin() as session, UsedSessions(session.sync_session):
             yield session
         return
     async with _own_sessions_async(factory) as own:
         session = factory()
         own.transactional = session.sync_session
-        async with session.begin(), UsedSessions():
+        async with session.begin(), UsedSessions(session.sync_session):
             yield session
 
 

@@ -19,9 +19,12 @@ from sqlalchemy.ext.asyncio import async_session
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.util import greenlet_spawn
 
+from postroom._internal.combinations import warn_once
+from postroom.chain import type_of_cause
 from postroom.connections.await_check import running_task_or_thread
 from postroom.connections.sqlalchemy import release_when_idle
 from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection
+from postroom.route import type_title
 from postroom.sessions.pending import PendingMessages
 
 _LITERALS_AND_COMMENTS = re.compile(r"'[^']*'|--[^\n]*|/\*.*?\*/", re.DOTALL)
@@ -45,6 +48,11 @@ _UNCOMMITTED = (
     "transaction=False, call commit() or rollback() where you made them; in a transaction, write "
     "only on `context.connection`, or Flask's `db.session` outside a nested application context"
 )
+_SECOND_SESSION = (
+    "its handler has a transaction and opens a second session, whose commits a retry repeats, and "
+    "which can wait for a pool that the handlers have exhausted"
+)
+_SECOND_FIX = "use `context.connection`, or declare it with transaction=False"
 _WRITTEN_TABLES = (
     "select relname from pg_locks join pg_class on pg_class.oid = relation "
     "where pid = pg_backend_pid() and mode = 'RowExclusiveLock' and relkind = 'r' "
@@ -67,7 +75,8 @@ _sqlite_readers = WeakKeyDictionary[SessionTransaction, int]()
 class UsedSessions:
     """The sessions that one run of a handler has used, besides the one that Postroom commits."""
 
-    def __init__(self) -> None:
+    def __init__(self, transactional: Session | None = None) -> None:
+        self._transactional = transactional
         self.has_ended = False
         self.dropped_changes: set[str] = set()
         self.finished_threads: dict[object, threading.Lock] = {}
@@ -104,6 +113,9 @@ class UsedSessions:
 
     def add(self, session: Session) -> None:
         """Record that the running task or thread uses the session."""
+        own = self._transactional
+        if own is not None and own is not session and own.bind and own.bind is session.bind:
+            warn_once(type_title(type_of_cause() or "a batch"), _SECOND_SESSION, _SECOND_FIX)
         self._last_users[session] = current_worker(self._handler)
         _users.setdefault(session, set()).add(id(self))
 

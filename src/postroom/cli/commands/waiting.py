@@ -104,6 +104,7 @@ def discard(  # noqa: PLR0913 - its parameters are its options
         noun="waiting message",
         question="Delete {what} permanently? They will never be delivered.",
         outcome="deleted",
+        hints={"ready_skipped": "add --from CONSUMER"},
         dry_run=dry_run,
         limit=limit,
         yes=yes,

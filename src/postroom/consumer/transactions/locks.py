@@ -133,6 +133,7 @@ class LockWaits:
             waited = now - min(self._running.copy().values(), default=now)
             if waited > _STALLED:
                 reason = f"has waited {waited:.0f} s for a lock to write to its inbox: {_FIX}"
+                reason += ", or an exhausted connection pool"
                 self._report(reason, _STALLED, stalled=True)
 
     def _report(self, reason: str, seconds: float, *, stalled: bool) -> None:

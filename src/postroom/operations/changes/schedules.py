@@ -42,6 +42,12 @@ async def find_schedule(
         raise InvalidOperation(problem, fix="name the consumer too")
     if outages := [note.message for note in sources.notices if note.code == "store_unreachable"]:
         raise StoreUnavailable("; ".join(outages))
+    for declared in sources.consumers:
+        if any(
+            rules.name == task and not rules.schedule for rules in declared.handlers.tasks.values()
+        ):
+            fix = f"defer it from Python, or pause its consumer {declared.name}"
+            raise InvalidOperation(f"task {task} is not periodic", fix=fix)
     problem = f"no worker has recorded a periodic task {task!r:.80}"
     if known:
         problem += f" ({suggestion(task, sorted({name for _, name in known}))})"

@@ -21,6 +21,7 @@ from postroom.operations.dead.sources import BrokerSource, MessageSource, StoreS
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import Selection, count_rows, query_of, with_spellings
 from postroom.operations.sources import Sources
+from postroom.route import task_name
 
 _SAMPLED_HEADS = 500
 
@@ -47,6 +48,11 @@ async def plan_unsent(
         if dead := sum((await sources.each(lambda home: count_rows(home.store, query))).values()):
             message = f"a retry leaves out {counted(dead, 'dead message')}"
             sources.note("dead_skipped", message)
+    elif action == "discard_waiting" and task_name(scan.scope.selection.type or ""):
+        if scope.selection.consumer is None:
+            sources.note(
+                "ready_skipped", "ready calls are left out, unless their consumer is named"
+            )
     elif action == "release" and not refs:
         sources.warnings.append(await _why_not_parked(sources, scope.selection))
     if control is not None:
