@@ -1,10 +1,15 @@
 """Tasks in a Django project's `tasks.py`."""
 
+import asyncio
 import os
+import re
 import subprocess
 import sys
 
+import httpx
 import pytest
+
+from tests.support.waiting import until
 
 FILES = {
     "settings.py": """
@@ -205,3 +210,28 @@ def test_check_reports_a_task_that_cannot_run(manage, tmp_path):
         module.write("@task\nasync def count(): ...\n")
 
     assert "E003) task count must be `def`" in manage("check", exit_code=1).stderr
+
+
+@pytest.mark.soak
+async def test_a_worker_that_cannot_import_its_tasks_is_not_ready(manage, tmp_path):
+    manage("migrate")
+    (tmp_path / "stock/tasks.py").write_text("import missing\n" + FILES["stock/tasks.py"])
+    command = [sys.executable, "-m", "django", "postroom", "run", "--listen=127.0.0.1:0"]
+    variables = {**os.environ, "DJANGO_SETTINGS_MODULE": "settings"}
+    log = tmp_path / "log"
+
+    with log.open("w") as output:
+        worker = await asyncio.create_subprocess_exec(
+            *command, cwd=tmp_path, env=variables, stderr=output
+        )
+    try:
+        url = await until(lambda: re.search(r"http://\S+/ready", log.read_text()))
+
+        async def names_the_module():
+            response = await asyncio.to_thread(httpx.get, url[0], timeout=60, trust_env=False)
+            return response.status_code == 503 and "imported from stock.tasks (" in response.text
+
+        assert await until(names_the_module)
+    finally:
+        worker.kill()
+        await worker.wait()

@@ -14,6 +14,9 @@ from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TICK, TaskRules
 from postroom.errors import printable
 from postroom.message import Message
 
+broken_modules: set[str] = set()
+"""Modules with tasks that this process has failed to import."""
+
 
 def find_task(tasks: Iterable[TaskRules], message: Message) -> TaskRules | None:
     """Return None if no task has the call's name, or if it is not certain which one is meant."""
@@ -42,7 +45,7 @@ def explain_unknown(tasks: Iterable[TaskRules], message: Message) -> str:
     """Return the cause and the fix for a call that `find_task` has refused."""
     namesakes = _namesakes(tasks, message)
     if not namesakes:
-        return "import its module where the worker's application is"
+        return "import its module where the worker's application is, or after a rename set name="
     name = message.type.split(":")[2]
     modules = " and ".join(sorted(task.module or "another module" for task in namesakes))
     origin = printable(message.headers.get(MODULE, "an unknown module"))

@@ -6,6 +6,8 @@ from contextlib import suppress
 from datetime import datetime
 from functools import cache
 from importlib import import_module
+from importlib.util import find_spec
+from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
@@ -17,6 +19,7 @@ from django.utils.timezone import get_default_timezone, make_aware
 
 from postroom._internal.durations import Duration
 from postroom.consumer import AsyncCallContext, CallContext, Consumer, Context
+from postroom.consumer.task_lookup import broken_modules
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths
 from postroom.integrations.django.consumer import DjangoConsumer, default_task_consumer
@@ -143,7 +146,19 @@ def declared_consumers() -> list[Consumer]:
     """Import the tasks of the installed apps, and return the consumers that have any."""
     for module, error in import_task_modules().items():
         _log.error("cannot import %s, so its tasks do not run", module, exc_info=error)
+        if _mentions_postroom(module):
+            broken_modules.add(module)
     return loaded_consumers()
+
+
+def _mentions_postroom(module: str) -> bool:
+    """Tell the project's tasks from those of another queue, without importing them."""
+    with suppress(OSError, ImportError, ValueError):
+        if (spec := find_spec(module)) is not None and spec.origin is not None:
+            source = Path(spec.origin)
+            files = source.parent.rglob("*.py") if spec.submodule_search_locations else [source]
+            return any(b"postroom" in file.read_bytes() for file in files)
+    return False
 
 
 def loaded_consumers() -> list[Consumer]:
