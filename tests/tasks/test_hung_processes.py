@@ -21,10 +21,11 @@ import asyncio, os, re, subprocess, sys, time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import suppress
 from asgiref.sync import async_to_sync
-from postroom import Postroom, RetryPolicy, worker_lifespan
+from postroom import Backoff, Postroom, RetryPolicy, worker_lifespan
 
 app = Postroom.from_url({url!r})
-app.consumer("tasks", broker=None, lease="3s", retry=RetryPolicy(max_attempts=2))
+twice = RetryPolicy(max_attempts=2, backoff=Backoff(maximum=1))
+app.consumer("tasks", broker=None, lease="3s", retry=twice)
 
 def note(name):
     with open(name, "a") as file:

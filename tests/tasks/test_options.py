@@ -11,8 +11,8 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
-from postroom import Context, Message, Postroom, RetryAfter, RetryPolicy, State
-from postroom.consumer.failures import FailurePolicy
+from postroom import Backoff, Context, Message, Postroom, RetryAfter, RetryPolicy, State
+from postroom.consumer.failures import FailurePolicy, TimeLimitError
 from postroom.errors import InvalidOperation, PutRefused, SettingsError
 from postroom.operations import Operations, Selection
 from postroom.testing.harness import Harness
@@ -426,3 +426,11 @@ async def test_commands_say_what_they_cannot_do_with_a_plain_task(app):
             await Operations(app).trigger("send", actor="test")
 
     assert [notice.code for notice in result.warnings] == ["ready_skipped"]
+
+
+def test_a_retry_after_a_time_limit_leaves_time_for_other_work():
+    policy = FailurePolicy(retry=RetryPolicy(backoff=Backoff(jitter=0)))
+
+    delays = [policy.store(TimeLimitError("hung"), number).delay for number in (1, 2, 3, 4)]
+
+    assert delays == [timedelta(minutes=minutes) for minutes in (1, 2, 4, 5)]

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Self
 
 from postroom import events
+from postroom._internal.combinations import warn_once
 from postroom._internal.replacement import request_replacement
 from postroom._internal.settings_reader import size
 from postroom.cli import windows
@@ -109,6 +110,12 @@ class _LimitWatch:
     def _replace(self, reason: str) -> None:
         if self._parent is None or not self._parent.is_full:  # or nobody would take work
             request_replacement(reason, urgent=False)
+        else:
+            warn_once(
+                "this worker",
+                "it is past its limit, but continues until one of its predecessors has exited",
+                "cancel their long calls, which `postroom status` lists, and set `time_limit`",
+            )
 
 
 def resident_bytes() -> int:

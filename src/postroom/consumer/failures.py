@@ -64,6 +64,8 @@ class CancelledByRequest(HandlerTimeout):
 _UNKNOWN_TYPE_DELAY = timedelta(seconds=30)
 """The longest delay between retries of an unknown type, which a newer worker may handle."""
 _DATABASE_IS_UP = " (raised in the handler, although the consumer's database is reachable)"
+_HUNG_FACTOR, _HUNG_DELAY = 60, timedelta(minutes=5)
+"""Lengthen the backoff after a time limit: a retry precedes newer work, and may cost a process."""
 _SAFEST_FIRST = ("pause", "retry", "dead", "ignore")
 """Decides between the errors of a task group."""
 _FRAMES = -8
@@ -137,6 +139,9 @@ class FailurePolicy:
             isinstance(outcome, Retry) or not error.count_attempt
         ):
             return Retry(delay=error.delay, error=reason, attempted=error.count_attempt)
+        if isinstance(error, TimeLimitError) and isinstance(outcome, Retry):
+            longer = min(outcome.delay * _HUNG_FACTOR, _HUNG_DELAY, self.retry.backoff.maximum)
+            return replace(outcome, delay=max(outcome.delay, longer))
         return outcome
 
     def store(self, error: BaseException, attempt: int) -> Retry | Dead:
