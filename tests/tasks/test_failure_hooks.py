@@ -9,6 +9,7 @@ import sqlalchemy as sa
 from postroom import Inbox, Postroom, Query, RetryPolicy, Settings, State
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations import Operations, ReplayControl, Selection
+from postroom.operations.changes.change import reporting_risks
 from tests.tasks.conftest import engine_url
 from tests.tasks.test_tasks import application, run_all
 
@@ -357,6 +358,7 @@ async def test_a_replay_of_many_calls_leaves_out_those_whose_hooks_have_run(app)
     async with app:
         preview = await Operations(app).preview("replay")
         forced = await Operations(app).replay_dead(EVERYTHING, allow_duplicates=True).preview()
+        assert (await reporting_risks(Operations(app).replay_dead(EVERYTHING)).preview()).count == 1
     with pytest.raises(DuplicateRisk):
         await replay(app, Selection(ids=[refunded.id, unrefunded.id]))
 

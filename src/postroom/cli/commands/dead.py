@@ -66,6 +66,7 @@ from postroom.operations import (
     ReplayControl,
     Selection,
 )
+from postroom.operations.changes.change import reporting_risks
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, first_line
 from postroom.operations.selection import ALL
@@ -315,9 +316,12 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         )
         if timeout is not None:
             control = replace(control, timeout=parse_duration(timeout, "--timeout"))
-    change = partial(
-        Operations.replay_dead, allow_duplicates=allow_duplicates or dry_run, control=control
-    )
+
+    def change(*arguments: Any, **options: Any) -> Change:
+        options |= {"allow_duplicates": allow_duplicates, "control": control}
+        replay = Operations.replay_dead(*arguments, **options)
+        return reporting_risks(replay) if dry_run else replay
+
     try:
         _change(context, selection, dialog, change, causes=causes, paths=paths)
     except (StoreError, BrokerError) as error:

@@ -111,3 +111,9 @@ class Change(Pipeline[Plan, ChangeResult]):
             incomplete=sources.incomplete,
             progress=plan.progress,
         )
+
+
+def reporting_risks(change: Change) -> Change:
+    """For a dry run: warn of what would be refused, without selecting any more."""
+    change._allow_duplicates = True  # noqa: SLF001
+    return change

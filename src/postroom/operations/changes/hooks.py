@@ -52,7 +52,8 @@ async def warn_of_remaining_hooks(sources: Sources, refs: Sequence[MessageRef]) 
     if hook_ids:
         text = (
             f"this leaves {counted(len(hook_ids), 'on_failure hook')} with the same arguments "
-            f"(first: {hook_ids[0][:100]}); to delete the data, discard those too"
+            f"(first: {hook_ids[0][:100]}), which have not taken effect: replay the dead ones, or "
+            "discard them too to delete the data"
         )
         sources.warn("hook_left", text)
 

@@ -17,6 +17,7 @@ from postroom.operations.search_scan import newest
 from postroom.operations.selection import ALL, live_relays
 from postroom.operations.sources import Database
 from postroom.operations.timeline.evidence import Evidence
+from postroom.relay.plan import EXPIRED
 from postroom.store import Query, RelayStatus, consumer_of, inbox_route
 
 Action = Literal[
@@ -197,8 +198,9 @@ def _own_wait(row: Entry, head: Entry | None) -> Wait:
             if queued_hook_id(row.error):
                 advice = "check what its on_failure hook has done before you replay it"
             replay = _change("replay_dead", advice, row)
+            repairs = () if error == EXPIRED.error else (replay,)
             text = f"it is dead{parks}: {error}"
-            return Wait(code="dead", route=route, text=text, repairs=(replay,))
+            return Wait(code="dead", route=route, text=text, repairs=repairs)
         case State.WAITING if waits_for_version(error):
             return Wait(code="version_gap", route=route, text=error, until=due)
         case State.WAITING:
