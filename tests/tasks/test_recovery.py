@@ -8,6 +8,7 @@ import pytest
 import sqlalchemy as sa
 
 from postroom import Postroom
+from postroom._internal.derived_ids import follow_up_id
 from postroom.operations import Operations
 from tests.cli.conftest import postgresql  # noqa: F401
 from tests.tasks.conftest import engine_url
@@ -167,3 +168,18 @@ async def test_each_attempt_keeps_the_calls_of_its_own_transactions(
     await run_all(app)
 
     assert len(runs) == 4
+
+
+async def test_each_attempt_of_a_task_builds_its_webhooks_with_new_ids(app):
+    ids = []
+
+    @app.task(retry=TWICE)
+    def import_page():
+        ids.append(follow_up_id(("webhook",), b""))
+        raise TimeoutError
+
+    with app.begin() as session:
+        import_page.defer(session)
+    await run_all(app)
+
+    assert len(set(ids)) == 2

@@ -142,9 +142,15 @@ def refusing_puts_without_cause() -> AbstractContextManager[None]:
     return ids.in_handler() if isinstance(ids, BatchIds) else nullcontext()
 
 
-def follow_up_id(identity: Identity, content: bytes) -> str:
-    """Return a derived id in a handler with `derive_ids`, and a random one elsewhere."""
+def requested_ids() -> DerivedIds | BatchIds | None:
+    """Return the ids for a message that is built before its transaction is known; see `ids_for`."""
     ids = current_ids.get()
+    return None if isinstance(ids, DerivedIds) and ids.is_default else ids
+
+
+def follow_up_id(identity: Identity, content: bytes) -> str:
+    """Return a derived id in a handler with `derive_ids=True`, and a random one elsewhere."""
+    ids = requested_ids()
     return new_id_text() if ids is None else ids.next_id(identity, content)
 
 
@@ -161,7 +167,7 @@ def is_derived(message_id: str) -> bool:
 
 def warn_if_random(message: Message) -> None:
     """Warn if a handler with `derive_ids` puts a prebuilt message with a generated id."""
-    ids = current_ids.get()
+    ids = requested_ids()
     if ids is not None and made_at(message.id) is not None:
         warn_once(
             f"consumer {ids.consumer}",

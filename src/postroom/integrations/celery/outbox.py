@@ -12,7 +12,7 @@ from kombu.exceptions import ContentDisallowed, KombuError
 from kombu.utils import json
 
 from postroom._internal.clock import check_span
-from postroom._internal.derived_ids import current_ids
+from postroom._internal.derived_ids import requested_ids
 from postroom._internal.durations import Duration, to_timedelta
 from postroom._internal.host import Host, bound_consumer, require_sync_put
 from postroom.connections import SqlalchemySession, SyncConnection
@@ -133,7 +133,7 @@ class CeleryOutbox:
         )
 
     def _message_id(self, signature: Any, task_id: object) -> str:
-        ids = current_ids.get()
+        ids = requested_ids()
         # A class that skips duplicates could take a retry for the call that holds its lock.
         if ids is None or count_overrides(signature):
             return new_id_text()
