@@ -348,8 +348,17 @@ async def in_group(coroutine):
         group.create_task(asyncio.wait_for(coroutine, 60))
 
 
-@pytest.mark.soak_cases("gather", "in_group")
-@pytest.mark.parametrize("wrap", [lambda coroutine: coroutine, asyncio.gather, in_group])
+async def in_generator(coroutine):
+    async def results():
+        yield await coroutine
+
+    return [result async for result in results()]
+
+
+@pytest.mark.soak_cases("gather", "in_group", "in_generator")
+@pytest.mark.parametrize(
+    "wrap", [lambda coroutine: coroutine, asyncio.gather, in_group, in_generator]
+)
 async def test_a_time_limit_kills_the_subprocess_of_a_coroutine(tmp_path, monkeypatch, wrap):
     monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
     app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))

@@ -37,7 +37,7 @@ def threads_working_for(check: AwaitCheck) -> set[int]:
 
 def _context_run_by(frame: FrameType) -> object:
     """Read the pools that Postroom does not own: AnyIO's, and a web server's default executor."""
-    if frame.f_code.co_name != "run":
+    if frame.f_code.co_name not in {"run", "_run_job"}:  # the second from AnyIO 4.17
         return None
     module = frame.f_globals.get("__name__")
     if module == "anyio._backends._asyncio":

@@ -1,6 +1,7 @@
 """Find the threads that work for a handler, see where they are, and stop them."""
 
 import asyncio
+import gc
 import math
 import os
 import re
@@ -11,16 +12,19 @@ import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from contextvars import Context
 from pathlib import Path
 from subprocess import Popen
 from types import FrameType
 from typing import Any
 
+from postroom.connections.await_check import check_of_context
 from postroom.connections.interrupts import Interruption
 from postroom.connections.tracked_threads import threads_working_for
 from postroom.consumer.scope import ContextScope
 
 _SUBPROCESSES = (asyncio.subprocess.Process, Popen)
+_ITEMS = 100
 _FRAMES = 3
 _PLUMBING = re.compile(r"(postroom|asyncio|concurrent|contextlib|threading)\b")
 _START_TIME = 19
@@ -44,9 +48,13 @@ def _coroutine_frames(task: object) -> list[FrameType]:
     """Return the frames of a task, the innermost first."""
     frames: list[FrameType] = []
     awaited = task.get_coro() if isinstance(task, asyncio.Task) else None
-    while (frame := getattr(awaited, "cr_frame", None)) is not None:
-        frames.insert(0, frame)
-        awaited = getattr(awaited, "cr_await", None)
+    while awaited is not None:
+        if type(awaited).__name__ == "async_generator_asend":
+            awaited = gc.get_referents(awaited)[0]  # its generator
+        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None)
+        if frame is not None:
+            frames.insert(0, frame)
+        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
     return frames
 
 
@@ -57,22 +65,16 @@ def _thread_frames(thread: int) -> list[FrameType]:
 
 
 def _variables(scope: ContextScope) -> Iterator[object]:
-    """Yield the local values of a handler, its threads, and the tasks for which it waits."""
-    for thread in threads_of(scope):
-        for frame in _thread_frames(thread):
-            yield from list(frame.f_locals.values())
-    awaited: list[object] = [scope.runner]
-    while awaited:
-        future = awaited.pop()
-        if future is None:
-            continue
-        awaited += [getattr(future, "_fut_waiter", None), *getattr(future, "_children", ())]
-        for frame in _coroutine_frames(future):
-            yield from frame.f_locals.values()
-            if frame.f_code is asyncio.wait_for.__code__:
-                awaited.append(frame.f_locals.get("fut"))
-            elif frame.f_code is asyncio.TaskGroup.__aexit__.__code__:
-                awaited += getattr(frame.f_locals["self"], "_tasks", ())
+    """Yield the local values of a handler's threads and tasks, and the first items of lists."""
+    frames = [frame for thread in threads_of(scope) for frame in _thread_frames(thread)]
+    for task in asyncio.all_tasks():
+        # `Task.get_context` needs Python 3.12.
+        contexts = (part for part in gc.get_referents(task) if type(part) is Context)
+        if task is scope.runner or scope.await_check in map(check_of_context, contexts):
+            frames += _coroutine_frames(task)
+    for frame in frames:
+        for value in list(frame.f_locals.values()):
+            yield from value[:_ITEMS] if type(value) in (list, tuple) else [value]
 
 
 def location(scope: ContextScope) -> str:
@@ -108,6 +110,8 @@ def _kill_subprocess(
     is_awaited = isinstance(process, Popen) and threads_of(scope)
     if process.returncode is None and not is_awaited:
         with suppress(OSError):  # it has ended
+            if sys.platform == "linux":
+                os.kill(process.pid, signal.SIGSTOP)  # or a shell would start its next command
             _kill_children(Path(f"/proc/{process.pid}/task/{process.pid}"), math.inf)
             process.kill()
 
