@@ -419,3 +419,11 @@ def test_a_refusal_names_the_field_that_would_change(app):
 
     with pytest.raises(InvalidMessage, match=r"'value'\].extra\['id'\] \(from UUID to str\)"):
         run(app, declare(app, Note, []), Note(extra={"id": ID}))
+
+
+def test_a_generated_default_is_never_left_to_the_worker(app):
+    class Dated(Loose):
+        day: date = Field(default_factory=date.today)
+
+    with pytest.raises(InvalidMessage):
+        run(app, declare(app, Dated, []), Dated())

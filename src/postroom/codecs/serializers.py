@@ -141,8 +141,10 @@ def lenient_writers() -> Iterator[Callable[[object], bytes]]:
         cls: Any = type(value)
         if not _is_model(cls):
             return _write_part(value)
-        from postroom.codecs import pydantic_models
+        from postroom.codecs import pydantic_models, unset_fields
 
+        if options["exclude_unset"] and unset_fields.has_generated_default(value):
+            raise ValueError("a generated default must be stored")
         return msgspec.Raw(pydantic_models.write(value, **options))
 
     for by_alias, exclude_unset in ((False, False), (True, True), (False, True)):

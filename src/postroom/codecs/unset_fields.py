@@ -16,6 +16,15 @@ def unset_fields(values: Mapping[str, object]) -> dict[str, list[str]]:
     return {path: names for path, names in by_path.items() if names}
 
 
+def has_generated_default(value: object) -> bool:
+    """Return whether an unset field has a factory, which may give another value in the worker."""
+    return any(
+        field.default_factory not in (None, list, dict, set) and name not in model.model_fields_set
+        for _, model in _models([("", value)], "")
+        for name, field in type(model).model_fields.items()
+    )
+
+
 def mark_unset(values: Mapping[str, object], by_path: Mapping[str, Iterable[str]]) -> None:
     """Apply a result of `unset_fields` to the decoded values."""
     for path, model in _models(values.items(), ""):
