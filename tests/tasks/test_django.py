@@ -102,7 +102,12 @@ class Tasks(TestCase):
     @eager()
     def test_the_async_orm_has_the_tests_connection(self):
         query.defer()
-        assert queried_on == [connections["default"]]
+        assert queried_on.pop() is connections["default"]
+
+    async def test_an_async_test_drains_an_async_task(self):
+        await sync_to_async(query.defer)()
+        await sync_to_async(drain)()
+        assert queried_on.pop() is await sync_to_async(lambda: connections["default"])()
 
     @eager()
     def test_a_calls_commit_hook_runs_once(self):

@@ -24,7 +24,11 @@ _CLIENT_SETTINGS = (
     "cursor_factory",
 )
 """What a handler can set in psycopg or psycopg2, where DISCARD ALL does not reach."""
-_CUSTOM_SETTING = re.compile(r'set(_config\b|\s+(local\s+|session\s+)?"?\w+"?\.)', re.IGNORECASE)
+_CUSTOM_SETTING = re.compile(
+    r"set_config\((?!'postroom\.|'\w+')"  # neither Postroom's own, nor one of the server's
+    r'|\bset\s+(local\s+|session\s+)?"?\w+"?\.',
+    re.IGNORECASE,
+)
 """DISCARD ALL leaves such a setting empty, where a new session has NULL."""
 
 

@@ -2,13 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import fields, replace
 from datetime import UTC, datetime
 from typing import Any, TypeVar, overload
 from unittest.mock import patch
 
-from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from asgiref.sync import AsyncToSync, SyncToAsync, ThreadSensitiveContext
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.transaction import Atomic
 from django.test import TestCase
@@ -215,10 +216,19 @@ def _on_test_connections(consumer: DjangoConsumer) -> Iterator[Consumer]:
 
     @asynccontextmanager
     async def call_sessions(awaited: bool) -> AsyncIterator[CallScope]:
-        async with ThreadSensitiveContext():  # a new thread for the async ORM
-            if awaited:
-                await sync_to_async(share)()
+        if not awaited:
             yield sharing
+            return
+        # In an async test, the async ORM would use the test's thread, which is busy with this.
+        AsyncToSync.executors.current = None
+        own_thread = ThreadSensitiveContext()
+        SyncToAsync.thread_sensitive_context.set(own_thread)
+        executor = ThreadPoolExecutor(1, initializer=share)
+        SyncToAsync.context_to_thread_executor[own_thread] = executor
+        try:
+            yield sharing
+        finally:
+            executor.shutdown(wait=False)
 
     postroom = get_postroom(consumer.using)
     options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
