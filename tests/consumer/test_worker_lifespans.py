@@ -5,6 +5,7 @@ import shutil
 import threading
 
 import pytest
+from flask import Flask, current_app
 
 from postroom import Outboxes, Postroom, Settings, TenantConsumer, worker_lifespan
 from postroom.connections import sqlite3_transactions
@@ -250,3 +251,14 @@ def test_under_django_each_worker_runs_it_and_a_failure_ends_the_command(tmp_pat
 
     assert "failed to start, so no handlers run: KeyError: 'REGION'" in failing.output
     assert (running.output.count("north"), running.output.count("stop pool")) == (2, 2)
+
+
+async def test_a_sync_one_has_the_application_context_of_flasks_command(steps):
+    @worker_lifespan
+    def client():
+        steps.append(current_app.name)
+        yield
+
+    with Flask("factory").app_context():
+        async with lifespans.within_lifespans(asyncio.Event()):
+            assert steps == ["factory"]

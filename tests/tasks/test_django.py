@@ -240,3 +240,36 @@ async def test_a_worker_that_cannot_import_its_tasks_is_not_ready(manage, tmp_pa
     finally:
         worker.kill()
         await worker.wait()
+
+
+WITH_LIFESPAN = """
+import asyncio
+from postroom import worker_lifespan
+try:
+    from django.tasks import task
+except ImportError:
+    from django_tasks import task
+
+loops = []
+
+@worker_lifespan
+async def client():
+    loops.append(asyncio.get_running_loop())
+    yield
+
+@task()
+async def fetch():
+    print("sent", loops == [asyncio.get_running_loop()])
+"""
+
+
+@pytest.mark.soak
+def test_an_async_task_of_django_runs_on_the_loop_of_the_lifespans(manage, tmp_path):
+    (tmp_path / "stock/tasks.py").write_text(WITH_LIFESPAN)
+    with (tmp_path / "settings.py").open("a") as settings:
+        backend = "postroom.integrations.django.tasks.PostroomBackend"
+        settings.write(f"TASKS = dict(default=dict(BACKEND={backend!r}))")
+    manage("migrate")
+    manage("shell", "-c", "from stock.tasks import fetch; fetch.enqueue()")
+
+    assert sent_by(manage("postroom", "run", "--until-empty")) == ["True"]

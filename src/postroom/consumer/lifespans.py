@@ -13,6 +13,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
+from contextvars import copy_context
 from typing import Any, TypeVar, overload
 
 from postroom._internal.children import ending_children
@@ -93,11 +94,17 @@ async def within_lifespans(stop: asyncio.Event) -> AsyncIterator[bool]:
                 run.ended.set()
 
 
+def loop_of_lifespans() -> asyncio.AbstractEventLoop | None:
+    """Return the event loop to which the clients of async lifespans belong, if there are any."""
+    return next((loop for loop, run in _runs.copy().items() if run.has_async), None)
+
+
 class _Run:
     """Enters and exits the lifespans in one task, as task groups and cancel scopes require."""
 
     def __init__(self, lifespans: Sequence[_Lifespan]) -> None:
         self.users = 0
+        self.has_async = False
         self.ended = asyncio.Event()
         self._attempted = asyncio.Event()
         self._is_over = asyncio.Event()
@@ -127,7 +134,9 @@ class _Run:
         async with AsyncExitStack() as stack:
             for lifespan in lifespans:
                 block = lifespan()
-                if not isinstance(block, AbstractAsyncContextManager):
+                if isinstance(block, AbstractAsyncContextManager):
+                    self.has_async = True
+                else:
                     block = _in_own_thread(block)
                 try:
                     await block.__aenter__()
@@ -170,7 +179,10 @@ async def _in_own_thread(block: AbstractContextManager[object]) -> AsyncIterator
 
     entered.set_running_or_notify_cancel()
     exited.set_running_or_notify_cancel()
-    threading.Thread(target=hold, name="postroom-lifespan", daemon=True).start()
+    variables = copy_context()  # such as the application context of Flask's command
+    threading.Thread(
+        target=variables.run, args=(hold,), name="postroom-lifespan", daemon=True
+    ).start()
     try:
         await asyncio.wrap_future(entered)
         yield

@@ -149,7 +149,7 @@ class Arguments:
                 untyped.add(name)
             elif check := constraint_check(annotation):
                 constraints[name] = check
-            elif Sequence in map(get_origin, members_of(annotation)):
+            elif Sequence in classes_of(annotation):
                 sequences.add(name)
             fields[name] = annotation if is_required(parameter) else NotRequired[annotation]
         payload_class: type = cast("Any", TypedDict)(rules.name, fields)

@@ -14,7 +14,7 @@ from inspect import iscoroutinefunction
 from typing import TYPE_CHECKING, Any
 
 import django
-from asgiref.sync import async_to_sync
+from asgiref.sync import SyncToAsync, async_to_sync
 from django.apps import apps
 from django.conf import settings
 from django.core.checks import CheckMessage, Error
@@ -28,6 +28,7 @@ from postroom.consumer.failures import (
     FailurePolicy,
     TimeLimitError,
 )
+from postroom.consumer.lifespans import loop_of_lifespans
 from postroom.errors import InvalidMessage, SettingsError, UnknownType
 from postroom.integrations.django.conf import check_consumer_options, databases
 from postroom.integrations.django.consumer import DjangoConsumer
@@ -250,7 +251,16 @@ def _call(result: Any, context: Any) -> object:
         finally:
             watching.cancel()
 
-    return async_to_sync(until_cancelled)()
+    loop = loop_of_lifespans()
+    if loop is None:
+        return async_to_sync(until_cancelled)()
+    # As below `sync_to_async`, it then runs on that loop instead of a new one.
+    SyncToAsync.threadlocal.main_event_loop = loop
+    SyncToAsync.threadlocal.main_event_loop_pid = os.getpid()
+    try:
+        return async_to_sync(until_cancelled)()
+    finally:
+        SyncToAsync.threadlocal.main_event_loop = None
 
 
 async def _forward_cancellation(context: Any, task: Any) -> None:
