@@ -394,3 +394,14 @@ async def test_a_canary_names_an_operators_pause(app):
 
     assert result.count == 0
     assert "postroom resume" in result.progress.detail
+
+
+async def test_the_hooks_of_expired_calls_do_not_use_up_the_rate(app):
+    object.__setattr__(app.consumers[0], "rate_limit", "1/m")
+    shop = Shop(app)
+    for customer in "abcd":
+        shop.order(customer, expires_in=0.000001)
+
+    await run_all(app)
+
+    assert len(shop.refunds) == 4

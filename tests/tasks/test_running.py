@@ -20,6 +20,7 @@ from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
 from postroom._internal import replacement
 from postroom._internal.reserved_rows import notes_id
 from postroom.abilities.workers import HandOver, fingerprint, running_in
+from postroom.cli.worker_limits import WorkerLimits
 from postroom.consumer.attempts import running
 from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.lane import lane_of
@@ -514,7 +515,8 @@ async def test_the_hung_message_of_a_batch_is_found_and_charged(tmp_path):
     def index(pages, batch):
         sizes.append(len(pages))
         while any(page.id == "1" for page in pages):
-            batch.each[0].raise_if_cancelled()
+            batch.report_progress("page 1")
+            batch.raise_if_cancelled()
             time.sleep(0.01)
 
     stop = asyncio.Event()
@@ -615,3 +617,17 @@ def test_sqlites_requests_have_the_permissions_of_the_database(tmp_path):
 
     (request,) = tmp_path.glob("*/*.cancel")
     assert [path.stat().st_mode & 0o777 for path in (request, request.parent)] == [0o660, 0o770]
+
+
+async def test_a_limit_without_a_standby_waits_for_a_long_call(tmp_path):
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    (count_attempt,) = WorkerLimits(messages=1).observers(None)
+    async with jobs.worker() as app:
+        defer(app, app.long, "long")
+        await recorded(app)
+
+        count_attempt(None)
+
+        assert replacement.replacement_reason() is None
+        jobs.release.set()
+        assert "--max-messages" in await until(replacement.replacement_reason)

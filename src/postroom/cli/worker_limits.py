@@ -4,8 +4,10 @@ import asyncio
 import logging
 import os
 import sys
+import time
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Self
 
@@ -16,6 +18,7 @@ from postroom._internal.settings_reader import size
 from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.worker_process import Launcher, Parent
+from postroom.consumer.attempts.running import should_postpone_replacement
 
 _LOG = logging.getLogger("postroom")
 _ATTEMPT_ENDS = (events.Committed, events.HandlerFailed, events.DeadLettered)
@@ -71,6 +74,7 @@ class _LimitWatch:
         self._parent = parent
         self._loop = asyncio.get_running_loop()
         self._attempts = 0
+        self._is_replacing = False
         self._will_measure = False
         if limits.memory is not None and (used := resident_bytes()) > limits.memory:
             _LOG.warning(
@@ -108,14 +112,22 @@ class _LimitWatch:
             self._replace(reason)
 
     def _replace(self, reason: str) -> None:
-        if self._parent is None or not self._parent.is_full:  # or nobody would take work
-            request_replacement(reason, urgent=False)
-        else:
+        if self._parent is not None and self._parent.is_full:  # nobody would take work
             warn_once(
                 "this worker",
                 "it is past its limit, but continues until one of its predecessors has exited",
                 "cancel their long calls, which `postroom status` lists, and set `time_limit`",
             )
+        elif not self._is_replacing:
+            self._is_replacing = True
+            self._replace_when_free(reason, time.monotonic())
+
+    def _replace_when_free(self, reason: str, since: float) -> None:
+        if should_postpone_replacement(since):
+            again = partial(self._replace_when_free, reason, since)
+            self._loop.call_soon_threadsafe(self._loop.call_later, _MEASURE_DELAY, again)
+        else:
+            request_replacement(reason, urgent=False)
 
 
 def resident_bytes() -> int:

@@ -611,8 +611,21 @@ def is_async(handler: Handler) -> bool:
     )
 
 
+class _BaseBatchContext:
+    __slots__ = ()
+    each: Sequence[_BaseContext]
+
+    def report_progress(self, text: str) -> None:
+        """See `Context.report_progress`."""
+        self.each[0].report_progress(text)
+
+    def raise_if_cancelled(self) -> None:
+        """See `Context.raise_if_cancelled`."""
+        self.each[0].raise_if_cancelled()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BatchContext(Generic[S]):
+class BatchContext(_BaseBatchContext, Generic[S]):
     """The open transaction and the messages, for a sync batch handler."""
 
     connection: S = field(repr=False)
@@ -622,7 +635,7 @@ class BatchContext(Generic[S]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AsyncBatchContext(Generic[A]):
+class AsyncBatchContext(_BaseBatchContext, Generic[A]):
     """The open transaction and the messages, for an async batch handler."""
 
     connection: A = field(repr=False)

@@ -105,7 +105,7 @@ class RunningAttempts:
         """Return the attempts to record and to hand over; during a stop, all but the quick ones."""
         seconds = min(self._options.stalled_after, _LONG)
         before = time.monotonic() - (self.tick / 2 if self.is_stopping else seconds)
-        return [attempt for attempt in self.attempts if attempt.started < before]
+        return [attempt for attempt in self.attempts.copy() if attempt.started < before]
 
     def time_limit(self, attempt: Attempt) -> float:
         """Return the seconds after which the attempt's handler is ended."""
@@ -215,6 +215,13 @@ class RunningAttempts:
     def _describe(self, attempt: Attempt) -> str:
         name = self._options.handlers.name_of(attempt.message)
         return f"{name} ({printable(attempt.message.id)}) of consumer {self._options.name}"
+
+
+def should_postpone_replacement(since: float) -> bool:
+    """Return whether to keep working, because no new process would while a long attempt drains."""
+    if has_standby() or time.monotonic() - since > _PATIENCE:
+        return False
+    return any(running.long() for running in _in_process)
 
 
 def end_unfinished_handlers(*, has_lifespans: bool) -> None:

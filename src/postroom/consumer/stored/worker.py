@@ -40,6 +40,7 @@ from postroom.consumer.stored.peers import Peers
 from postroom.consumer.stored.read_ahead import ReadAhead, Row, rows_of
 from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
 from postroom.consumer.stored.ticks import StaleTicks
+from postroom.consumer.task_rules import ERROR
 from postroom.consumer.transactions.commit_check import Backlog
 from postroom.consumer.transactions.locks import LOCKED
 from postroom.errors import StoreError
@@ -391,6 +392,10 @@ class InboxWorker(RouteWorker):
                 continue
             is_open = partial(self._may_still_start, rows)
             admission = Admission(is_open, self._slots, token, stand_in=self._extra_task)
+            # The hooks of expired calls would use up the rate, and make newer calls expire too.
+            if token is not None and rows[0].entry.message.headers.get(ERROR) == EXPIRED.error:
+                token.give_back()
+                admission.token = None
             outcome: Outcome | Unavailable | Split
             try:
                 if len(rows) > 1:
