@@ -1,15 +1,17 @@
 """Calls that hang or block the event loop, in real workers."""
 
 import asyncio
+import sqlite3
 import subprocess
 import sys
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 import psutil
 import pytest
 
 from postroom import Query, State
+from postroom.abilities.workers import HandOver
 from postroom.drivers import open_store
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
@@ -272,3 +274,16 @@ async def test_a_time_limit_ends_the_work_in_a_calls_own_pool(sqlite_url, task):
 
     assert pids("neighbour-done")
     assert 0 < len(pids("item")) < 15
+
+
+async def test_a_job_that_ends_when_empty_resumes_the_call_of_a_killed_worker(sqlite_url):
+    await asyncio.to_thread(prepare, sqlite_url, "chain")
+    with closing(sqlite3.connect("shop.db")) as database, database:
+        database.execute(
+            "update postroom_outbox set state = 'waiting', blocks = 1, due_at = 1, error = ?",
+            [HandOver(None, "a killed worker").error],
+        )
+
+    await asyncio.to_thread(subprocess.run, [*COMMAND, "run", "--until-empty"], check=True)
+
+    assert len(pids("chain")) == 30

@@ -46,7 +46,7 @@ _LISTED_WITHIN = 5.0
 _POLL = 0.25
 _TEXTS = {
     "cancelled": "{name} was cancelled; it is a dead letter now, and any on_failure hook runs. "
-    "If its thread had to be stopped, its worker exits to be replaced",
+    "If its thread had to be stopped, its worker must be replaced",
     "stopping": "{name} has not stopped yet; its worker ({process}) is ending it, and it becomes a "
     "dead letter unless it finishes first",
     "requested": "the request to cancel {name} is recorded; its worker ({process}) has not "

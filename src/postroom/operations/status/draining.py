@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import cast
 
 from postroom._internal.optional import Abilities
-from postroom._internal.running_rows import running_rows
+from postroom._internal.running_rows import is_handed_over, running_rows
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
@@ -151,11 +151,14 @@ async def _has_stored_work(consumer: Consumer) -> bool:
     route = inbox_route(consumer.name)
     if await running_rows(store, Query(states=(State.WAITING,), route=route)):
         return True
-    soon = await store.now() + 2 * STILL_RUNNING.delay
+    # The call of a killed worker is due within a lease; each new process then postpones it once.
+    soon = await store.now() + 2 * max(STILL_RUNNING.delay, consumer.lease)
     waiting = await store.find(
         Query(states=(State.WAITING,), route=route, due_before=soon), limit=100
     )
-    return any(one.error == STILL_RUNNING.error for one in waiting) or await _has_work(store, route)
+    if any(row.error == STILL_RUNNING.error or is_handed_over(row) for row in waiting):
+        return True
+    return await _has_work(store, route)
 
 
 async def count_stored(consumers: Sequence[Consumer]) -> int:
