@@ -123,6 +123,20 @@ with transaction.atomic():
     for task in (*[as_user] * 4, in_pool):
         task.defer(connection)
 """
+HUNG_CALLS = """
+import time
+
+serial = app.consumer("serial", broker=None, concurrency=1, begin=django_transactions())
+
+@app.task(consumer=serial, timeout=1, errors={{Exception: "dead"}})
+def hang():
+    time.sleep(3600)
+
+with transaction.atomic():
+    for _ in range(4):
+        hang.defer(connection)
+connection.close()
+"""
 LONG_CALL = """
 import pathlib, time
 
@@ -240,6 +254,15 @@ async def test_a_django_call_inherits_no_custom_setting_and_no_lost_connection(p
         await until(lambda: len(place.query(query)) == 5)
 
     assert [note for (note,) in place.query(query)] == ["reconnected", *["unset"] * 4]
+
+
+@pytest.mark.soak
+async def test_threads_that_hang_after_their_timeout_leave_djangos_pool(place):
+    database = django_database(place.url) | {"OPTIONS": {"pool": {"min_size": 3}}}
+    dead = "select 1 from postroom_outbox where state = 'dead'"
+
+    with worker(place, DJANGO + HUNG_CALLS, change="select 1", database=database):
+        assert await until(lambda: len(place.query(dead)) == 4, within=120)
 
 
 @pytest.mark.soak

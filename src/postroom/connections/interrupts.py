@@ -23,6 +23,7 @@ from postroom.statement import Statement
 
 _BLOCKED = 0.1
 """Seconds after which a SQLite connection counts as busy with a long statement."""
+_resizing = threading.Lock()
 
 
 async def discard_if_wrong_server(connection: Any, error: BaseException) -> None:
@@ -61,6 +62,7 @@ class Interruption:
         """Call it in the connection's own thread, where a scoped session can be resolved."""
         self._connection = resolved(connection)
         self._write_protected: list[sqlite3.Connection] = []
+        self._enlarged: list[Any] = []
         self._sockets: dict[int, socket.socket] = {}
         """By MySQL session; mysqlclient does not tell another thread while a statement runs."""
         self.disconnected: list[int] = []
@@ -107,15 +109,23 @@ class Interruption:
                         duplicate.shutdown(socket.SHUT_RDWR)
 
     def leave_pool(self) -> None:
-        """Free a SQLAlchemy pool's slot after `roll_back`: the other thread may never return it."""
+        """Free the pool's slot after `roll_back`: the other thread may never return it."""
         if _client_of(self._connection).startswith("sqlalchemy"):
             from postroom.connections.sqlalchemy import detach
 
             with suppress(Exception):
                 detach(self._connection)
+            return
+        for driver in self._drivers():
+            pool = getattr(driver, "_pool", None)  # psycopg's, also under Django
+            if pool is not None:
+                _resize(pool, 1)
+                self._enlarged.append(pool)
 
     def restore(self) -> None:
         """Make the connection reusable; call it after the handler has returned."""
+        while self._enlarged:
+            _resize(self._enlarged.pop(), -1)
         for driver in self._write_protected:
             with suppress(sqlite3.Error):
                 driver.execute("PRAGMA query_only = off")
@@ -134,6 +144,11 @@ class Interruption:
             drivers = sync_client(cls).driver_connections(self._connection)
             return [unwrapped(driver) for driver in drivers]
         return []
+
+
+def _resize(pool: Any, change: int) -> None:
+    with _resizing, suppress(Exception):  # it may be closed
+        pool.resize(pool.min_size + change, pool.max_size + change)
 
 
 def _execute_when_idle(driver: sqlite3.Connection, sql: str) -> None:
