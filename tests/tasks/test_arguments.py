@@ -354,6 +354,7 @@ def test_a_model_keeps_its_unset_fields(app, annotation, count):
     assert received == [patch]
     assert received[0].model_dump(exclude_unset=True) == patch.model_dump(exclude_unset=True)
     assert "secret" not in str(message.headers)
+    assert len(message.payload) < 1.1 * len(patch.model_dump_json()) + 50
     if (annotation, count) == (Patch, 1):  # release 0.4 can run it
         assert json.loads(message.payload).keys() == {"value"}
 

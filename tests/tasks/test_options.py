@@ -1,9 +1,12 @@
 """Error rules, expiry, transactions and schedules of single tasks, and testing them."""
 
+import asyncio
+import gc
 import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
+from weakref import WeakSet
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -434,3 +437,22 @@ def test_a_retry_after_a_time_limit_leaves_time_for_other_work():
     delays = [policy.store(TimeLimitError("hung"), number).delay for number in (1, 2, 3, 4)]
 
     assert delays == [timedelta(minutes=minutes) for minutes in (1, 2, 4, 5)]
+
+
+async def test_a_call_that_times_out_frees_its_variables(app):
+    alive = WeakSet()
+
+    @app.task(transaction=False, timeout=0.05, retry=TWICE)
+    async def download():
+        never = asyncio.Event()
+        alive.add(never)
+        await never.wait()
+
+    with app.begin() as session:
+        download.defer(session)
+    gc.disable()
+    try:
+        (dead,) = await run_all(app)
+        assert (dead.attempts, len(alive)) == (2, 0)
+    finally:
+        gc.enable()

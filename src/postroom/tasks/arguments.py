@@ -1,6 +1,8 @@
 """Convert between a task function's arguments and a message's payload."""
 
 import inspect
+import zlib
+from base64 import b64decode, b64encode
 from collections.abc import Callable, Mapping, Sequence
 from inspect import Parameter
 from types import GenericAlias, NoneType
@@ -37,7 +39,7 @@ from postroom.tasks.annotations import (
 _SHAPES = "$types"
 """The payload's key for the shapes of `codecs/task_values.py`; no parameter can have this name."""
 _MAX_UNSET_HEADER = 1000
-"""Bytes; a longer value goes among the shapes, which workers of release 0.4 do not take."""
+"""Bytes; a longer value goes compressed among the shapes, which release 0.4 does not take."""
 _VARIADIC = (Parameter.VAR_POSITIONAL, Parameter.VAR_KEYWORD)
 _POSITIONAL = (Parameter.VAR_POSITIONAL, Parameter.POSITIONAL_ONLY)
 _JSON_TYPES = (str, int, float, bool, NoneType, list, dict, Any, object)
@@ -277,9 +279,9 @@ class Arguments:
                 detail = type(error).__name__ if is_sensitive(stored) else error
                 raise Undecodable(f"{stored.type}, parameter {name}: {detail}") from None
         if UNSET in stored.headers:
-            _restore_unset(values, stored.headers[UNSET].encode())
+            _restore_unset(values, stored.headers[UNSET])
         elif UNSET in shapes:
-            _restore_unset(values, to_json(shapes[UNSET]))
+            _restore_unset(values, str(shapes[UNSET]))
 
     def as_deferred(
         self, values: Mapping[str, Any], positional: str | None
@@ -317,17 +319,18 @@ def _record_unset(
         return
     encoded = to_json(unset)
     if len(encoded) > _MAX_UNSET_HEADER:
-        event.setdefault(_SHAPES, {})[UNSET] = unset
+        event.setdefault(_SHAPES, {})[UNSET] = b64encode(zlib.compress(encoded)).decode()
     elif unset:
         headers[UNSET] = encoded.decode()
 
 
-def _restore_unset(values: Mapping[str, Any], encoded: bytes) -> None:
+def _restore_unset(values: Mapping[str, Any], text: str) -> None:
     from postroom.codecs.unset_fields import mark_unset  # noqa: PLC0415 - only with pydantic
 
     try:
+        encoded = text.encode() if text.startswith("{") else zlib.decompress(b64decode(text))
         unset: Any = reader(dict[str, list[str]])(encoded)
-    except JSON_ERRORS as error:
+    except (*JSON_ERRORS, zlib.error) as error:
         raise Undecodable(f"{UNSET}: {error}") from None
     mark_unset(values, unset)
 

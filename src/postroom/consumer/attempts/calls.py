@@ -19,6 +19,7 @@ from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.call_groups import CallGroups
 from postroom._internal.combinations import warn_once
+from postroom._internal.frames import clear_locals
 from postroom._internal.observers import Observers
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
@@ -355,7 +356,10 @@ class Calls:
             task = self._threads.start(ThreadJob(work, copy_context()))
         try:
             await self._supervise(task, state, registration, attempt)
-        except CallFailedError:
+        except CallFailedError as failure:
+            raised = task.result() if task.done() and not task.cancelled() else None
+            if raised is not None and raised is not failure.__cause__:
+                clear_locals(raised)  # a timeout is reported in its place
             if count := sum(len(put.messages) for put in state.puts):
                 note(f"the failed attempt's puts were dropped: {count}")
                 warn_once(f"handler {name}", _PUTS_DROPPED, _PUTS_FIX)

@@ -93,7 +93,8 @@ async def _filtered_out(
         if not isinstance(source, StoreSource):
             continue
         keys = {ref.key for ref in selected}
-        query = Query(states=[State.DEAD], route=route, key=selection.key)
+        only_key = selected[0].key if len(keys) == 1 else None
+        query = Query(states=[State.DEAD], route=route, key=only_key)
         async for dead in StoreSource(source.database, query).read():
             if dead.message.key in keys and (route, dead.message.id) not in matched:
                 others[make_ref(source, dead)] = cause_id(route, scan.cause(dead))
