@@ -416,7 +416,7 @@ def test_a_requested_retry_records_its_cause():
     error = RetryAfter(1)
     error.__cause__ = ConnectionError("refused")
 
-    assert FailurePolicy().store(error, 10).error.endswith("\nafter ConnectionError: refused")
+    assert FailurePolicy().store(error, 10).error.endswith("retry after ConnectionError: refused")
 
 
 async def test_commands_say_what_they_cannot_do_with_a_plain_task(app):

@@ -1,7 +1,7 @@
 """Encode an event as JSON, verify that it round-trips, and explain which part does not."""
 
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -13,6 +13,7 @@ import msgspec
 
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.serializers import (
+    field_names,
     lenient_writers,
     nested_kinds,
     plain,
@@ -39,8 +40,10 @@ def payload_of(event: object, cls: Any) -> bytes:
     try:
         return _checked_payload(event, cls)
     except InvalidMessage:
+        from postroom.codecs.unset_fields import has_generated_default  # noqa: PLC0415 - rare
+
         # Only a task's call may take another form, because no other system reads it.
-        for write in lenient_writers() if _allows_naive(type(event)) else ():
+        for write in lenient_writers(has_generated_default) if _allows_naive(type(event)) else ():
             with suppress(*JSON_ERRORS):
                 payload = write(event)
                 if is_same_content(event, reader(cls)(payload)):
@@ -250,12 +253,3 @@ def _parts(value: object) -> Iterator[tuple[str, object]]:
         for name in field_names(type(value)):
             if hasattr(value, name):
                 yield f".{name}", getattr(value, name)
-
-
-def field_names(cls: type) -> Iterable[str]:
-    """Return the names of the fields of a struct, dataclass, pydantic model or attrs class."""
-    for listed in ("__struct_fields__", "__dataclass_fields__", "__pydantic_fields__"):
-        if hasattr(cls, listed):
-            names: Iterable[str] = getattr(cls, listed)
-            return names
-    return [each.name for each in getattr(cls, "__attrs_attrs__", ())]

@@ -1,6 +1,6 @@
 """Encode and decode JSON with msgspec, or with pydantic for pydantic classes."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import cache, partial
@@ -97,6 +97,15 @@ def nested_kinds(kind: msgspec.inspect.Type) -> Iterator[msgspec.inspect.Type]:
             waiting.append(item.type)
 
 
+def field_names(cls: type) -> Iterable[str]:
+    """Return the names of the fields of a struct, dataclass, pydantic model or attrs class."""
+    for listed in ("__struct_fields__", "__dataclass_fields__", "__pydantic_fields__"):
+        if hasattr(cls, listed):
+            names: Iterable[str] = getattr(cls, listed)
+            return names
+    return [each.name for each in getattr(cls, "__attrs_attrs__", ())]
+
+
 def plain(value: object) -> object:
     """Return the value as dicts, lists and simple values, for a comparison by content."""
     return msgspec.to_builtins(value, enc_hook=_plain_part)
@@ -131,7 +140,9 @@ def _write_part(value: object) -> object:
     return msgspec.Raw(to_json(value))
 
 
-def lenient_writers() -> Iterator[Callable[[object], bytes]]:
+def lenient_writers(
+    needs_defaults: Callable[[object], bool],
+) -> Iterator[Callable[[object], bytes]]:
     """Yield encoders for a pydantic model that cannot read its own JSON.
 
     Its default may not fit its field, as in `price: Decimal = 0`, or its aliases are for output.
@@ -141,9 +152,9 @@ def lenient_writers() -> Iterator[Callable[[object], bytes]]:
         cls: Any = type(value)
         if not _is_model(cls):
             return _write_part(value)
-        from postroom.codecs import pydantic_models, unset_fields
+        from postroom.codecs import pydantic_models
 
-        if options["exclude_unset"] and unset_fields.has_generated_default(value):
+        if options["exclude_unset"] and needs_defaults(value):
             raise ValueError("a generated default must be stored")
         return msgspec.Raw(pydantic_models.write(value, **options))
 

@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from postroom.codecs.roundtrip import field_names
+from postroom.codecs.serializers import field_names
 
 
 def unset_fields(values: Mapping[str, object]) -> dict[str, list[str]]:

@@ -67,7 +67,8 @@ class EndedByHandler(NoTransaction):
         super().__init__(
             f"{ENDED_BY_HANDLER} and then failed. It is not retried, because that would repeat "
             "what it has committed: check its writes before a replay, and use flush() or a "
-            f"savepoint in place of commit() and rollback(). It failed with {reason}"
+            "savepoint in place of commit() and rollback(), or transaction=False. "
+            f"It failed with {reason}"
         )
 
 

@@ -161,7 +161,9 @@ class FailurePolicy:
         reason = reason_of(error)
         cause = error.__cause__ if error.__suppress_context__ else error.__context__
         if isinstance(error, RetryAfter) and cause is not None:
-            reason += f"\nafter {_with_traceback(cause)}"
+            # Lists and groups show the first line, which says little without a reason.
+            reason += "\n" if error.args[1] else " "
+            reason += f"after {_with_traceback(cause)}"
         return self.decide(error, attempt, reason)
 
 
