@@ -287,3 +287,10 @@ async def test_a_job_that_ends_when_empty_resumes_the_call_of_a_killed_worker(sq
     await asyncio.to_thread(subprocess.run, [*COMMAND, "run", "--until-empty"], check=True)
 
     assert len(pids("chain")) == 30
+
+
+async def test_other_tasks_pass_the_backlog_of_one_that_always_hangs(store_url):
+    with workers(store_url, 1, *["hang"] * 200, "chain"):
+        await until(lambda: pids("chain"), within=120)
+
+    assert len(pids("hang")) <= 40

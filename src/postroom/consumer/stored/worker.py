@@ -34,6 +34,7 @@ from postroom.consumer.result import Split, Unavailable
 from postroom.consumer.stored.debounces import DebouncedCalls
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.handovers import INTERRUPTED, Handovers
+from postroom.consumer.stored.hung_handlers import HungHandlers
 from postroom.consumer.stored.lanes import OccupiedLanes, Takeovers
 from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
 from postroom.consumer.stored.peers import Peers
@@ -104,6 +105,7 @@ class InboxWorker(RouteWorker):
         self._peers = Peers(parts)
         self._outcomes = RowOutcomes(parts, store, gaps, self._takeovers, self._peers)
         self._stale_ticks = StaleTicks(parts, self._ahead)
+        self._hung = HungHandlers(parts)
         self._debounced = DebouncedCalls(parts)
         self.handovers = Handovers(parts, leases, self._ahead)
 
@@ -427,6 +429,10 @@ class InboxWorker(RouteWorker):
         if is_debounced and await self._debounced.skip(row):
             return HANDLED
         attempt = self._new_attempt(row, admission, backlog)
+        if self._hung.may_exist and not attempt.is_recovered:
+            postponed = await self._hung.postponement(attempt, self.sweeper.now())
+            if postponed is not None:
+                return postponed
         running = self._debounced.run(row, attempt) if is_debounced else self._attempts.run(attempt)
         result = await running
         outcome = await self._outcomes.of(row, attempt, result)
