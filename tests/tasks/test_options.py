@@ -425,6 +425,7 @@ async def test_commands_say_what_they_cannot_do_with_a_plain_task(app):
 
     async with app:
         result = await Operations(app).discard_waiting(Selection(type="send")).preview()
+        assert not (await Operations(app).discard_dead(Selection(type="send")).preview()).count
         with pytest.raises(InvalidOperation, match="is not periodic"):
             await Operations(app).trigger("send", actor="test")
 

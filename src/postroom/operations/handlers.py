@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 
 from postroom.abilities.workers import HandlerStats, Worker
 from postroom.errors import StoreError
@@ -64,10 +64,10 @@ async def _of_consumer(
     summaries = []
     for kind in sorted({*by_type, *backlog}):
         recorded = [stats for _, stats in by_type[kind]]
-        live = [(worker, stats) for worker, stats in by_type[kind] if worker.is_alive]
-        succeeded = sum(stats.succeeded for _, stats in live)
-        failed = sum(stats.failed for _, stats in live)
-        seconds = sum(stats.total_seconds for _, stats in live)
+        recent = [(worker, stats) for worker, stats in by_type[kind] if _is_recent(worker, workers)]
+        succeeded = sum(stats.succeeded for _, stats in recent)
+        failed = sum(stats.failed for _, stats in recent)
+        seconds = sum(stats.total_seconds for _, stats in recent)
         count = succeeded + failed
         failing = [(stats.last_failure_at, stats) for stats in recorded if stats.last_failure_at]
         failed_at, failure = max(failing, key=lambda pair: pair[0], default=(None, None))
@@ -80,9 +80,11 @@ async def _of_consumer(
             is_backlog_complete=is_complete,
             succeeded=succeeded,
             failed=failed,
-            per_minute=sum(_per_minute(worker, stats) for worker, stats in live),
+            per_minute=sum(
+                _per_minute(worker, stats) for worker, stats in recent if worker.is_alive
+            ),
             mean_seconds=seconds / count if count else None,
-            max_seconds=max(stats.max_seconds for _, stats in live) if count else None,
+            max_seconds=max(stats.max_seconds for _, stats in recent) if count else None,
             last_success_at=max(successes, default=None),
             last_failure_at=failed_at,
             last_error=await _error(sources, database, consumer, failure) if failure else "",
@@ -90,6 +92,12 @@ async def _of_consumer(
         )
         summaries.append(summary)
     return summaries
+
+
+def _is_recent(worker: Worker, workers: Sequence[Worker]) -> bool:
+    """One that was just replaced counts too, or the failures that ended it would not be seen."""
+    live = (other for other in workers if other.is_alive)
+    return any(other.seen_at - worker.seen_at < timedelta(minutes=5) for other in live)
 
 
 def _per_minute(worker: Worker, stats: HandlerStats) -> float:

@@ -46,7 +46,9 @@ def require_filter(selection: Selection) -> None:
 def require_owner(scope: Scope, consumers: Sequence[Consumer]) -> None:
     """Refuse a discard with `consumers` in place of a filter: they only add databases."""
     given = scope.selection
-    if consumers and not (scope.causes or given.ids or given.consumer or given.route):
+    tasks = (task for consumer in consumers for task in consumer.handlers.tasks.values())
+    is_task = any(given.type in {task.name, task.message_type} for task in tasks)
+    if consumers and not (scope.causes or given.ids or given.consumer or given.route or is_task):
         raise InvalidOperation(
             "this would also delete the dead messages of every other consumer and route: a "
             "consumer's object or application adds its database, but is no filter",
