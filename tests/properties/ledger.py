@@ -226,7 +226,10 @@ class Ledger:
             case State.WAITING:
                 assert row.blocks, row
                 assert row.due_at is not None, row
-                assert 0 < row.attempts < self._max_attempts, row
+                # `place_overdue` leaves the rows that it moves waiting until the sweep.
+                is_moving = message.key is not None and row.error is None
+                assert row.attempts > 0 or is_moving, row
+                assert row.attempts < self._max_attempts, row
             case State.HELD:
                 assert row.blocks, row
                 assert message.key is not None, row
