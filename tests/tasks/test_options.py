@@ -15,8 +15,9 @@ from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 from postroom import Backoff, Context, Message, Postroom, RetryAfter, RetryPolicy, State
-from postroom.consumer.failures import FailurePolicy, TimeLimitError
+from postroom.consumer.failures import FailurePolicy, TimeLimitError, hide_if_sensitive
 from postroom.errors import InvalidOperation, PutRefused, SettingsError
+from postroom.message import SENSITIVE
 from postroom.operations import Operations, Selection
 from postroom.testing.harness import Harness
 from tests.tasks.test_tasks import TWICE, app, effects, run_all, write  # noqa: F401 - a fixture
@@ -347,7 +348,7 @@ async def test_an_eager_harness_awaits_calls_in_an_async_commit(tmp_path):
 
 @pytest.mark.parametrize(
     ("errors", "action"),
-    [([OSError], "retry"), ([KeyError], "ignore"), ([KeyError, ValueError], "dead")],
+    [([OSError], "retry"), ([KeyError], "dead"), ([OSError, ValueError], "retry")],
 )
 def test_error_rules_apply_inside_a_task_group(errors, action):
     policy = FailurePolicy(errors={OSError: "retry", KeyError: "ignore", Exception: "dead"})
@@ -355,6 +356,15 @@ def test_error_rules_apply_inside_a_task_group(errors, action):
 
     assert policy.action(group) == action
     assert errors[0].__name__ in policy.store(group, 1).error
+
+
+def test_a_sensitive_calls_task_group_shows_only_the_class_of_its_error():
+    group = ExceptionGroup("outer", [KeyError("hunter2")])
+    hide_if_sensitive(group, [Message(type="t", payload=b"", headers={SENSITIVE: "true"})])
+
+    reason = FailurePolicy().store(group, 1).error
+
+    assert ("KeyError" in reason, "hunter2" in reason) == (True, False)
 
 
 @pytest.mark.parametrize("transaction", [True, False])

@@ -120,7 +120,10 @@ class FailurePolicy:
             # Retrying cannot help, so only a rule for this exact class overrides `dead`.
             return self.errors.get(type(error), "dead")
         if isinstance(error, BaseExceptionGroup) and not self.names(error):
-            return min(map(self.action, error.exceptions), key=_SAFEST_FIRST.index)
+            action = min(map(self.action, error.exceptions), key=_SAFEST_FIRST.index)
+            # The group has cancelled its other tasks, so only a rule that covers it may ignore it.
+            if action != "ignore":
+                return action
         rules = (self.errors[base] for base in type(error).__mro__ if base in self.errors)
         return next(rules, "retry")
 
@@ -198,7 +201,7 @@ def reason_of(error: BaseException) -> str:
     if isinstance(error, PostroomError) and not has_hidden_text(error):
         return without_credentials(error.reason)
     reason = printable(f"{type(error).__name__}: {without_credentials(error_text(error))}")
-    if isinstance(error, BaseExceptionGroup) and not has_hidden_text(error):
+    if isinstance(error, BaseExceptionGroup):
         return f"{reason}: {reason_of(error.exceptions[0])}"
     return reason
 
@@ -217,8 +220,11 @@ def pause_reason(error: Exception) -> str:
 
 def _with_traceback(error: BaseException) -> str:
     """Return the reason, followed by the traceback."""
+    first = error
+    while isinstance(first, BaseExceptionGroup):
+        first = first.exceptions[0]
     try:
-        trace = "".join(traceback.format_tb(from_handler(error), _FRAMES))
+        trace = "".join(traceback.format_tb(from_handler(first), _FRAMES))
     except Exception:
         trace = "(its traceback cannot be formatted)"
     return printable(f"{reason_of(error)}\n{without_credentials(trace)}".rstrip())
