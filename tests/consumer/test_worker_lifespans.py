@@ -6,6 +6,8 @@ import threading
 
 import pytest
 from flask import Flask, current_app
+from sqlalchemy import NullPool, create_engine, text
+from sqlalchemy.orm import Session
 
 from postroom import Outboxes, Postroom, Settings, TenantConsumer, worker_lifespan
 from postroom.connections import sqlite3_transactions
@@ -262,3 +264,16 @@ async def test_a_sync_one_has_the_application_context_of_flasks_command(steps):
     with Flask("factory").app_context():
         async with lifespans.within_lifespans(asyncio.Event()):
             assert steps == ["factory"]
+
+
+@pytest.mark.usefixtures("app")
+async def test_a_sync_one_keeps_no_transaction_open():
+    session = Session(create_engine("sqlite://", poolclass=NullPool))
+
+    @worker_lifespan
+    def settings():
+        session.execute(text("select 1"))
+        yield
+
+    async with lifespans.within_lifespans(asyncio.Event()):
+        assert not session.in_transaction()

@@ -148,7 +148,12 @@ class Interruption:
 
 def _resize(pool: Any, change: int) -> None:
     with _resizing, suppress(Exception):  # it may be closed
-        pool.resize(pool.min_size + change, pool.max_size + change)
+        max_size = pool.max_size + change
+        min_size = min(pool.min_size, max_size)
+        if change > 0 and min_size:  # only a higher minimum connects for a client that waits
+            pool.resize(min(pool.get_stats()["pool_size"] + 1, max_size), max_size)
+        if pool.max_size:  # otherwise it has no limit
+            pool.resize(min_size, max_size)
 
 
 def _execute_when_idle(driver: sqlite3.Connection, sql: str) -> None:

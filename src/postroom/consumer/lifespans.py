@@ -3,6 +3,7 @@
 import asyncio
 import inspect
 import logging
+import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import Future
@@ -10,8 +11,10 @@ from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
     AsyncExitStack,
+    ExitStack,
     asynccontextmanager,
     contextmanager,
+    nullcontext,
 )
 from contextvars import copy_context
 from typing import Any, TypeVar, overload
@@ -170,7 +173,9 @@ async def _in_own_thread(block: AbstractContextManager[object]) -> AsyncIterator
 
     def hold() -> None:
         try:
-            with block:
+            with ExitStack() as stack:
+                with _ending_transactions():
+                    stack.enter_context(block)
                 entered.set_result(None)
                 is_over.wait()
             exited.set_result(None)
@@ -189,6 +194,12 @@ async def _in_own_thread(block: AbstractContextManager[object]) -> AsyncIterator
     finally:
         is_over.set()
     await asyncio.wrap_future(exited)
+
+
+def _ending_transactions() -> AbstractContextManager[object]:
+    """A session that has read settings would otherwise block migrations while the worker runs."""
+    sessions = sys.modules.get("postroom.sessions.uncommitted")  # a higher layer, with SQLAlchemy
+    return nullcontext() if sessions is None else sessions.UsedSessions()
 
 
 def _log_failure(lifespan: _Lifespan, step: str, error: BaseException) -> None:
