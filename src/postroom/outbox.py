@@ -3,7 +3,7 @@
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Generator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import lru_cache
@@ -12,10 +12,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, Unpack, cast
 from postroom._internal.arguments import check_arguments
 from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import (
+    DerivedIds,
     RowCheck,
     current_ids,
-    ids_for,
     is_derived,
+    random_ids,
     warn_if_random,
 )
 from postroom._internal.external import Replicating, check_message, unsupported
@@ -32,7 +33,7 @@ from postroom.connections import (
     run_async,
 )
 from postroom.connections.at_once import at_once
-from postroom.connections.await_check import current_check, must_await
+from postroom.connections.await_check import must_await
 from postroom.connections.clients import async_client, sync_client
 from postroom.connections.detect import unwrapped
 from postroom.connections.tenants import tenant_check
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _puts: Counter[str | None] = Counter()
 """The puts of this process, by the name of their outbox."""
+_UNCHANGED = nullcontext()
 _DEBOUNCE_GRACE = timedelta(seconds=10)
 """How long a due call still takes duplicates; their locks could otherwise delay it for good."""
 _ELSEWHERE = (
@@ -144,7 +146,7 @@ class SyncOutbox:
             return ()
         self._check(connection)
         unique = pop_unique(options, len(events)) if options else None
-        with ids_for(connection, current_check):
+        with ids_for(connection):
             messages, spans = self._encoder.messages(events, options, unique)
         with spans:
             rows = self._encoder.rows(messages)
@@ -240,7 +242,7 @@ class Outbox:
             return ()
         await self._check(connection)
         unique = pop_unique(options, len(events)) if options else None
-        with ids_for(connection, current_check):
+        with ids_for(connection):
             messages, spans = self._encoder.messages(events, options, unique)
         with spans:
             rows = self._encoder.rows(messages)
@@ -304,6 +306,20 @@ class Outbox:
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
         return require_transaction_async(connection, self._encoder.driver)
+
+
+def ids_for(connection: object) -> AbstractContextManager[None]:
+    """Return the block that encodes a put on this connection or session.
+
+    A handler's second transaction commits even if the attempt fails. With the same id, the put of
+    its retry would be dropped.
+    """
+    ids = current_ids.get()
+    if not (isinstance(ids, DerivedIds) and ids.is_default):
+        return _UNCHANGED
+    from postroom.connections.second_transactions import is_second_transaction  # noqa: PLC0415
+
+    return random_ids() if is_second_transaction(connection) else _UNCHANGED
 
 
 def prepare_put(outbox: SyncOutbox, events: Sequence[object], options: PutOptions) -> PreparedPut:

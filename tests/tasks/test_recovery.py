@@ -82,6 +82,7 @@ async def key_of_the_second_task(database, **consumer_options):
     @app.task
     def ship(context):
         notify.defer(context)
+        notify.defer(context.connection.connection())
 
     async with app:
         await app.store.migrate()
@@ -90,7 +91,7 @@ async def key_of_the_second_task(database, **consumer_options):
     with app.begin() as session:
         session.execute(sa.text("update postroom_outbox set id = 'the first call'"))
     await run_all(app)
-    return keys.pop()
+    return sorted(keys)
 
 
 @pytest.mark.parametrize(

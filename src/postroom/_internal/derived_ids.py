@@ -3,7 +3,7 @@
 import hashlib
 import json
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from itertools import count
@@ -103,23 +103,13 @@ class BatchIds:
 
 
 current_ids = ContextVar[DerivedIds | BatchIds | None]("postroom_derived_ids", default=None)
-connections_in_use: set[int] = set()
-"""The `id` of each connection on which a consumer of this process is working."""
-_UNCHANGED = nullcontext()
+connections_in_use: dict[int, Any] = {}
+"""By its `id`: each connection on which a consumer of this process is working."""
 
 
-def ids_for(connection: Any, is_in_handler: Callable[[], object]) -> AbstractContextManager[None]:
-    """Return the block that encodes a put on this connection or session.
-
-    A handler's second transaction commits even if the attempt fails. With the same id, the put of
-    its retry would be dropped.
-    """
-    ids = current_ids.get()
-    if not (isinstance(ids, DerivedIds) and ids.is_default) or id(connection) in connections_in_use:
-        return _UNCHANGED
-    if hasattr(connection, "session_factory") and id(connection()) in connections_in_use:
-        return _UNCHANGED  # a scoped session
-    return _using(None) if is_in_handler() else _UNCHANGED
+def random_ids() -> AbstractContextManager[None]:
+    """Return a block whose puts get no derived ids."""
+    return _using(None)
 
 
 def without_cause(consumer: str) -> AbstractContextManager[None]:
@@ -143,7 +133,7 @@ def refusing_puts_without_cause() -> AbstractContextManager[None]:
 
 
 def requested_ids() -> DerivedIds | BatchIds | None:
-    """Return the ids for a message that is built before its transaction is known; see `ids_for`."""
+    """Return the ids for a message that is built before its transaction is known."""
     ids = current_ids.get()
     return None if isinstance(ids, DerivedIds) and ids.is_default else ids
 

@@ -11,10 +11,8 @@ from sqlalchemy import Connection, event
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
-from postroom._internal.derived_ids import ids_for
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
-from postroom.connections.await_check import current_check
 from postroom.connections.sqlalchemy_sessions import (
     check_bound_commits,
     check_unless_guarded,
@@ -23,7 +21,7 @@ from postroom.connections.sqlalchemy_sessions import (
     queued_writes,
 )
 from postroom.errors import PutRefused
-from postroom.outbox import QueuedMessages, prepare_put
+from postroom.outbox import QueuedMessages, ids_for, prepare_put
 from postroom.sessions.outbox import TRANSACTION_LISTENERS, SessionOutbox
 from postroom.sessions.pending import PendingMessages
 from postroom.sessions.targets import AnySession, sync_session
@@ -41,7 +39,7 @@ class AppSessionOutbox(SessionOutbox):
     ) -> QueuedMessages:
         """Queue the events for the session's commit; see `SessionOutbox.put`."""
         inner = sync_session(session)
-        with ids_for(session, current_check):
+        with ids_for(session):
             prepared = prepare_put(self._outbox, events, options)
         if not prepared.messages:
             return QueuedMessages()

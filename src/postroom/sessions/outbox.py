@@ -10,11 +10,11 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
-from postroom._internal.derived_ids import ids_for, require_single_cause
+from postroom._internal.derived_ids import require_single_cause
 from postroom.codecs import PutOptions
 from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
-from postroom.connections.await_check import current_check, must_await
+from postroom.connections.await_check import must_await
 from postroom.connections.sqlalchemy import autoflush
 from postroom.connections.sqlalchemy_sessions import UNBOUND, check_outer_commit, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
@@ -26,6 +26,7 @@ from postroom.outbox import (
     SyncOutbox,
     SyncOutboxPort,
     claim_for,
+    ids_for,
     prepare_put,
 )
 from postroom.route import Routes
@@ -146,7 +147,7 @@ class SessionOutbox:
         if not events:
             return QueuedMessages()
         pending, owner = self._open(inner)
-        with ids_for(session, current_check):
+        with ids_for(session):
             prepared = prepare_put(self._outbox, events, options)
         messages = self._queue(session, pending, owner, prepared, self._outbox)
         if pending.writing:

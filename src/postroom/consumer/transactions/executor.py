@@ -177,12 +177,12 @@ class Executor:
                     try:
                         transaction = Transaction(self, job, connection, scope)
                         hook_check.connection = connection
-                        connections_in_use.add(id(connection))
+                        connections_in_use[id(connection)] = connection
                         try:
                             result = await work(transaction)
                         finally:
                             scope.ended = True
-                            connections_in_use.discard(id(connection))
+                            connections_in_use.pop(id(connection), None)
                             if scope.puts:
                                 await transaction.finish_puts()
                     except BaseException as error:
