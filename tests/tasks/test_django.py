@@ -273,3 +273,28 @@ def test_an_async_task_of_django_runs_on_the_loop_of_the_lifespans(manage, tmp_p
     manage("shell", "-c", "from stock.tasks import fetch; fetch.enqueue()")
 
     assert sent_by(manage("postroom", "run", "--until-empty")) == ["True"]
+
+
+HANGS_IN_ATOMIC = """
+import time
+from django.db import transaction
+from postroom.integrations.django import task
+
+@task(transaction=False, time_limit=1, errors={Exception: "dead"})
+def hang():
+    with transaction.atomic():
+        time.sleep(600)
+
+@hang.on_failure
+def apologize(error):
+    print("sent an apology", flush=True)
+"""
+
+
+@pytest.mark.soak
+def test_a_hung_call_loses_sqlites_write_lock(manage, tmp_path):
+    (tmp_path / "stock/tasks.py").write_text(HANGS_IN_ATOMIC)
+    manage("migrate")
+    manage("shell", "-c", "from stock.tasks import hang; hang.defer()")
+
+    assert sent_by(manage("postroom", "run", "--until-empty", exit_code=75)) == ["an apology"]

@@ -631,3 +631,27 @@ async def test_a_limit_without_a_standby_waits_for_a_long_call(tmp_path):
         assert replacement.replacement_reason() is None
         jobs.release.set()
         assert "--max-messages" in await until(replacement.replacement_reason)
+
+
+@pytest.mark.soak
+async def test_a_hung_call_loses_the_locks_of_its_own_transaction(jobs, monkeypatch):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(running, "request_replacement", lambda *_, **__: None)
+
+    def write(number):
+        with app.begin() as session:
+            session.execute(text("update effect set n = :n"), {"n": number})
+            jobs.log.append(("written", number))
+            if number == 1:
+                jobs.release.wait(120)
+
+    monkeypatch.setattr(jobs, "_step", lambda _: write(1))
+    async with jobs.worker(time_limit=2, retry=RetryPolicy(max_attempts=1)) as app:
+        with app.begin() as session:
+            session.execute(text("insert into effect values (0)"))
+        defer(app, app.long, "long")
+        await until(lambda: rows(app, State.DEAD))
+
+        await asyncio.wait_for(asyncio.to_thread(write, 2), 30)
+
+    assert jobs.log[1:] == [("written", 1), ("written", 2)]

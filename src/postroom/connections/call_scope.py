@@ -1,9 +1,11 @@
 """Let an integration set up the scope of a handler without a transaction."""
 
+import threading
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from functools import singledispatch
-from typing import TypeVar
+from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
 B = TypeVar("B")
 CallScope = Callable[[], AbstractContextManager[object]]
@@ -13,6 +15,13 @@ CallSessions = AbstractAsyncContextManager[CallScope]
 OpenCall = Callable[[bool], CallSessions]
 """Takes whether the handler is async; if not, the block may only yield a scope for all calls."""
 _ATTRIBUTE = "_call_sessions"
+opened_by = WeakKeyDictionary[Any, int]()
+"""The connections of Django and SQLAlchemy that handlers have opened, each with its thread."""
+
+
+def note_own_connection(connection: Any, **_: object) -> None:
+    """Record that this thread has opened the connection; Django's signal calls it too."""
+    opened_by[connection] = threading.get_ident()
 
 
 def with_call_scope(begin: B, open_call: OpenCall) -> B:

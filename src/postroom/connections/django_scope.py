@@ -9,7 +9,7 @@ from typing import Any
 
 from postroom._internal.replacement import owns_process
 from postroom.connections import psycopg
-from postroom.connections.call_scope import CallScope, CallSessions
+from postroom.connections.call_scope import CallScope, CallSessions, note_own_connection
 from postroom.connections.detect import unwrapped
 from postroom.connections.django_reuse import SessionReuse, may_reuse
 from postroom.connections.idle import after_backlog, thread_connections
@@ -35,7 +35,9 @@ def call_sessions(awaited: bool) -> CallSessions:
 def django_db() -> Any:
     """Return the module `django.db`; an import statement is too slow for each message."""
     import django.db.transaction
+    from django.db.backends.signals import connection_created
 
+    connection_created.connect(note_own_connection)
     return django.db
 
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from postroom.connections import mysql
 from postroom.connections.at_once import at_once
+from postroom.connections.call_scope import opened_by
 from postroom.connections.clients import sync_client
 from postroom.connections.detect import client_name, unwrapped
 from postroom.connections.outages import wrong_server
@@ -53,6 +54,20 @@ def note_pool(connection: Any) -> None:
 
         if (joined := joined_connection(connection)) is not None:
             release_when_idle(joined.engine)
+
+
+def roll_back_own_transactions(thread: int) -> None:
+    """Release the locks of a thread that has been stopped, but waits in C code; it may block."""
+    for reference in opened_by.keyrefs():
+        connection = reference()
+        if connection is None or opened_by.get(connection) != thread:
+            continue
+        # A closed connection of SQLAlchemy has no driver any more.
+        if getattr(connection, "in_atomic_block", True) and opened_by.pop(connection, None):
+            interruption = Interruption(connection, on_mysql=True)
+            interruption.roll_back()
+            interruption.restore()
+            interruption.close()
 
 
 class Interruption:

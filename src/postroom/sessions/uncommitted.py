@@ -22,6 +22,7 @@ from sqlalchemy.util import greenlet_spawn
 from postroom._internal.combinations import warn_once
 from postroom.chain import type_of_cause
 from postroom.connections.await_check import running_task_or_thread
+from postroom.connections.call_scope import note_own_connection
 from postroom.connections.sqlalchemy import release_when_idle
 from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection
 from postroom.route import type_title
@@ -313,6 +314,7 @@ def _watch_writes(
     elif _current.get() is None or session in _used_outside:
         return
     release_when_idle(connection.engine)
+    note_own_connection(connection)
     # In both cases, a flushed write does not need the session's commit.
     if joins_connection(session) or connection._is_autocommit_isolation():  # noqa: SLF001
         return

@@ -8,6 +8,7 @@ import asyncio
 import math
 import time
 from collections.abc import Mapping
+from threading import Thread
 from weakref import WeakSet
 
 from postroom._internal import watchdog
@@ -20,6 +21,7 @@ from postroom._internal.replacement import (
 )
 from postroom.abilities.workers import fingerprint
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
+from postroom.connections.interrupts import roll_back_own_transactions
 from postroom.consumer.attempts.handler_threads import (
     kill_subprocesses_later,
     location,
@@ -207,7 +209,11 @@ class RunningAttempts:
             if scope.is_committing and scope.block is not None:
                 scope.block.abandon_commit(problem)
             stop_threads(scope, time.monotonic() - attempt.started)
-            if not attempt.is_abandoned:
+            is_call = attempt.registration is not None and not attempt.registration.transaction
+            if attempt.is_abandoned and is_call:  # its threads have had time to roll back
+                for thread in threads_of(scope):
+                    Thread(target=roll_back_own_transactions, args=(thread,), daemon=True).start()
+            elif not attempt.is_abandoned:
                 attempt.is_abandoned = True
                 reason = f"{self._describe(attempt)} does not end ({problem})"
                 self._replacement = self._replacement or (reason, time.monotonic())
