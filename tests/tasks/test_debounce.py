@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 
 from postroom import Message, Postroom, Query, Route, State
 from postroom.codecs import encode
+from postroom.codecs.unique import Unique
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import InvalidMessage, PutRefused, SchemaMismatch
 from postroom.testing.harness import Harness
@@ -359,3 +360,32 @@ async def test_an_urgent_call_does_not_join_one_that_is_due_much_later(wiki):
     results = [wiki.edit(delay=delay) for delay in ("2h", "2h", "1h", "2h", None)]
 
     assert [len(result) for result in results] == [1, 0, 1, 0, 1]
+
+
+@pytest.mark.soak
+async def test_puts_in_opposite_orders_both_commit_on_postgresql(wiki):
+    if wiki.engine.name != "postgresql":
+        pytest.skip("only PostgreSQL keeps the transaction of a deadlock's victim")
+    both_have_one = threading.Barrier(2)
+
+    def edit(first, second):
+        with wiki.engine.begin() as connection:
+            calls = wiki.index.using(unique=first, unique_for="until_start").defer(connection)
+            both_have_one.wait(60)
+            return calls + wiki.index.using(unique=second, unique_for="until_start").defer(
+                connection
+            )
+
+    results = await asyncio.gather(*(asyncio.to_thread(edit, *order) for order in ("ab", "ba")))
+
+    assert 3 <= sum(map(len, results)) == len(wiki.calls())
+
+
+def test_webhooks_of_other_endpoints_and_other_celery_tasks_are_no_duplicates():
+    webhook = Message(type="postroom:out:webhook", key="crm", payload=b"", headers={"event": "a"})
+    call = Message(type="postroom:celery:task", payload=b"", headers={"task": "reindex"})
+    others = replace(webhook, key="erp"), replace(call, headers={"task": "thumbnail"})
+
+    assert (
+        len(set(map(Unique(value="7", until_start=True).digest_of, [webhook, call, *others]))) == 4
+    )

@@ -54,7 +54,7 @@ class Unique:
         """Return the key of the message's claim."""
         module = message.headers.get("task-module") if self.until_start else None
         if module is None:
-            return self.digest(message.type, salt)
+            return self.digest(_purpose(message) if self.until_start else message.type, salt)
         # A task's type has its module only if the process knows another task with that name.
         short_type = message.type.replace(f":{module}.", ":")
         return self.digest(f"{short_type} {module}", salt)
@@ -64,6 +64,17 @@ class Unique:
         name = type_name.encode()
         value = self.value.encode(errors="surrogatepass")
         return hashlib.sha256(salt + len(name).to_bytes(4) + name + value).digest()
+
+
+def _purpose(message: Message) -> str:
+    """Tell webhooks apart, and Celery's tasks, which each share one type."""
+    headers = message.headers
+    match message.type.split(":"):
+        case ["postroom", _, "webhook"] if "event" in headers:
+            return f"{message.type} {headers['event']} {headers.get('endpoint', message.key)}"
+        case ["postroom", _, "task"] if "task" in headers:
+            return f"{message.type} {headers['task']}"
+    return message.type
 
 
 def debounce_name(message_id: str, headers: Mapping[str, str]) -> str | None:

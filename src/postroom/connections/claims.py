@@ -10,7 +10,8 @@ from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import SchemaMismatch
 from postroom.statement import Statement
 
-_SERIALIZATION_FAILURE = "40001"
+_CONFLICTS = ("40001", "40P01")
+"""PostgreSQL's codes for a row that is newer than the snapshot, and for a deadlock."""
 _NO_TABLE = (
     "a unique put needs the table of claims ({table}), which is missing or not granted; nothing "
     "was put. Run `postroom init` (Alembic: upgrade_tables(version={version}); Django: `manage.py "
@@ -52,8 +53,8 @@ async def claim_until_start(
         if caused_by_setup(error):
             problem = _NO_TABLE.format(table="postroom_debounce", version=8)
             raise SchemaMismatch(f"{problem}, and SELECT and UPDATE on postroom_outbox") from error
-        # PostgreSQL cannot lock a row that is newer than the snapshot. One more call is harmless.
-        if driver != "postgresql" or code_of(error) != _SERIALIZATION_FAILURE:
+        # One more call is harmless, and a signal's receiver cannot order or repeat its puts.
+        if driver != "postgresql" or code_of(error) not in _CONFLICTS:
             raise
     return True
 

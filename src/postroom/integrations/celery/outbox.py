@@ -12,6 +12,7 @@ from kombu.exceptions import ContentDisallowed, KombuError
 from kombu.utils import json
 
 from postroom._internal.clock import check_span
+from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import requested_ids
 from postroom._internal.durations import Duration, to_timedelta
 from postroom._internal.host import Host, bound_consumer, require_sync_put
@@ -98,6 +99,9 @@ class CeleryOutbox:
         """
         self._require_own_task(signature)
         options = signature.options | options
+        if misplaced := sorted(options.keys() & {"unique", "unique_for", "expires_in"}):
+            fix = "use Celery's `expires`, and pass `unique` to app.put with this message"
+            warn_once(f"task {signature.task}", f"Celery ignores {', '.join(misplaced)}", fix)
         # A given task id may be any text, and may be used twice; a message id may not.
         message_id = self._message_id(signature, options.get("task_id"))
         options["task_id"] = str(options.get("task_id") or message_id)
