@@ -276,7 +276,7 @@ async def test_a_time_limit_ends_the_work_in_a_calls_own_pool(sqlite_url, task):
     assert 0 < len(pids("item")) < 15
 
 
-async def test_a_job_that_ends_when_empty_resumes_the_call_of_a_killed_worker(sqlite_url):
+async def test_a_job_that_ends_when_empty_resumes_the_call_of_a_killed_worker(sqlite_url, capfd):
     await asyncio.to_thread(prepare, sqlite_url, "chain")
     with closing(sqlite3.connect("shop.db")) as database, database:
         database.execute(
@@ -287,6 +287,7 @@ async def test_a_job_that_ends_when_empty_resumes_the_call_of_a_killed_worker(sq
     await asyncio.to_thread(subprocess.run, [*COMMAND, "run", "--until-empty"], check=True)
 
     assert len(pids("chain")) == 30
+    assert "runs again, because a killed worker" in capfd.readouterr().err
 
 
 async def test_other_tasks_pass_the_backlog_of_one_that_always_hangs(store_url):

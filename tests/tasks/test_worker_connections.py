@@ -124,7 +124,7 @@ with transaction.atomic():
         task.defer(connection)
 """
 HUNG_CALLS = """
-import time
+import asyncio, time
 
 serial = app.consumer("serial", broker=None, concurrency=1, begin=django_transactions())
 
@@ -132,7 +132,15 @@ serial = app.consumer("serial", broker=None, concurrency=1, begin=django_transac
 def hang():
     time.sleep(3600)
 
+def query():
+    connection.cursor().execute("select pg_sleep(0.2)")
+
+@app.task(consumer=serial, transaction=False)
+async def in_threads():
+    await asyncio.gather(*(asyncio.to_thread(query) for _ in range(3)))
+
 with transaction.atomic():
+    in_threads.defer(connection)
     for _ in range(4):
         hang.defer(connection)
 connection.close()
@@ -257,7 +265,7 @@ async def test_a_django_call_inherits_no_custom_setting_and_no_lost_connection(p
 
 
 @pytest.mark.soak
-async def test_threads_that_hang_after_their_timeout_leave_djangos_pool(place):
+async def test_idle_and_hung_threads_leave_djangos_pool(place):
     database = django_database(place.url) | {"OPTIONS": {"pool": {"min_size": 3}}}
     dead = "select 1 from postroom_outbox where state = 'dead'"
 

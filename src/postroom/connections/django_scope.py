@@ -80,6 +80,7 @@ async def _async_call() -> AsyncIterator[CallScope]:
     has_returned, ended = False, None
     async with ThreadSensitiveContext() as context:
         executor = SyncToAsync.context_to_thread_executor[context] = TrackingExecutor(max_workers=1)
+        executor.is_shared = False
         try:
             yield _sync_call
             has_returned = True

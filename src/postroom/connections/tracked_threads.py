@@ -53,14 +53,16 @@ def _context_run_by(frame: FrameType) -> object:
     return None
 
 
-def _close_lost_django_connections() -> None:
-    """Django reconnects only between requests, which a pool's thread never sees."""
+def _release_django_connections() -> None:
+    """Close the lost and the pooled ones; Django does that only after a request."""
     if not sys.modules["django.conf"].settings.configured:
         return
     for connection in sys.modules["django.db"].connections.all(initialized_only=True):
-        has_failed = connection.errors_occurred and connection.connection is not None
         # A new connection would hide the loss of an open transaction.
-        if has_failed and connection.autocommit and not connection.is_usable():
+        if connection.connection is None or connection.in_atomic_block or not connection.autocommit:
+            continue
+        is_lost = connection.errors_occurred and not connection.is_usable()
+        if is_lost or connection.settings_dict["OPTIONS"].get("pool"):
             with suppress(Exception):
                 connection.close()
 
@@ -69,6 +71,8 @@ class TrackingExecutor(ThreadPoolExecutor):
     """Runs the functions of `run_in_executor` and of Django's `sync_to_async`."""
 
     is_used = False
+    is_shared = True
+    """False if it serves one call, which ends its connections itself."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Run the function in a thread."""
@@ -86,10 +90,10 @@ class TrackingExecutor(ThreadPoolExecutor):
             tokens = [variable.set(context[variable]) for variable in inherited]
             working_for[threading.get_ident()] = check
             try:
-                if "django.db" in sys.modules:
-                    _close_lost_django_connections()
                 return fn(*args, **kwargs)
             finally:
+                if self.is_shared and "django.db" in sys.modules:
+                    _release_django_connections()
                 working_for.pop(threading.get_ident(), None)
                 for token in tokens:
                     token.var.reset(token)

@@ -6,6 +6,7 @@ The worker moves the due time ahead, as it renews a lease, and settles the row i
 """
 
 import asyncio
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
@@ -17,7 +18,7 @@ from postroom.abilities.workers import HandOver, RecordsWorkers, running_in
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.stored.outcomes import HANDLED
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
-from postroom.errors import StoreError
+from postroom.errors import StoreError, printable
 from postroom.lane import Lane
 from postroom.message import Entry, State, is_sensitive
 from postroom.outcome import Outcome, Retry, Settled
@@ -25,6 +26,11 @@ from postroom.relay.leases import LaneLeases
 from postroom.store import Query, Store, inbox_route
 
 INTERRUPTED = Retry(delay=timedelta(0), error="its handler was interrupted", attempted=False)
+_LOST = (
+    "%s runs again, because %s was killed or lost during it; that counts no attempt, so if it "
+    "recurs, allow more time for a stop, or split the work"
+)
+_LOG = logging.getLogger("postroom")
 _KEY_IS_RUNNING = "it waits for a running message of its key"
 _RELEASE_TIMEOUT = 1.0
 _MAX_WAITING = 1000
@@ -151,7 +157,10 @@ class Handovers:
         worker = running_in(entry)
         if worker is None and entry.message.key in self.keys:
             return Retry(delay=renewal, error=_KEY_IS_RUNNING, attempted=False)
-        if worker is None or (entry.seq, worker) in self._overdue:
+        if worker is None:
+            return None
+        if (entry.seq, worker) in self._overdue:
+            _LOG.warning(_LOST, printable(entry.message.id), worker)
             return None
         # As for a lease: after a stall of the database, a live worker needs time to renew.
         self._overdue[entry.seq, worker] = None
