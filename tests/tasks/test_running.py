@@ -655,3 +655,17 @@ async def test_a_hung_call_loses_the_locks_of_its_own_transaction(jobs, monkeypa
         await asyncio.wait_for(asyncio.to_thread(write, 2), 30)
 
     assert jobs.log[1:] == [("written", 1), ("written", 2)]
+
+
+@pytest.mark.soak
+async def test_a_quick_call_waits_for_only_one_round_of_hung_ones(tmp_path):
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    async with jobs.worker(is_async=True, lease=15, task={"time_limit": 3}) as app:
+        with app.begin() as session:
+            for _ in range(40):
+                app.long.defer(session, "hung")
+        await until(lambda: jobs.log)
+        defer(app, app.quick, "quick")
+        await until(lambda: "quick" in jobs.names())
+
+    assert jobs.names().index("quick") <= 8 + 4

@@ -62,7 +62,7 @@ class AttemptStats:
 
     def __init__(self, options: ConsumerOptions, observers: Observers, worker: str) -> None:
         self._consumer = options.name
-        self._worker = worker
+        self.worker = worker
         self._handlers = options.handlers
         self._emit = observers.emit
         self._by_type = {name: _Handler(label) for name, label in options.handlers.names().items()}
@@ -86,7 +86,7 @@ class AttemptStats:
         self.add(attempt.message, ending, seconds, error, is_long=attempt.is_recorded)
         if seconds >= _NOTED:
             name = self._handlers.name_of(attempt.message)
-            self.note(attempt.message, f"{name} {ending} after {seconds:.1f} s in {self._worker}")
+            self.note(attempt.message, f"{name} {ending} after {seconds:.1f} s in {self.worker}")
 
     def note(self, message: Message, text: str) -> None:
         """Add a line to the message's timeline."""
@@ -173,6 +173,10 @@ class AttemptStats:
             )
             for kind, handler in self._by_type.items()
         ]
+
+    def last_error(self, kind: str) -> str:
+        """Return the class of the type's last error in this process."""
+        return self._by_type[kind].last_failure.error if kind in self._by_type else ""
 
     def finished(self, moment: Callable[[float], datetime]) -> list[FinishedAttempt]:
         """Return the last attempts, oldest first."""

@@ -6,6 +6,7 @@ The evidence is in the workers' heartbeats, because each such attempt may end it
 import asyncio
 import math
 import time
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -14,11 +15,14 @@ from typing import cast
 from postroom.abilities.workers import HandlerStats, RecordsWorkers
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.attempts.stats import moments
 from postroom.consumer.failures import TimeLimitError
 from postroom.errors import StoreError
 from postroom.outcome import Retry
 
 _POSTPONED = "it waits for a slot, because its handler keeps exceeding its time limit"
+_SPACING, _MAX_SPREAD = timedelta(milliseconds=50), timedelta(minutes=5)
+"""Postponed rows keep their place, so they must return more slowly than they are passed."""
 _REMEMBERED = timedelta(minutes=15)
 """For how long a failure counts, beyond the time limit of the next attempt."""
 
@@ -36,6 +40,8 @@ class HungHandlers:
         self.may_exist = bool(self._running.limits) and len(options.handlers.names()) > 1
         """Whether a handler has a time limit, and another could use its slots."""
         self._stats: Sequence[HandlerStats] = ()
+        """Those of the other workers."""
+        self._postponed = Counter[str]()
         self._read_at = -math.inf
         self._reading = asyncio.Lock()
 
@@ -48,12 +54,20 @@ class HungHandlers:
             return None
         await self._read()
         if not self._hangs(kind, timedelta(seconds=limit), now):
+            del self._postponed[kind]
             return None
-        return Retry(delay=2 * self._lease, error=_POSTPONED, attempted=False)
+        self._postponed[kind] += 1
+        delay = 2 * self._lease + min(self._postponed[kind] * _SPACING, _MAX_SPREAD)
+        return Retry(delay=delay, error=_POSTPONED, attempted=False)
 
     def _hangs(self, kind: str, limit: timedelta, now: datetime) -> bool:
         """Return whether several attempts have failed, and none has succeeded beside the last."""
         recorded = [stats for stats in self._stats if stats.type == kind]
+        own = self._running.stats
+        errors = (own.last_error(kind), *(stats.last_error for stats in recorded))
+        if TimeLimitError.__name__ not in errors:
+            return False
+        recorded += (stats for stats in own.handlers(moments(now)) if stats.type == kind)
         failures = [
             (stats.last_failure_at, stats.last_error) for stats in recorded if stats.last_failure_at
         ]
@@ -69,6 +83,11 @@ class HungHandlers:
             if time.monotonic() - self._read_at > self._lease.total_seconds() / 3:
                 with suppress(StoreError):  # the attempt reports an outage
                     workers = await self._store.workers()
-                    own = [worker for worker in workers if worker.consumer == self._consumer]
-                    self._stats = [stats for worker in own for stats in worker.handlers]
+                    self._stats = [
+                        stats
+                        for worker in workers
+                        if worker.consumer == self._consumer
+                        and worker.name != self._running.stats.worker
+                        for stats in worker.handlers
+                    ]
                 self._read_at = time.monotonic()
