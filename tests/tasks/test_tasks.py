@@ -269,7 +269,11 @@ async def test_a_worker_waits_for_an_unknown_argument_and_refuses_a_missing_one(
         ({"user": 1, "usr": 1}, TypeError, "unexpected keyword argument 'usr'"),
         ({"user": "7"}, InvalidMessage, "send .*Expected `int`, got `str` - at `\\$.user`"),
         ({"user": object()}, InvalidMessage, r"send\['user'\] .* JSON cannot represent"),
-        ({"user": 1, "at": "2030-01-01T00:00:00Z"}, InvalidMessage, r"send\['at'\] would decode"),
+        (
+            {"user": 1, "at": "2030-01-01T00:00:00Z"},
+            InvalidMessage,
+            r"send\['at'\] \(from str to datetime\) would decode",
+        ),
         ({"user": 1, "extra": Line(Decimal(1))}, InvalidMessage, r"send\['extra'\] .* annotate"),
     ],
 )
