@@ -543,7 +543,9 @@ async def test_a_replacement_waits_for_the_call_that_follows_the_hung_one(tmp_pa
         await recorded(app)
         await Operations(app).cancel(hung, actor="ann")
         await until(lambda: "next" in jobs.names())
-        await asyncio.sleep(2.5)  # two checks
+        checks = Mock(wraps=running.has_standby)  # called at each check for a replacement
+        monkeypatch.setattr(running, "has_standby", checks)
+        await until(lambda: checks.call_count >= 2 or replacement.replacement_reason())
         before = replacement.replacement_reason()
         jobs.release.set()
         await until(replacement.replacement_reason)

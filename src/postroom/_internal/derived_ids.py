@@ -51,7 +51,7 @@ class DerivedIds:
         """
         self.consumer = consumer
         self.is_default = is_default
-        """Whether nobody has asked for them; then only the handler's transaction gets them."""
+        """Whether `derive_ids` is unset; only puts in the handler's transaction then get them."""
         self._origin = (consumer, tenant, cause.id, cause.headers.get(REPROCESS))
         self._by_content = by_content
         self._ordinals: defaultdict[Identity, Iterator[int]] = defaultdict(count)

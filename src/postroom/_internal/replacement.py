@@ -163,9 +163,9 @@ def replaceable(
         raise SystemExit(EXIT_CODE)
 
 
-def exit_if_blocked(is_blocked: Callable[[], bool], *, has_lifespans: bool) -> None:
+def exit_if_blocked(is_blocked: Callable[[], bool], *, before_lifespans: bool) -> None:
     """Bound the exit of a process that has stopped: a pool's shutdown waits for its jobs."""
-    seconds = SHUTDOWN if has_lifespans else _EXIT_TIMEOUT
+    seconds = SHUTDOWN if before_lifespans else _EXIT_TIMEOUT
     _exit_after(seconds, 0 if _state.reason is None else EXIT_CODE, is_blocked)
 
 

@@ -54,7 +54,7 @@ def _context_run_by(frame: FrameType) -> object:
 
 
 def _release_django_connections() -> None:
-    """Close the lost and the pooled ones; Django does that only after a request."""
+    """Close this thread's lost and pooled connections; Django does that only after a request."""
     if not sys.modules["django.conf"].settings.configured:
         return
     for connection in sys.modules["django.db"].connections.all(initialized_only=True):
@@ -93,7 +93,8 @@ class TrackingExecutor(ThreadPoolExecutor):
                 return fn(*args, **kwargs)
             finally:
                 if self.is_shared and "django.db" in sys.modules:
-                    _release_django_connections()
+                    with suppress(Exception):  # must not turn a success into a failure
+                        _release_django_connections()
                 working_for.pop(threading.get_ident(), None)
                 for token in tokens:
                     token.var.reset(token)

@@ -365,8 +365,8 @@ async def _working(
             if not has_started:
                 raise typer.Exit
             yield
-            end_unfinished_handlers(has_lifespans=True)
-        end_unfinished_handlers(has_lifespans=False)
+            end_unfinished_handlers(before_lifespans=True)
+        end_unfinished_handlers(before_lifespans=False)
 
 
 @asynccontextmanager

@@ -69,7 +69,7 @@ _POOL_THREAD_WAIT = 300.0
 """Seconds to wait for a failed coroutine's pool threads; one may be meant to run forever."""
 _UNKNOWN_COMMIT = "it is unknown whether the last call was recorded"
 _PUTS_DROPPED = "an attempt has failed, so what it had put through its context was dropped"
-_PUTS_FIX = "if its retry skips work that it has committed, put in that work's own transaction"
+_PUTS_FIX = "if the handler commits by itself, put or defer on that session instead"
 _THREAD_FIX = (
     "give its client a timeout, call context.raise_if_cancelled() between its steps, or set "
     "`time_limit`"

@@ -24,7 +24,7 @@ from postroom.connections.tracked_threads import threads_working_for
 from postroom.consumer.scope import ContextScope
 
 _SUBPROCESSES = (asyncio.subprocess.Process, Popen)
-_ITEMS = 100
+_MAX_LIST_ITEMS = 100
 _FRAMES = 3
 _PLUMBING = re.compile(r"(postroom|asyncio|concurrent|contextlib|threading)\b")
 _START_TIME = 19
@@ -74,7 +74,7 @@ def _variables(scope: ContextScope) -> Iterator[object]:
             frames += _coroutine_frames(task)
     for frame in frames:
         for value in list(frame.f_locals.values()):
-            yield from value[:_ITEMS] if type(value) in (list, tuple) else [value]
+            yield from value[:_MAX_LIST_ITEMS] if type(value) in (list, tuple) else [value]
 
 
 def location(scope: ContextScope) -> str:

@@ -158,7 +158,7 @@ class RunningAttempts:
                 request_replacement(reason, urgent=not may_drain)
 
     def _process_has_long_attempts(self, since: float) -> bool:
-        """A young one counts if it began in place of the hung one; it may be as long."""
+        """Also count an attempt that began soon after the hang at `since`: it may become long."""
         return any(
             running.long() or any(attempt.started < since + _LONG for attempt in running.attempts)
             for running in _in_process
@@ -230,15 +230,15 @@ def should_postpone_replacement(since: float) -> bool:
     return any(running.long() for running in _in_process)
 
 
-def end_unfinished_handlers(*, has_lifespans: bool) -> None:
+def end_unfinished_handlers(*, before_lifespans: bool) -> None:
     """Before a worker exits, end the handlers that continue; they would run beside their repeats.
 
-    `has_lifespans` means that those have yet to stop.
+    With `before_lifespans`, the exit leaves time for the worker lifespans to stop.
     """
     _unfinished[:] = [(scope, started) for scope, started in _unfinished if threads_of(scope)]
     scopes = [scope for scope, _ in _unfinished]
     if scopes:
-        exit_if_blocked(lambda: any(map(threads_of, scopes)), has_lifespans=has_lifespans)
+        exit_if_blocked(lambda: any(map(threads_of, scopes)), before_lifespans=before_lifespans)
     for scope, started in _unfinished:
         stop_threads(scope, time.monotonic() - started)
 

@@ -47,6 +47,7 @@ class DjangoTask(BaseTask[P, R]):
         self, context: Context[Any] | CallContext, /, *args: P.args, **kwargs: P.kwargs
     ) -> tuple[Message, ...]: ...
 
+    # To mypy, a task's first argument could be a context too; such a task is refused.
     @overload
     def defer(  # type: ignore[overload-overlap]
         self, context: AsyncCallContext, /, *args: P.args, **kwargs: P.kwargs
