@@ -47,7 +47,8 @@ class Operator:
                 self._trace("REFUSED", repr(error))
             except InvalidOperation as error:
                 # A failover may lose the record of the periodic task.
-                if "running" not in str(error) and "no worker has recorded" not in str(error):
+                reasons = ("running", "no worker has recorded", "is already due")
+                if not any(reason in str(error) for reason in reasons):
                     raise
                 self._trace("REFUSED", repr(error))
             finally:

@@ -330,6 +330,24 @@ async def test_a_paused_task_has_no_ticks_to_catch_up(
     assert reports.hours == hours
 
 
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_a_triggered_run_never_precedes_a_due_tick(open_reports, clock, is_paused):
+    async with open_reports(missed="all") as reports:
+        clock.advance(1.5 * HOUR)
+        if is_paused:
+            await reports.operations.pause(task="report", actor="tester")
+        with pytest.raises(InvalidOperation, match=r"already due: its tick of .*T13:00"):
+            await reports.operations.trigger("report", actor="tester")
+
+        await reports.put_due_ticks()
+        if is_paused:
+            clock.advance(HOUR)  # a tick of the pause is no obstacle
+        await reports.operations.trigger("report", actor="tester")
+        await reports.drain()
+
+    assert reports.hours == [13, 14 if is_paused else 13]
+
+
 async def test_an_operator_runs_a_task_now_in_the_console(open_reports, clock):
     async def submit(label):
         console = Console(reports.app, authorize=lambda _: User("tester", role="operator"))

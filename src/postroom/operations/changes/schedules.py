@@ -7,6 +7,7 @@ from typing import cast
 
 from postroom._internal.arguments import check_arguments
 from postroom.abilities.tasks import TICK, RunsTasks, ScheduleRecord
+from postroom.consumer.scheduler import pause_of
 from postroom.desk import Desk
 from postroom.errors import InvalidOperation, SettingsError, StoreError, StoreUnavailable
 from postroom.message import Message
@@ -63,8 +64,10 @@ async def trigger(sources: Sources, task: str, *, consumer: str | None, actor: s
         if record.next_tick is None:
             problem = f"periodic task {task} is no longer declared"
             raise InvalidOperation(problem, fix="start a worker that declares it")
+        now = await database.store.now()
+        await _refuse_before_due_tick(database, record, now)
         kind = local_type(record.consumer, record.name)
-        headers = {TICK: (await database.store.now()).isoformat()}
+        headers = {TICK: now.isoformat()}
         message = Message(type=kind, topic=kind, key=record.name, payload=b"{}", headers=headers)
         if await _write(database, record, [Kept(record.consumer, message)]):
             break
@@ -72,6 +75,26 @@ async def trigger(sources: Sources, task: str, *, consumer: str | None, actor: s
     desk = Desk(database.store, actor=actor, observers=sources.postroom.observers)
     await desk.record("trigger", detail=detail, count=1)
     return message
+
+
+async def _refuse_before_due_tick(
+    database: Database, record: ScheduleRecord, now: datetime
+) -> None:
+    """A tick that is not queued yet would follow the run, with an earlier `at`."""
+    try:
+        schedule = Schedule.stored(record.expression, record.timezone)
+        tick = schedule.next_after(record.covered_until)
+    except SettingsError:  # this machine lacks the time zone
+        tick = record.next_tick
+    if tick is None or tick > now:
+        return
+    pause = await pause_of(database.store, record.consumer, record.name)
+    if pause is None or tick <= pause.since:
+        raise InvalidOperation(
+            f"{record.name} is already due: its tick of {tick.isoformat()} waits for a worker "
+            "or for the previous run, and must come first",
+            fix="see `postroom status`, and try again once a worker has taken that tick",
+        )
 
 
 async def cover_pause(
