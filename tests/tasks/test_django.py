@@ -74,6 +74,7 @@ import stock.tasks
 stock.tasks.cleanup.defer()
 """
 TESTS = """
+import asyncio
 from asgiref.sync import sync_to_async
 from django.db import connections, transaction
 from django.test import TestCase
@@ -104,6 +105,19 @@ class Tasks(TestCase):
         query.defer()
         assert queried_on.pop() is connections["default"]
 
+    @eager()
+    def test_to_thread_has_the_tests_connection(self):
+        query_in_thread.defer()
+        assert queried_on.pop() is connections["default"]
+
+    @eager()
+    def test_a_call_waits_for_the_failed_call_of_its_key(self):
+        with self.assertRaises(ZeroDivisionError):
+            divide.using(key="a").defer(0)
+        divide.using(key="a").defer(1)
+        divide.using(key="b").defer(2)
+        assert outbox_events(divide) == [{"divisor": 0}, {"divisor": 1}]
+
     async def test_an_async_test_drains_an_async_task(self):
         await sync_to_async(query.defer)()
         await sync_to_async(drain)()
@@ -122,6 +136,14 @@ class Tasks(TestCase):
         names = [message.type.split(":")[-1] for message in entered]
         assert names == ["first", "second", "third", "last"]
         assert all(is_derived(message.id) for message in entered[1:])
+
+@task
+def divide(divisor: int):
+    1 / divisor
+
+@task(transaction=False)
+async def query_in_thread():
+    queried_on.append(await asyncio.to_thread(lambda: connections["default"]))
 
 entered = []
 

@@ -331,6 +331,27 @@ def test_an_eager_harness_runs_calls_at_the_commit(app):
         assert done == [1, 2, 4, 6]
 
 
+def test_an_eager_call_waits_for_the_failed_call_of_its_key(app):
+    started = []
+
+    @app.task
+    def send(number: int):
+        started.append(number)
+        if started == [1]:
+            raise ZeroDivisionError
+
+    with Harness(app, eager=True) as harness:
+        with pytest.raises(ZeroDivisionError), app.begin() as session:
+            send.using(key="a").defer(session, 1)
+        with app.begin() as session:
+            send.using(key="a").defer(session, 2)
+            send.using(key="b").defer(session, 3)
+        assert started == [1, 3]
+        harness.drain()
+
+    assert started == [1, 3, 1, 2]
+
+
 async def test_an_eager_harness_awaits_calls_in_an_async_commit(tmp_path):
     app = Postroom.from_url(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
     done = []

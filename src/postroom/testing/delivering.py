@@ -1,13 +1,13 @@
 """Deliver events to a consumer, to test its handlers."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from postroom.brokers.memory import MemoryBroker
 from postroom.codecs import encode
 from postroom.consumer import Consumer, Result
-from postroom.message import Message
+from postroom.message import Entry, Message
 from postroom.testing.clock import ManualClock
 
 
@@ -46,3 +46,17 @@ async def deliver(consumer: Consumer, *events: object) -> list[Result]:
     finally:
         consumer.close()
     return results
+
+
+def runnable(entries: Sequence[Entry], now: datetime, failed: Container[str]) -> list[Entry]:
+    """Sort the rows by due time, without the failed ids and the rows that wait for their keys."""
+    blocked = {
+        (entry.route, entry.message.key)
+        for entry in entries
+        if entry.message.id in failed and entry.message.key is not None
+    }
+    return [
+        entry
+        for entry in sorted(entries, key=lambda entry: max(entry.due_at or now, now))
+        if entry.message.id not in failed and (entry.route, entry.message.key) not in blocked
+    ]

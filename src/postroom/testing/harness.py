@@ -31,7 +31,7 @@ from postroom.route import DEFAULT_BROKER
 from postroom.store import Addressed, Query, Store, inbox_route
 from postroom.testing.assertions import PutAssertions, Record, snapshot
 from postroom.testing.capturing import intercept_puts
-from postroom.testing.delivering import ImmediateConsumer, deliver
+from postroom.testing.delivering import ImmediateConsumer, deliver, runnable
 from postroom.testing.handler_check import Effects, HandlerCheck
 
 if TYPE_CHECKING:
@@ -268,10 +268,10 @@ class Harness(PutAssertions):
             entries = self._joined_entries()
             if entries is None:
                 entries = await self._with_store(self._entries)
-            for entry in sorted(entries, key=lambda entry: max(entry.due_at or now, now)):
+            for entry in runnable(entries, now, self._failed):
                 # A handler of this round may cancel a scheduled message.
                 is_due = (entry.due_at or now) <= now or (scheduled and count == before)
-                if is_due and entry.message.id not in self._failed:
+                if is_due:
                     self._failed.add(entry.message.id)
                     count += await self._deliver(entry.message)
                     self._failed.discard(entry.message.id)

@@ -115,11 +115,11 @@ def _drain(consumers: Sequence[DjangoConsumer], *, scheduled: bool, failed: set[
         for alias in dict.fromkeys(alias for alias, _ in by_inbox):
             now = datetime.now(UTC)
             entries = outbox_entries(alias) if may_connect(alias) else []
-            for entry in sorted(entries, key=lambda entry: max(entry.due_at or now, now)):
+            for entry in delivering.runnable(entries, now, failed):
                 consumer = by_inbox.get((alias, entry.route))
                 # A handler of this round may cancel a scheduled message.
                 is_due = (entry.due_at or now) <= now or (scheduled and count == before)
-                if consumer is not None and is_due and entry.message.id not in failed:
+                if consumer is not None and is_due:
                     if debounce_name(entry.message.id, entry.message.headers):
                         end_debounce(alias, entry.seq)
                     failed.add(entry.message.id)
@@ -225,6 +225,8 @@ def _on_test_connections(consumer: DjangoConsumer) -> Iterator[Consumer]:
         SyncToAsync.thread_sensitive_context.set(own_thread)
         executor = ThreadPoolExecutor(1, initializer=share)
         SyncToAsync.context_to_thread_executor[own_thread] = executor
+        for_to_thread = ThreadPoolExecutor(initializer=share)
+        asyncio.get_running_loop().set_default_executor(for_to_thread)
         try:
             yield sharing
         finally:
