@@ -5,12 +5,14 @@ import itertools
 import re
 import signal
 import sqlite3
+import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from datetime import timedelta
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from fastapi.concurrency import run_in_threadpool
@@ -21,7 +23,7 @@ from postroom._internal import replacement
 from postroom._internal.reserved_rows import notes_id
 from postroom.abilities.workers import HandOver, fingerprint, running_in
 from postroom.cli.worker_limits import WorkerLimits
-from postroom.consumer.attempts import running
+from postroom.consumer.attempts import calls, running
 from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.lane import lane_of
 from postroom.operations import Operations
@@ -344,6 +346,36 @@ async def test_a_time_limit_ends_a_thread_of_a_web_servers_pool(tmp_path, monkey
     await until(has_ended.is_set)
 
 
+@pytest.mark.parametrize("limit", ["time_limit", "timeout"])
+async def test_hung_calls_do_not_fill_the_default_executor(tmp_path, monkeypatch, limit):
+    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(running, "request_replacement", Mock())
+    monkeypatch.setattr(calls, "_POOL_THREAD_WAIT", 0)
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
+    stop, release = asyncio.Event(), threading.Event()
+
+    @app.task(transaction=False, retry=RetryPolicy(max_attempts=1), **{limit: 0.5})
+    async def hang(seconds: int):
+        await asyncio.to_thread(release.wait, seconds)
+
+    async def are_dead():
+        return len(await rows(app, State.DEAD)) == 2
+
+    async with app:
+        await app.store.migrate()
+        for _ in range(2):
+            defer(app, hang, 120)
+        worker = asyncio.create_task(app.run_consumer(app.consumers[0], stop))
+        try:
+            await until(are_dead)
+            assert await asyncio.wait_for(asyncio.to_thread(str, 7), 20) == "7"
+        finally:
+            release.set()
+            stop.set()
+            await worker
+
+
 async def in_group(coroutine):
     async with asyncio.TaskGroup() as group:
         group.create_task(asyncio.wait_for(coroutine, 60))
@@ -435,6 +467,34 @@ async def test_without_the_tables_a_long_call_keeps_its_lane(tmp_path):
 
         assert entry.state is State.READY
         assert entry.seq not in [row.seq for row in await rows(app)]
+
+
+@pytest.mark.soak
+async def test_heartbeats_that_time_out_beside_a_long_call_name_the_pooler(
+    jobs, monkeypatch, caplog
+):
+    beats = AsyncMock(side_effect=TimeoutError)
+    async with jobs.worker() as app:
+        defer(app, app.long, "long")
+        await recorded(app)
+        monkeypatch.setattr(type(app.store), "record_worker", beats)
+        await until(lambda: beats.await_count > 4)
+
+    assert caplog.text.count("fill a pooler's connections") == (app.store.name != "sqlite")
+
+
+@pytest.mark.soak_except("postgresql")
+@pytest.mark.parametrize("skew", [-600, 0, 600])
+async def test_a_delay_from_a_wrong_clock_is_reported_once(jobs, monkeypatch, caplog, skew):
+    clock = Mock(time_ns=lambda: time.time_ns() + skew * 10**9)
+    monkeypatch.setattr(sys.modules["postroom.message"], "time", clock)
+    async with jobs.worker() as app:
+        with app.begin() as session:
+            for name in "ab":
+                app.quick.using(delay=0.01).defer(session, name)
+        await until(lambda: len(jobs.log) == 2)
+
+    assert caplog.text.count("caller's clock") == (skew != 0 and app.store.name != "sqlite")
 
 
 async def test_a_heartbeat_that_waited_for_sqlites_lock_hides_no_running_attempt(tmp_path):

@@ -37,6 +37,11 @@ _KEEP_ENDED = timedelta(minutes=10)
 _KEEP_OTHERS = timedelta(days=35)
 """The same for a consumer that has no worker left to keep its last success."""
 _FIX = "grant select, insert, update and delete on postroom_worker and postroom_cancel"
+_TIMEOUTS_TO_WARN = 3
+_POOLER_FIX = (
+    "unless the database is down, they fill a pooler's connections: make its pool larger than the "
+    "`concurrency` of all workers together"
+)
 
 
 class Heartbeat:
@@ -58,6 +63,9 @@ class Heartbeat:
         self._last: tuple[list[Attempt], bool] | None = None
         """The long attempts and `is_stopping` at the last heartbeat."""
         self._has_failed = self._has_warned = False
+        self._has_server = parts.database.locks.has_row_locks
+        self._timeouts = 0
+        """Since the last success, while long attempts ran."""
 
     async def run(self) -> None:
         """Send heartbeats until cancelled."""
@@ -103,8 +111,11 @@ class Heartbeat:
                 requests = await self._store.record_worker(worker, forget=forget)
         except Exception as error:
             self._note_failure(error)
+            if attempts and self._has_server and isinstance(error, TimeoutError):
+                self._note_timeout()
             return
         self._has_failed = False
+        self._timeouts = 0
         running.cancel(requests)
 
     def _note_failure(self, error: Exception) -> None:
@@ -117,6 +128,12 @@ class Heartbeat:
             self._has_warned = True
             problem = f"its running attempts cannot be seen or cancelled: {reason_of(error)}"
             self._emit(warning(self._options.name, problem, _FIX))
+
+    def _note_timeout(self) -> None:
+        self._timeouts += 1
+        if self._timeouts == _TIMEOUTS_TO_WARN:
+            problem = "its heartbeats time out, so its running attempts cannot be seen or cancelled"
+            self._emit(warning(self._options.name, problem, _POOLER_FIX))
 
     async def _ended_workers(self) -> list[str]:
         """From time to time, return the workers whose records can be deleted."""

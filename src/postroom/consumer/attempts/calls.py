@@ -29,7 +29,7 @@ from postroom.connections.call_scope import CallScope, call_sessions_of
 from postroom.connections.outages import caused_by_data
 from postroom.connections.tracked_threads import working_for
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
-from postroom.consumer.attempts.handler_threads import threads_of
+from postroom.consumer.attempts.handler_threads import replace_pool_threads, threads_of
 from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
@@ -477,6 +477,7 @@ class Calls:
                 problem = f"handler {handler} has failed, and its key continues beside its thread"
                 fix = "give the thread's client a timeout, or set `time_limit`"
                 self._emit(warning(self._options.name, problem, fix))
+                replace_pool_threads(attempt.scope)
                 return
             await asyncio.sleep(delay)
             delay = min(2 * delay, _LEASE_CHECK)  # each check reads the stacks of all threads

@@ -135,6 +135,25 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
             _kill_children(Path(f"/proc/self/task/{thread.native_id}"), seconds)
 
 
+def replace_pool_threads(scope: ContextScope) -> None:
+    """Give each executor one more thread for each in which the handler hangs.
+
+    Otherwise a few `to_thread` calls fill the default executor, which also resolves host names.
+    """
+    for thread in threads_of(scope):
+        for frame in _thread_frames(thread):
+            if frame.f_globals.get("__name__") == "concurrent.futures.thread":
+                with suppress(KeyError, AttributeError, RuntimeError):
+                    _add_thread(frame.f_locals["executor_reference"]())
+
+
+def _add_thread(executor: ThreadPoolExecutor) -> None:
+    # The users of a single thread rely on getting the same one.
+    if executor._max_workers > 1:  # noqa: SLF001
+        executor._max_workers += 1  # noqa: SLF001
+        executor.submit(bool)  # starts the thread, for the functions that are queued
+
+
 def _cancel_own_pool(thread: int) -> set[int]:
     """Drop the queue of a pool whose `with` block the thread is leaving; return its threads.
 

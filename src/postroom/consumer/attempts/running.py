@@ -25,6 +25,7 @@ from postroom.connections.interrupts import roll_back_own_transactions
 from postroom.consumer.attempts.handler_threads import (
     kill_subprocesses_later,
     location,
+    replace_pool_threads,
     stop_threads,
     threads_of,
 )
@@ -215,6 +216,7 @@ class RunningAttempts:
                     Thread(target=roll_back_own_transactions, args=(thread,), daemon=True).start()
             elif not attempt.is_abandoned:
                 attempt.is_abandoned = True
+                replace_pool_threads(scope)
                 reason = f"{self._describe(attempt)} does not end ({problem})"
                 self._replacement = self._replacement or (reason, time.monotonic())
 

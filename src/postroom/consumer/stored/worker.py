@@ -28,7 +28,7 @@ from postroom.codecs.unique import DEBOUNCE
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
-from postroom.consumer.failures import LeaseLostError, reason_of
+from postroom.consumer.failures import LeaseLostError, reason_of, warning
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
 from postroom.consumer.result import Split, Unavailable
 from postroom.consumer.stored.debounces import DebouncedCalls
@@ -46,7 +46,7 @@ from postroom.consumer.transactions.commit_check import Backlog
 from postroom.consumer.transactions.locks import LOCKED
 from postroom.errors import StoreError
 from postroom.lane import Lane
-from postroom.message import Entry
+from postroom.message import Entry, made_at
 from postroom.outcome import Dead, Outcome, Retry, Settled
 from postroom.relay import RelayOptions, Step
 from postroom.relay.leases import LaneLeases
@@ -55,6 +55,7 @@ from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
 from postroom.store import Store, TokenBuckets, driver_of, inbox_route
 
+_MAX_CLOCK_SKEW = timedelta(minutes=1)
 _EXPIRY_GRACE = timedelta(seconds=1)
 """How long after its expiry a message that was taken in time may start.
 
@@ -105,6 +106,7 @@ class InboxWorker(RouteWorker):
         self._peers = Peers(parts)
         self._outcomes = RowOutcomes(parts, store, gaps, self._takeovers, self._peers)
         self._stale_ticks = StaleTicks(parts, self._ahead)
+        self._checks_clocks = consumer.broker is None and parts.database.locks.has_row_locks
         self._hung = HungHandlers(parts)
         self._debounced = DebouncedCalls(parts)
         self.handovers = Handovers(parts, leases, self._ahead)
@@ -423,6 +425,8 @@ class InboxWorker(RouteWorker):
         expiry = row.entry.message.expires_at
         if expiry and expiry <= self.sweeper.now() and self._may_expire_with_hook(row):
             return await self._outcomes.of_expired(row)
+        if row.entry.message.deliver_at is not None and self._checks_clocks:
+            self._check_callers_clock(row.entry)
         if TICK in row.entry.message.headers and await self._stale_ticks.skip(row, admission):
             return HANDLED
         is_debounced = DEBOUNCE in row.entry.message.headers
@@ -439,6 +443,22 @@ class InboxWorker(RouteWorker):
         if attempt.leased is not None and outcome is not HANDLED:
             outcome = await self._record_again(row, outcome, admission, backlog)
         return outcome
+
+    def _check_callers_clock(self, entry: Entry) -> None:
+        """Warn once of a clock that shifts delays; the id has its time, the row the database's."""
+        callers_time = made_at(entry.message.id)
+        if callers_time is None or entry.created_at is None:
+            return
+        if abs(callers_time - entry.created_at) > _MAX_CLOCK_SKEW:
+            self._checks_clocks = False
+            problem = (
+                f"the delay of {entry.message.id} counts from {callers_time.isoformat()} by its "
+                f"caller's clock, but the database stored it at {entry.created_at.isoformat()}"
+            )
+            fix = (
+                "unless it was stored late, synchronize the clocks; `postroom doctor` compares them"
+            )
+            self.observers.emit(warning(self._consumer.name, problem, fix))
 
     def _runnable(self, rows: list[Row]) -> list[Row]:
         """Return the rows that may start now; the next read decides about the others."""
