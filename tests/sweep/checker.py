@@ -656,7 +656,9 @@ class _ConsumerRules:
         rate = self._options["rate_limit"]
         times = [run.began for run in self._runs]
         allowed = rate + 1 + self._plan.processes  # a late start can shift into the next second
-        for first, excess in zip(times, times[allowed:], strict=False):
+        exempt = self._journal.hooks_of_expired
+        counted = [run.began for run in self._runs if run.label not in exempt]
+        for first, excess in zip(counted, counted[allowed:], strict=False):
             if excess - first < 1:
                 yield f"over the rate limit: {self._name} at {first:.1f} s"
         samples = self._journal.samples

@@ -130,6 +130,8 @@ class Journal:
     """Their times, in commit order, without those that a restore or failover has undone."""
     stored_hooks: list = field(default_factory=list)
     """Likewise, the id of each dead call and the label of its hook."""
+    hooks_of_expired: set = field(default_factory=set)
+    """The labels of the hooks that a rate limit does not count."""
     skips: list = field(default_factory=list)
     """From the audit log: the first and the last skipped tick, their number, and when."""
     task_pauses: list = field(default_factory=list)

@@ -236,7 +236,7 @@ BUGS = {
         "consumer/attempts/admission.py",
         "if not self.is_open():",
         "if False:",
-        "started in a pause",
+        "started after its expiry",
         seed=51,
     ),
     "batch-starts-in-a-pause": Bug(
@@ -377,7 +377,11 @@ BUGS = {
     ),
     # Failovers
     "memory-survives-a-failover": Bug(
-        "consumer/transactions/server_fence.py", "self.on_change()", "pass", "reordered", seed=21
+        "consumer/transactions/server_fence.py",
+        "self.on_change()",
+        "pass",
+        "never committed",
+        seed=21,
     ),
     "transactions-pass-to-another-server": Bug(
         "consumer/transactions/server_fence.py",

@@ -99,6 +99,9 @@ class TaskRecorder:
             is_owed = is_task and REPROCESS not in row.entry.message.headers
             if is_owed and isinstance(row.outcome, Dead) and row.entry.seq in done:
                 self._note_hook(row.entry.message.id, getattr(row.outcome, "hook", None))
+                if row.outcome.error.startswith("expired"):
+                    _, label = self._journal.stored_hooks[-1]
+                    self._journal.hooks_of_expired.add(label)
 
     def _note_hook(self, call_id, hook):
         """A hook that a restore or failover has lost returns with the same label and id."""
