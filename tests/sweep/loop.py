@@ -1,6 +1,7 @@
 """An event loop on the manual clock, without threads, so that a seed determines the whole run."""
 
 import asyncio
+import importlib.util
 import random
 import selectors
 import sys
@@ -190,6 +191,9 @@ def _datetime_on(clock):
 @contextmanager
 def virtual_time(clock, seed):
     """Yield an `asyncio.Runner` on the clock."""
+    # A module that loads during the first run would keep the real clock in it.
+    if importlib.util.find_spec("postroom.consumer.runtime"):  # old releases load no part late
+        importlib.import_module("postroom.consumer.runtime")
     random.seed(seed)
     replacements = [
         ("time", time, _time_on(clock)),

@@ -47,14 +47,14 @@ BUGS = {
         "key = None if is_head else message.key",
         "key = None",
         "reordered",
-        seed=9,
+        seed=11,
     ),
     "delivery-behind-a-stored-message-is-dropped": Bug(
         "consumer/attempts/deduplication.py",
         "await self._inbox.keep(joined, message)",
         "False",
-        "acknowledged without a record",
-        seed=9,
+        "reordered",
+        seed=11,
     ),
     "batch-passes-a-stored-message": Bug(
         "consumer/attempts/deduplication.py",
@@ -82,7 +82,7 @@ BUGS = {
         "if item.message.key is not None:",
         "if False:",
         "reordered",
-        seed=25,
+        seed=40,
     ),
     "batch-retry-reuses-changed-events": Bug(
         "consumer/attempts/batches.py", "if batch.tries > 1:", "if False:", "lost", seed=112
@@ -338,7 +338,7 @@ BUGS = {
         "consumer/stored/outcomes.py", "if self._has_hook(message):", "if False:", "lost", seed=52
     ),
     "call-is-replayed-after-its-hook": Bug(
-        "operations/changes/guard.py", ", *hook_risks(refs)]", "]", "not refused", seed=36
+        "operations/changes/guard.py", ", *hook_risks(refs)]", "]", "not refused", seed=5
     ),
     "hook-has-a-random-id": Bug(
         "consumer/failure_hooks.py",
@@ -448,7 +448,7 @@ BUGS = {
         "if lane.number not in used}",
         "if True}",
         "called again",
-        seed=10,
+        seed=4,
     ),
     "blocked-rows-are-not-held": Bug(
         "consumer/stored/worker.py",
