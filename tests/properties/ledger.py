@@ -46,10 +46,13 @@ class Ledger:
         self.finished: set[str] = set()
         """Confirmed in a step that ended in health: never to be sent again."""
         self._released: set[str] = set()
+        self._scheduled: set[str] = set()
         self._unordered: set[str] = set()
         """Dead, replayed or discarded once: their later arrival says nothing about order."""
         self._refusals: defaultdict[str, float] = defaultdict(float)
         self._last_place: dict[Key, int] = {}
+        self._put_seqs: dict[str, int] = {}
+        """Each row's first seq; making room for an overdue row can give it a lower one."""
         self._owners: dict[Place, tuple[str, int]] = {}
         self._epochs: dict[Place, int] = {}
         self._renewed: dict[str, datetime] = {}
@@ -197,20 +200,26 @@ class Ledger:
         assert not lost, f"lost: {lost}"
         assert not self.undone & {*ids, *self.arrived}, "rolled back, and yet there"
         for row in rows:
+            self._put_seqs.setdefault(row.message.id, row.seq)
             self._check_row(row)
         self._unordered |= {row.message.id for row in rows if row.state is State.DEAD}
+        self._scheduled |= {row.message.id for row in rows if row.state is State.SCHEDULED}
 
     def _arrives(self, message: Message, *, late: bool) -> None:
         """Check one arrival at the broker; `late` if its sender had been frozen."""
         assert message.id in self.committed, "sent without a commit"
         assert late or message.id not in self.finished, "sent twice without any fault"
         if message.id not in self.arrived and message.key is not None:
-            place = int(message.headers["postroom-seq"])
+            place = self._put_seqs[message.id]
             key = (message.type, message.key)
             ordered = message.type != PIPELINED and message.id not in self._unordered
             if ordered and not self._expired(message):
-                assert place > self._last_place.get(key, 0), f"{place} arrives out of order"
-                self._last_place[key] = place
+                # Later puts may pass a scheduled message, but it passes no earlier one.
+                last = self._last_place.get(key, 0)
+                assert place > last or message.id in self._scheduled, (
+                    f"{place} arrives out of order"
+                )
+                self._last_place[key] = max(place, last)
         self.arrived.append(message.id)
 
     def _check_row(self, row: Entry) -> None:

@@ -219,3 +219,20 @@ def test_the_rules_hold_after_every_step(machine, examples):
     run_state_machine_as_test(
         machine, settings=settings(max_examples=examples, stateful_step_count=STEPS)
     )
+
+
+@pytest.mark.parametrize("machine", [MemoryMachine, SqliteMachine])
+def test_a_row_that_takes_an_overdue_rows_seq_keeps_its_order(machine):
+    now, later = (Put(type="go", key="a", deliver_in=delay, expires_in=0) for delay in (0, 20))
+    state = machine()
+    state.begin(keep=True, stops_key=True, batch=500, overlap=1, relays=1, first=[later, now])
+    world = state.here
+    world.step(world.healthy)
+    world.leave(world.healthy)
+    world.write([now])
+    world.clock.advance(60)
+    world.write([now])
+    state.teardown()
+
+    assert [int(message_id[:8], 16) for message_id in world.ledger.arrived] == [2, 3, 1, 4]
+    assert [int(sent.headers["postroom-seq"]) for sent in world.broker.arrived] == [2, 1, 3, 4]
