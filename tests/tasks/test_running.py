@@ -1,6 +1,7 @@
 """Long calls: seeing, cancelling and bounding them, and moving their lanes."""
 
 import asyncio
+import importlib
 import itertools
 import re
 import signal
@@ -23,6 +24,7 @@ from postroom._internal import replacement
 from postroom._internal.reserved_rows import notes_id
 from postroom.abilities.workers import HandOver, fingerprint, running_in
 from postroom.cli.worker_limits import WorkerLimits
+from postroom.connections import tracked_threads
 from postroom.consumer.attempts import calls, running
 from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.lane import lane_of
@@ -220,6 +222,29 @@ async def test_a_long_call_holds_only_its_key_during_a_deploy(jobs, transaction,
 
 
 @pytest.mark.soak
+async def test_a_call_whose_handover_was_lost_commits_no_follow_up(tmp_path, monkeypatch):
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    check = SqlStore.still_handed_over
+
+    def as_other_worker(store, handover):
+        return check(store, HandOver(handover.entry, "another"))
+
+    monkeypatch.setattr(SqlStore, "still_handed_over", as_other_worker)
+    async with jobs.worker() as old:
+        defer(old, old.long, "long", key="long")
+        await recorded(old)
+        old.stop.set()
+        async with jobs.worker() as new:
+            defer(new, new.quick, "quick", key=SAME_LANE[0])
+            await until(lambda: len(jobs.log) == 2)
+            jobs.release.set()
+            await old.running
+            await drained(new)
+
+    assert jobs.log == [("long", 0), ("quick", 1), ("long", 1), ("follow-up", 1)]
+
+
+@pytest.mark.soak
 async def test_a_call_that_was_handed_over_outlasts_its_lease(jobs):
     async with jobs.worker(is_async=True) as old:
         defer(old, old.long, "long", key="long")
@@ -374,6 +399,17 @@ async def test_hung_calls_do_not_fill_the_default_executor(tmp_path, monkeypatch
             release.set()
             stop.set()
             await worker
+
+
+def test_a_failed_cleanup_of_djangos_connections_keeps_a_threads_result(monkeypatch):
+    cleanup = Mock(side_effect=OSError)
+    monkeypatch.setattr(tracked_threads, "_release_django_connections", cleanup)
+    monkeypatch.setattr(tracked_threads, "current_check", object)
+    importlib.import_module("django.db")
+
+    with tracked_threads.TrackingExecutor() as executor:
+        assert executor.submit(str, 7).result() == "7"
+    cleanup.assert_called_once()
 
 
 async def in_group(coroutine):
