@@ -16,6 +16,8 @@ def samples(text):
     """Return the values by series, written as `name{label=value,...}` without `postroom_`."""
     found = {}
     for family in text_string_to_metric_families(text):
+        if family.name == "process_start_time_seconds":
+            continue  # the client's own; without its prefix, ours has the same name
         for one in family.samples:
             labels = ",".join(f"{name}={value}" for name, value in sorted(one.labels.items()))
             series = one.name.removeprefix("postroom_") + (f"{{{labels}}}" if labels else "")
