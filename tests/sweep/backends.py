@@ -111,6 +111,9 @@ class Memory(_Backend):
 class _Real(_Backend):
     """Does its I/O on a second event loop, while the first one and its clock stand still."""
 
+    restart_seqs = ()
+    """The listener reacts to gaps in the seqs, so each run must begin with the same one."""
+
     def __enter__(self):
         self._loop = asyncio.new_event_loop()
         threading.Thread(target=self._loop.run_forever, daemon=True).start()
@@ -123,7 +126,7 @@ class _Real(_Backend):
 
     def open(self, clock):
         with self.begin() as connection, closing(connection.cursor()) as cursor:
-            for sql in _EMPTY:
+            for sql in (*_EMPTY, *self.restart_seqs):
                 cursor.execute(sql)
         self.store = self.new_store(clock=clock)
         self.wait(self.store.open())
@@ -156,6 +159,7 @@ class Sqlite(_Real):
 
 
 class Postgresql(_Real):
+    restart_seqs = ("truncate postroom_outbox restart identity",)
     errors = _POSTGRESQL_ERRORS
 
     def connect(self):
@@ -177,6 +181,8 @@ class Postgresql(_Real):
 
 
 class Mysql(_Real):
+    restart_seqs = ("truncate postroom_outbox",)
+
     def connect(self):
         self.errors = {
             kind: partial(pymysql.OperationalError, number, f"injected {kind}")

@@ -81,9 +81,9 @@ class Injector:
         identity = process.get(), name, subject
         self._counts[identity] += 1
         call = Call(*identity, self._counts[identity])
-        self._record(call, errors, lasting_effect)
         await asyncio.sleep(random.uniform(0, 0.004))
         await self.reach(name, "before")
+        self._record(call, errors, lasting_effect)  # only now: a stop may have cancelled it
         if (fault := self._fault_of(call, errors)) is None:
             self.trace(name, subject)
             result = await work()
