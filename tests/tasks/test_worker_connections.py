@@ -301,8 +301,7 @@ async def test_an_idle_django_worker_has_three_connections(place):
             *command, "postroom", "run", "--settings=config", stderr=subprocess.PIPE
         )
         try:
-            for _ in ("relay", "consumer"):
-                await process.stderr.readuntil(b"lanes-taken")
+            await process.stderr.readuntil(b"lanes-taken")
             await asyncio.sleep(2)  # the read connection opens in the background
 
             await until(lambda: 0 < len(place.query(sessions)) <= 3, within=30)
