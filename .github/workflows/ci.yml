@@ -24,7 +24,7 @@ jobs:
     container:
       image: python:3.11-bookworm
       options: --init --shm-size=10g
-    timeout-minutes: ${{ contains(fromJSON('["soak", "matrix"]'), matrix.target) && 300 || 45 }}
+    timeout-minutes: ${{ contains(fromJSON('["soak", "matrix"]'), matrix.target) && 120 || 45 }}
     strategy:
       fail-fast: false
       matrix:

@@ -210,17 +210,24 @@ class Ledger:
         assert message.id in self.committed, "sent without a commit"
         assert late or message.id not in self.finished, "sent twice without any fault"
         if message.id not in self.arrived and message.key is not None:
-            place = self._put_seqs[message.id]
             key = (message.type, message.key)
             ordered = message.type != PIPELINED and message.id not in self._unordered
             if ordered and not self._expired(message):
-                # Later puts may pass a scheduled message, but it passes no earlier one.
-                last = self._last_place.get(key, 0)
-                assert place > last or message.id in self._scheduled, (
-                    f"{place} arrives out of order"
-                )
-                self._last_place[key] = max(place, last)
+                self._check_order(message, key)
         self.arrived.append(message.id)
+
+    def _check_order(self, message: Message, key: Key) -> None:
+        place = self._put_seqs[message.id]
+        last = self._last_place.get(key, 0)
+        if message.id in self._scheduled:
+            seq = int(message.headers["postroom-seq"])
+            if seq in self._put_seqs.values():
+                # An overdue row reuses a seq, which may be below that of a sent row.
+                self._last_place[key] = max(place, last)
+                return
+            place = seq
+        assert place > last, f"{place} arrives out of order"
+        self._last_place[key] = place
 
     def _check_row(self, row: Entry) -> None:
         message = row.message

@@ -192,7 +192,7 @@ def _datetime_on(clock):
 def virtual_time(clock, seed):
     """Yield an `asyncio.Runner` on the clock."""
     # A module that loads during the first run would keep the real clock in it.
-    if importlib.util.find_spec("postroom.consumer.runtime"):  # old releases load no part late
+    if importlib.util.find_spec("postroom.consumer.runtime"):  # older releases lack it
         importlib.import_module("postroom.consumer.runtime")
     random.seed(seed)
     replacements = [

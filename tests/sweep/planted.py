@@ -144,7 +144,8 @@ BUGS = {
         "consumer/attempts/calls.py",
         "not await self._groups.count_marked(self._options.name, ids)",
         "True",
-        covered_by="tests/consumer/test_calls.py",
+        "called after its commit",
+        seed=120,
     ),
     "failed-commit-repeats-the-call": Bug(
         "consumer/attempts/calls.py",
@@ -185,7 +186,6 @@ BUGS = {
         "consumer/attempts/calls.py",
         "if not (handover and await transaction.joined.run(store.still_handed_over(handover))):",
         "if not handover:",
-        covered_by="tests/tasks/test_running.py",
     ),
     "long-call-keeps-its-lane": Bug(
         "consumer/stored/handovers.py",
@@ -198,7 +198,7 @@ BUGS = {
         "stores/memory/store.py",
         "row.state is State.WAITING and running_in(row)",
         "False",
-        covered_by="tests/stores/test_conformance.py",
+        "overlap",
     ),
     "cancellation-is-ignored": Bug(
         "consumer/heartbeat.py", "running.cancel(requests)", "pass", "not ended", seed=4
@@ -344,7 +344,8 @@ BUGS = {
         "consumer/failure_hooks.py",
         'str(uuid5(_HOOK_IDS, f"{call.id}/{number}"))',
         'Message(type="", payload=b"").id',
-        covered_by="tests/tasks/test_failure_hooks.py",
+        "error",
+        seed=36,
     ),
     "skipped-ticks-are-not-audited": Bug(
         "consumer/scheduler.py",

@@ -39,8 +39,8 @@ _KEEP_OTHERS = timedelta(days=35)
 _FIX = "grant select, insert, update and delete on postroom_worker and postroom_cancel"
 _TIMEOUTS_TO_WARN = 3
 _POOLER_FIX = (
-    "unless the database is down, they fill a pooler's connections: make its pool larger than the "
-    "`concurrency` of all workers together"
+    "unless the database is down, handlers fill a pooler's connections: make its pool larger than "
+    "the `concurrency` of all workers together"
 )
 
 

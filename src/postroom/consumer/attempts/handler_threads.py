@@ -136,7 +136,7 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
 
 
 def replace_pool_threads(scope: ContextScope) -> None:
-    """Give each executor one more thread for each in which the handler hangs.
+    """Add a thread to an executor for each of its threads that the handler blocks.
 
     Otherwise a few `to_thread` calls fill the default executor, which also resolves host names.
     """

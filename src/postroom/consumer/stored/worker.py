@@ -445,7 +445,7 @@ class InboxWorker(RouteWorker):
         return outcome
 
     def _check_callers_clock(self, entry: Entry) -> None:
-        """Warn once of a clock that shifts delays; the id has its time, the row the database's."""
+        """Warn once if the caller's time, taken from the id, is far from the database's."""
         callers_time = made_at(entry.message.id)
         if callers_time is None or entry.created_at is None:
             return
