@@ -23,6 +23,7 @@ AS_IN_THE_GUIDE = {"scrape_interval": "15s"}
 MAX_DELAY = 300
 INTERVAL, LEASE, LATE_AFTER = 10, 15, 60
 TIMEOUT = 30
+NEXT_TICK_LATE = {"PostroomTickLate": INTERVAL + LATE_AFTER}
 
 
 class Scenario(NamedTuple):
@@ -38,15 +39,16 @@ SCENARIOS = {
     "healthy": Scenario("pass", {}),
     "dead_worker": Scenario(
         "os.kill(os.getpid(), signal.SIGKILL)",
-        {"PostroomNoWorker": LEASE, "PostroomTickLate": INTERVAL + LATE_AFTER},
+        {"PostroomNoWorker": LEASE} | NEXT_TICK_LATE,
     ),
     "failing_schedule": Scenario(
-        "raise LookupError('no such report')", {"PostroomHandlerFailing": 1}
+        "raise LookupError('no such report')", {"PostroomHandlerFailing": 1} | NEXT_TICK_LATE
     ),
-    "long_call": Scenario("time.sleep(60)", {}, "transaction=False"),
+    # The tick itself must be short, or the following ticks are late.
+    "long_call": Scenario("export.defer(context)", {}),
     "hung_task": Scenario(
         "time.sleep(3600)",
-        {"PostroomHandlerSlow": TIMEOUT},
+        {"PostroomHandlerSlow": TIMEOUT} | NEXT_TICK_LATE,
         f"transaction=False, timeout={TIMEOUT}",
     ),
 }
@@ -62,9 +64,15 @@ app = Postroom.from_url({url!r})
 """
 CONSUMER = """
 if os.environ.get("SCENARIO") in (None, "{name}"):
+    consumer = app.consumer("{name}", broker=None, concurrency=8)
 
-    @app.periodic({interval}, consumer=app.consumer("{name}", broker=None), {options})
-    def tick_of_{name}():
+    @app.task(name="export_of_{name}", consumer=consumer, transaction=False)
+    def export():
+        time.sleep(60)
+        Path("exported").touch()
+
+    @app.periodic({interval}, consumer=consumer, {options})
+    def tick_of_{name}(context):
         if Path("faults").exists():
             if not Path("{name}.began").exists():
                 Path("{name}.began").write_text(str(time.time()))
@@ -122,6 +130,7 @@ def test_each_fault_fires_its_alerts_within_five_minutes_of_its_limit(prometheus
         for labels, _ in prometheus.query('ALERTS{alertstate="firing"}'):
             fired_at.setdefault((labels.get("consumer"), labels["alertname"]), time.time())
 
+    assert (tmp_path / "exported").exists()
     assert fired_at.keys() == {*limits, process_down}
     for (name, alert), limit in limits.items():
         seconds = fired_at[name, alert] - float((tmp_path / f"{name}.began").read_text())
