@@ -68,7 +68,7 @@ if os.environ.get("SCENARIO") in (None, "{name}"):
 
     @app.task(name="export_of_{name}", consumer=consumer, transaction=False)
     def export():
-        time.sleep(60)
+        time.sleep(60)  # a long, healthy call; Prometheus watches it in real time
         Path("exported").touch()
 
     @app.periodic({interval}, consumer=consumer, {options})

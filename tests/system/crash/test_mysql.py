@@ -52,7 +52,7 @@ RECOVERIES = {
 
 @pytest.fixture(scope="module", params=OWN)
 def run(request, tmp_path_factory):
-    """Run its scenarios once; its tests are exclusive, because another lab delays the recovery."""
+    """Run the scenarios once. Mark each test `exclusive`: a second lab slows the recovery."""
     only = [argument for name in NAMES for argument in ("--only", name)]
     store = request.param.url
     done = run_lab(tmp_path_factory.mktemp("lab"), "--store", store, "--seed", "7", *only)
