@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 from postroom import _compat
 from postroom._internal.lazy import lazy_exports
 from postroom.app import Postroom
+from postroom.broker import Source
 from postroom.consumer import (
     AsyncBatchContext,
     AsyncCallContext,
@@ -89,6 +90,7 @@ __all__ = [
     "Route",
     "Routes",
     "Settings",
+    "Source",
     "State",
     "SyncBoundOutbox",
     "SyncOutbox",

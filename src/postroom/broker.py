@@ -2,11 +2,12 @@
 
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
-from typing import Protocol, runtime_checkable
+from typing import Literal, Protocol, runtime_checkable
 
-from postroom.errors import BrokerError
+from postroom._internal.arguments import check_fields
+from postroom.errors import BrokerError, SettingsError
 from postroom.message import Message
 
 
@@ -48,6 +49,8 @@ class BrokerFeatures:
     """It can be the broker of a route that Debezium publishes."""
     counts_in_flight: bool = True
     """`QueueStatus.out` includes the deliveries to other processes."""
+    topic_patterns: bool = False
+    """A subscribed topic may be a pattern, or `check_subscription` reports that it may not."""
 
 
 class Publisher(Protocol):
@@ -130,6 +133,23 @@ class Positioned(Protocol):
         ...
 
 
+class Assigned(Protocol):
+    """A delivery from a part of a topic that the broker assigns to one process (optional).
+
+    A driver may implement either property alone; a missing one counts as False.
+    """
+
+    @property
+    def is_partitioned(self) -> bool:
+        """Whether other messages of its topic may be in another partition, session or group."""
+        ...
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether its part has gone to another process, so that no handler may start for it."""
+        ...
+
+
 class Subscriber(Protocol):
     """The part of a broker that consumers use."""
 
@@ -165,6 +185,90 @@ class Broker(Publisher, Subscriber, Protocol):
 
     async def close(self) -> None:
         """Disconnect; idempotent."""
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Source:
+    """What a consumer reads in a broker that others own; those parts are used as they are."""
+
+    queue: str | None = None
+    """An existing queue of RabbitMQ, SQS or Service Bus."""
+    group: str | None = None
+    """The exact name of a Kafka or Redis group, a NATS consumer or a Service Bus subscription."""
+    stream: str | None = None
+    """An existing stream of Redis or NATS."""
+    topics: Sequence[str] = ()
+    """The topics, routing keys or subjects to receive, in place of the handlers' type names."""
+    exchanges: Sequence[str] | Mapping[str, Sequence[str] | Mapping[str, str | int]] = ()
+    """Existing RabbitMQ exchanges, each bound with all topics. A dict gives each one its own
+    routing keys, or the binding arguments of a headers exchange."""
+    payload_field: str | None = None
+    """The field of a Redis stream entry that holds the payload."""
+    start: Literal["earliest", "latest"] | datetime = "earliest"
+    """Where a group without a position begins, on Kafka, Redis and NATS."""
+
+    def __post_init__(self) -> None:
+        """Reject wrong types, empty names and a time without a zone."""
+        check_fields(self, SettingsError)
+        if "" in (self.queue, self.group, self.stream, self.payload_field):
+            raise SettingsError("a name in Source is empty; set it, or leave it out")
+        if isinstance(self.start, datetime) and self.start.utcoffset() is None:
+            raise SettingsError("Source.start needs a time zone, such as tzinfo=UTC")
+
+    def other_than(self, *supported: str) -> list[str]:
+        """Return the names of the fields that are set, except for these and `topics`."""
+        return [
+            option.name
+            for option in fields(self)
+            if option.name not in {"topics", *supported}
+            and getattr(self, option.name) not in (option.default, [], {})
+        ]
+
+    def require_only(self, broker: str, *supported: str) -> None:
+        """Raise SettingsError if a field is set that this broker has no use for."""
+        if others := self.other_than(*supported):
+            raise SettingsError(
+                f"Source({others[0]}=...) does not apply to {broker}, which takes "
+                f"{', '.join(supported)} and topics"
+            )
+
+
+@runtime_checkable
+class SourceReader(Protocol):
+    """For a broker that can consume from queues, topics or streams that others own (optional)."""
+
+    def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:
+        """Apply the source to all later calls about this group. Idempotent, and does no I/O.
+
+        Arguments and results keep the name `group`. `broker_retries` tells whether its consumer
+        leaves retries and dead letters to the broker. Raises SettingsError.
+        """
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sample:
+    """A message that was read without being consumed; the fields are those of its delivery."""
+
+    message: Message
+    native_id: str | None = None
+    is_partitioned: bool = False
+
+
+@runtime_checkable
+class Sampler(Protocol):
+    """For a broker whose messages can be read without consuming them (optional)."""
+
+    def sampling_risk(self, group: str) -> str | None:
+        """Return how `sample` could disturb a running consumer; None if it cannot."""
+        ...
+
+    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
+        """Return the first messages of the group's queue, or the newest of a topic or stream.
+
+        Creates nothing, and moves no group's position. Raises BrokerUnavailable.
+        """
         ...
 
 
@@ -371,6 +475,10 @@ class TopologyPart:
     """The settings that it is created with."""
     common: bool = False
     """Whether all groups share it."""
+    foreign: bool = False
+    """Whether others own it, so that it is never created, changed or deleted."""
+    state: Literal["unknown", "found", "missing", "unused"] = "unknown"
+    """Set by `inspect_topology`; `unused` is a binding of Postroom's that no handler needs."""
 
 
 APPLY = "`postroom topology MODULE:CONSUMER --apply` creates what is missing"
@@ -399,4 +507,29 @@ class Builder(Protocol):
 
         Raises SettingsError if a part exists with different settings, and BrokerUnavailable.
         """
+        ...
+
+
+@runtime_checkable
+class TopologyInspector(Protocol):
+    """For a `Builder` that can compare a topology with what exists (optional)."""
+
+    async def inspect_topology(
+        self, groups: Mapping[str, Sequence[str]], *, other_topics: Collection[str] = ()
+    ) -> Sequence[TopologyPart]:
+        """Return the parts of `topology` with their state, and the unused ones. Changes nothing.
+
+        A broker that cannot list bindings tests those of `other_topics`. Raises BrokerUnavailable.
+        """
+        ...
+
+
+@runtime_checkable
+class TopologyPruner(Protocol):
+    """For a `TopologyInspector` whose groups keep receiving a topic that they left (optional)."""
+
+    async def remove_unused(
+        self, groups: Mapping[str, Sequence[str]], *, other_topics: Collection[str] = ()
+    ) -> None:
+        """Remove the parts that `inspect_topology` reports as unused, and no queued message."""
         ...

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Self
 
 from postroom._internal.external import unsupported
 from postroom._internal.observers import Observers, Subscribers, naming
-from postroom.broker import Broker, TopicsIntroduced
+from postroom.broker import Broker
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
@@ -149,9 +149,7 @@ class Resources:
         consumer = consumer.within(self.routes, self.observers, self.settings.limits)
         if self._needs_no_broker(consumer):
             consumer = replace(consumer, broker=None)
-        broker = self.brokers.get(consumer.broker or "")
-        if isinstance(broker, TopicsIntroduced):
-            broker.know_topics(consumer.topics, group=consumer.group)
+        consumer.introduce_to(self.brokers.get(consumer.broker or ""))
         return consumer
 
     def _needs_no_broker(self, consumer: Consumer) -> bool:

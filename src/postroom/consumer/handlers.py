@@ -348,14 +348,15 @@ class Handlers:
         """Yield each handled type's current name, and the topic given for it."""
         return ((names[0], topic) for topic, names in self._topics)
 
-    def topics(self, routes: Routes) -> tuple[str, ...]:
+    def topics(self, routes: Routes, given: Sequence[str] = ()) -> tuple[str, ...]:
         """Return the topics of the handled types, in registration order.
 
-        A topic given at registration takes precedence over the topic of the type's route.
+        A topic given at registration takes precedence over the topic of the type's route. The
+        topics of a source, `given`, replace all but those given at registration.
         """
-        topics: dict[str, None] = {}
+        topics = dict.fromkeys(self._prefix + topic for topic in given)
         for topic, names in self._topics:
-            for name in names:
+            for name in names if topic or not given else ():
                 route = routes.of_type(name)
                 topics[self._prefix + (topic or (route and route.topic) or name)] = None
         return tuple(topics)

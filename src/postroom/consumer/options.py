@@ -11,6 +11,7 @@ from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import DerivedIds
 from postroom._internal.durations import Duration, convert_durations
+from postroom.broker import Source, SourceReader, TopicsIntroduced
 from postroom.connections.protocols import BEGIN_HINT
 from postroom.consumer.decorators import (
     BatchDecorator,
@@ -55,6 +56,7 @@ class ConsumerArguments(TypedDict, total=False):
     begin: Begin
     store: Writer
     broker: str | None
+    source: Source
     mode: Mode
     routes: Routes | None
     limits: Limits | None
@@ -99,6 +101,8 @@ class ConsumerOptions:
     broker: str | None = DEFAULT_BROKER
     """The name in the settings of the broker to consume from. None for a consumer that receives
     only through the database, from routes that name it in `Route.consumers`."""
+    source: Source = field(default_factory=Source)
+    """The existing queue, topics, stream or group to read; by default Postroom's own."""
     mode: Mode = "direct"
     """With `direct`, a message is handled on arrival; if it fails, it is stored in the inbox and
     retried from there, with the later messages of its key behind it. `store-first` stores every
@@ -325,7 +329,7 @@ class ConsumerOptions:
 
     def check(self) -> None:
         """Raise SettingsError if it has no handlers, or the routes send to other topics."""
-        if not self.topics:
+        if not any(self.handlers.types()):
             raise SettingsError(
                 f"consumer {self.name} has no handlers; register some with .on(), and import "
                 "their module"
@@ -361,7 +365,14 @@ class ConsumerOptions:
     @property
     def topics(self) -> tuple[str, ...]:
         """The topics that it subscribes to."""
-        return self.handlers.topics(self.routes or Routes())
+        return self.handlers.topics(self.routes or Routes(), self.source.topics)
+
+    def introduce_to(self, broker: object) -> None:
+        """Tell its broker what it reads, before any other call about its group."""
+        if isinstance(broker, SourceReader):
+            broker.set_source(self.group, self.source, broker_retries=self.mode == "broker")
+        if isinstance(broker, TopicsIntroduced):
+            broker.know_topics(self.topics, group=self.group)
 
     @property
     def failures(self) -> "FailurePolicy":
