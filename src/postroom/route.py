@@ -175,3 +175,20 @@ class Routes:
     def named(self, name: str) -> Route | None:
         """Return the route of that name."""
         return self._routes.get(name)
+
+
+def is_pattern(name: str) -> bool:
+    """Return whether a handler's type or topic has `*` or `#` as a word between dots."""
+    return not {"*", "#"}.isdisjoint(name.split("."))
+
+
+def matches_pattern(pattern: str, name: str) -> bool:
+    """Match as an AMQP topic exchange does: `*` is one word, and `#` any number of words."""
+    words = name.split(".")
+    positions = {0}
+    for part in pattern.split("."):
+        if part == "#" and positions:
+            positions = set(range(min(positions), len(words) + 1))
+        else:
+            positions = {at + 1 for at in positions if at < len(words) and part in {"*", words[at]}}
+    return len(words) in positions

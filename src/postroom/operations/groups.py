@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from postroom.app import Postroom
-from postroom.broker import Broker, QueueStatus, TopicsIntroduced
+from postroom.broker import Broker, QueueStatus
 from postroom.consumer import Consumer
 from postroom.message import Message
 from postroom.route import DEFAULT_BROKER, Route, Routes
@@ -72,10 +72,9 @@ def introduce(postroom: Postroom, consumers: Iterable[str]) -> None:
 
 
 def introduce_topics(broker: Broker, consumers: Iterable[Consumer]) -> None:
-    """Tell the broker which topics its consumers have, if it needs to know."""
-    if isinstance(broker, TopicsIntroduced):
-        for one in consumers:
-            broker.know_topics(one.topics, group=one.group)
+    """Tell the broker what its consumers read."""
+    for consumer in consumers:
+        consumer.introduce_to(broker)
 
 
 def published_topic(postroom: Postroom, route: Route | None, topic: str) -> str:

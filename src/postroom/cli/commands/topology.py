@@ -100,9 +100,8 @@ def topology(
     chosen = global_options(context).outbox is not None
     tenants = run(_tenants(context)) if per_tenant or chosen else Results[None]()
     runs = [(path, one) for path, given in named for one in _for_each(given, tenants.done)]
-    topologies = _topologies(
-        settings, _groups(settings, runs, group or (), broker), global_options(context).app
-    )
+    wanted = _groups(settings, runs, group or (), broker)
+    topologies = _topologies(settings, wanted, runs, global_options(context).app)
     moves = run(_apply(settings, topologies, force=force)) if apply else []
     _print_topologies(topologies, applied=apply, as_json=as_json)
     if settings.broker_is_implicit and not topologies:
@@ -117,7 +116,7 @@ async def create_topology(host: AnyApp, consumers: Sequence[AnyConsumer]) -> Non
     settings = host.settings
     tenants = [name for name in outboxes_of(host) if name]
     runs = [(given.name, own) for given in consumers for own in _for_each(given, tenants)]
-    for needed in _topologies(settings, _groups(settings, runs, (), DEFAULT_BROKER), host):
+    for needed in _topologies(settings, _groups(settings, runs, (), DEFAULT_BROKER), runs, host):
         for move in await _apply_open(settings, needed, force=False):
             eprint(f"moved {move}")
         eprint(f"{needed.url}: all resources exist")
@@ -143,12 +142,18 @@ def _for_each(consumer: AnyConsumer, tenants: Iterable[str]) -> list[Consumer]:
 
 
 def _topologies(
-    settings: Settings, wanted: Mapping[str, Groups], application: AnyApp | None
+    settings: Settings,
+    wanted: Mapping[str, Groups],
+    consumers: Sequence[tuple[str, Consumer]],
+    application: AnyApp | None,
 ) -> Sequence[_BrokerTopology]:
     """Return the brokers that need a topology, each with its parts."""
     topologies = []
     for name, url in settings.by_broker.items():
         broker = broker_of(settings, name) if application is None else application.brokers[name]
+        for _, consumer in consumers:
+            if consumer.broker == name:
+                consumer.within(Routes(settings.routes)).introduce_to(broker)
         if isinstance(broker, Builder):
             groups = wanted.get(name, {})
             try:

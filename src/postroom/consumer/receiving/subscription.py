@@ -60,6 +60,7 @@ class Subscription:
     async def run(self, broker: Subscriber, stop: asyncio.Event) -> None:
         """Consume until `stop` is set; running handlers finish, and the rest is requeued."""
         failures = 0
+        self._options.introduce_to(broker)
         checks = SubscriptionChecks(self._options, broker, self._observers)
         reason = await self._probe_until(stop)
         if reason is not None:
