@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from postroom.lab.servers.postgresql import free_port
 from postroom.message import Message
 from tests.cli.shop import CONFIG, Shop, billing_shop
 
@@ -80,9 +81,12 @@ def test_a_group_at_two_brokers_is_listed_as_one(two: Shop) -> None:
     assert "--from default:billing or --from audit:billing" in unclear.err
 
 
-def test_topology_is_that_of_every_broker_which_has_one(two: Shop) -> None:
+def test_topology_is_that_of_every_broker_which_has_one(two: Shop, monkeypatch) -> None:
     """Where a consumer consumes is said by the consumer, and for a group by hand with --broker."""
-    environ = {"POSTROOM_BROKER": "amqp://host", "POSTROOM_BROKERS__AUDIT": "kafka://host"}
+    monkeypatch.setattr("postroom.cli.commands.topology._INSPECTION_SECONDS", 0.05)
+    closed = f"127.0.0.1:{free_port()}"
+    urls = {"default": f"amqp://{closed}", "audit": f"kafka://{closed}"}
+    environ = {"POSTROOM_BROKER": urls["default"], "POSTROOM_BROKERS__AUDIT": urls["audit"]}
     (two.path / "billing_at_audit.py").write_text(
         "from postroom import Consumer\n"
         "from postroom.connections import sqlite3_transactions\n"
@@ -97,7 +101,9 @@ def test_topology_is_that_of_every_broker_which_has_one(two: Shop) -> None:
     there = two.cli("topology", *groups, "--broker", "audit", "--json", **environ).json
     wrong = two.cli("topology", *groups, "--broker", "adit", **environ)
 
-    assert both["brokers"] == {"default": "amqp://host", "audit": "kafka://host"}
+    assert both["brokers"] == urls
+    assert set(both["not_inspected"]) >= {"default"}
+    assert {part["state"] for part in both["parts"]} == {"unknown"}
     assert {(one["broker"], one["kind"]) for one in both["parts"]} >= {
         ("default", "queue"),
         ("audit", "topic"),

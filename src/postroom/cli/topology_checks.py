@@ -1,19 +1,23 @@
-"""Refuse a change of topology that would make running processes lose or reorder messages."""
+"""Ask the databases whether a change of topology is safe, and which topics have arrived."""
 
 from collections.abc import Collection, Mapping, Sequence
 
+from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY, Broker, Builder, Keeper
 from postroom.brokers.partitions import Move
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import eprint
+from postroom.consumer import Consumer
 from postroom.drivers import file_of, store_of
 from postroom.errors import PostroomError
 from postroom.message import State
 from postroom.route import Routes
 from postroom.settings import Settings
-from postroom.store import Query, Store
+from postroom.store import Query, Store, inbox_route
 
 _ROWS_PER_TOPIC = 20
+_ROWS_PER_STATE = 1000
+_STORE_SECONDS = 5.0
 _FIX = "stop them and apply again, or pass --force if they do not use this group's topics"
 
 
@@ -56,6 +60,40 @@ async def require_no_retries(
         )
         fix = "stop the relays and apply again, or pass --force if the subscriptions exist by now"
         raise InvalidUsage(reason, fix=fix)
+
+
+async def stored_topics(
+    settings: Settings, groups: Collection[str], consumers: Sequence[Consumer]
+) -> frozenset[str]:
+    """Return the topics of a sample of the messages that these groups have not handled."""
+    stores = {consumer.name: consumer.store for consumer in consumers}
+    topics: set[str] = set()
+    try:
+        for name in sorted({group.partition("@")[0] for group in groups}):
+            store = stores.get(name)
+            if not isinstance(store, Store):
+                store = store_of(settings)
+            async with timeout_after(_STORE_SECONDS):
+                topics |= await _unhandled_topics(store, name)
+    except (PostroomError, TimeoutError) as error:
+        reason = error.reason if isinstance(error, PostroomError) else "it did not answer"
+        eprint(f"note: the inbox was not searched for topics without a handler: {reason}")
+    return frozenset(topics)
+
+
+async def _unhandled_topics(store: Store, consumer: str) -> set[str]:
+    if (path := file_of(store)) is not None and not path.exists():
+        return set()
+    topics: set[str] = set()
+    try:
+        await store.open()
+        for state in (State.READY, State.WAITING, State.HELD, State.DEAD):
+            query = Query(states=[state], route=inbox_route(consumer))
+            entries = await store.find(query, limit=_ROWS_PER_STATE)
+            topics.update(entry.message.topic for entry in entries)
+    finally:
+        await store.close()
+    return topics
 
 
 async def _awaits_topology(store: Store, topics: Collection[str]) -> bool:

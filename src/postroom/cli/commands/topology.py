@@ -1,13 +1,14 @@
-"""The `topology` command: show or create what must exist in the brokers."""
+"""The `topology` command: show, create or prune what must exist in the brokers."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated
 
 import typer
 
 from postroom._internal.redact import redacted
-from postroom.broker import Broker, Builder, TopologyPart
+from postroom._internal.tasks import timeout_after
+from postroom.broker import Broker, Builder, TopologyInspector, TopologyPart, TopologyPruner
 from postroom.brokers.partitions import Move, Moving
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import add_working_directory
@@ -22,12 +23,12 @@ from postroom.cli.runtime import (
     global_options,
     run,
 )
-from postroom.cli.topology_checks import require_no_retries, require_stopped
+from postroom.cli.topology_checks import require_no_retries, require_stopped, stored_topics
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of
-from postroom.errors import SettingsError
+from postroom.errors import PostroomError, SettingsError
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
-from postroom.operations.notices import broker_title
+from postroom.operations.notices import broker_title, counted
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, require_broker
@@ -38,6 +39,7 @@ _NO_CONSUMER = (
     "note: no consumer of the {} was named, so no queue receives messages: "
     "`postroom topology MODULE:CONSUMER --apply` creates its queue"
 )
+_INSPECTION_SECONDS = 5.0
 Groups = Mapping[str, Sequence[str]]
 
 
@@ -50,12 +52,19 @@ class _BrokerTopology:
     broker: Broker
     groups: Groups
     parts: Sequence[TopologyPart]
+    has_route_parts: bool = False
+    """Whether a route needs parts that the groups do not, because those read existing queues."""
+    stored_topics: frozenset[str] = frozenset()
+    unused: Sequence[TopologyPart] = ()
+    error: str | None = None
+    """Why the broker could not be inspected."""
 
 
 @app.command(
     epilog=examples(
         "postroom topology shop.billing:consumer shop.shipping:consumer",
         "postroom topology --group billing=shop.order-placed,shop.order-paid --apply",
+        "postroom topology shop.billing:consumer --prune",
         "postroom topology shop.billing:consumer --json",
     )
 )
@@ -83,6 +92,10 @@ def topology(
             "--apply", help="Create missing resources, and move groups to the URL's partitions."
         ),
     ] = False,
+    prune: Annotated[
+        bool,
+        typer.Option("--prune", help="Apply, and remove the bindings that no handler needs."),
+    ] = False,
     force: Annotated[
         bool, typer.Option("--force", help="Apply although relays or consumers seem to run.")
     ] = False,
@@ -102,8 +115,19 @@ def topology(
     runs = [(path, one) for path, given in named for one in _for_each(given, tenants.done)]
     wanted = _groups(settings, runs, group or (), broker)
     topologies = _topologies(settings, wanted, runs, global_options(context).app)
-    moves = run(_apply(settings, topologies, force=force)) if apply else []
-    _print_topologies(topologies, applied=apply, as_json=as_json)
+    apply = apply or prune
+
+    async def inspect_and_apply() -> tuple[list[_BrokerTopology], list[Move]]:
+        consumers = [consumer for _, consumer in runs]
+        inspected = [
+            await _inspect(settings, needed, consumers, required=prune) for needed in topologies
+        ]
+        moves = await _apply(settings, inspected, force=force, prune=prune) if apply else []
+        return inspected, moves
+
+    topologies, moves = run(inspect_and_apply())
+    show = _print_json if as_json else _print_tables
+    show(topologies, applied=apply, pruned=prune)
     if settings.broker_is_implicit and not topologies:
         eprint("note: no broker is configured; if your code names one, pass --app MODULE:NAME")
     for move in moves:
@@ -160,12 +184,55 @@ def _topologies(
                 parts = broker.topology(groups)
             except ValueError as error:
                 raise InvalidUsage(str(error)) from error
-            topologies.append(_BrokerTopology(name, redacted(url), broker, groups, parts))
+            route_parts = []
+            if any(route.broker == name and route.uses_broker for route in settings.routes):
+                route_parts = _besides(broker.topology({}), parts)
+            parts = [*route_parts, *parts]
+            topologies.append(
+                _BrokerTopology(name, redacted(url), broker, groups, parts, bool(route_parts))
+            )
     return topologies
 
 
+def _besides(parts: Sequence[TopologyPart], listed: Sequence[TopologyPart]) -> list[TopologyPart]:
+    names = {(part.kind, part.name) for part in listed}
+    return [part for part in parts if (part.kind, part.name) not in names]
+
+
+async def _inspect(
+    settings: Settings, needed: _BrokerTopology, consumers: Sequence[Consumer], *, required: bool
+) -> _BrokerTopology:
+    """Add what exists. Unless that is `required`, a broker that fails only leaves it unknown."""
+    broker = needed.broker
+    if not isinstance(broker, TopologyInspector):
+        return needed
+    topics = frozenset[str]()
+    if isinstance(broker, TopologyPruner):
+        topics = await stored_topics(settings, needed.groups, consumers)
+    try:
+        async with timeout_after(None if required else _INSPECTION_SECONDS):
+            await broker.open()
+            parts = await broker.inspect_topology(needed.groups, other_topics=topics)
+            if needed.has_route_parts:
+                parts = [*_besides(await broker.inspect_topology({}), parts), *parts]
+    except (PostroomError, TimeoutError) as error:
+        if required:
+            raise
+        if isinstance(error, PostroomError):
+            return replace(needed, error=error.reason)
+        return replace(needed, error=f"it did not answer in {_INSPECTION_SECONDS:g} s")
+    finally:
+        await broker.close()
+    return replace(
+        needed,
+        parts=[part for part in parts if part.state != "unused"],
+        unused=[part for part in parts if part.state == "unused"],
+        stored_topics=topics,
+    )
+
+
 async def _apply(
-    settings: Settings, topologies: Sequence[_BrokerTopology], *, force: bool
+    settings: Settings, topologies: Sequence[_BrokerTopology], *, force: bool, prune: bool
 ) -> list[Move]:
     """Apply the topologies; return the moves that this made."""
     for needed in topologies:
@@ -177,6 +244,8 @@ async def _apply(
         await broker.open()
         try:
             made += await _apply_open(settings, needed, force=force)
+            if prune and needed.unused and isinstance(broker, TopologyPruner):
+                await broker.remove_unused(needed.groups, other_topics=needed.stored_topics)
         finally:
             await broker.close()
     return made
@@ -192,6 +261,8 @@ async def _apply_open(
     try:
         if isinstance(broker, Builder):
             await broker.apply_topology(needed.groups)
+            if needed.has_route_parts:
+                await broker.apply_topology({})
     except SettingsError as error:
         if not moves:
             raise
@@ -227,27 +298,69 @@ def _groups(
     return found
 
 
-def _print_topologies(
-    topologies: Sequence[_BrokerTopology], *, applied: bool, as_json: bool
-) -> None:
-    if as_json:
-        listed = [
-            {"broker": needed.name, "kind": one.kind, "name": one.name, "detail": one.detail}
-            for needed in topologies
-            for one in needed.parts
-        ]
-        urls = {needed.name: needed.url for needed in topologies}
-        print_json({"brokers": urls, "applied": applied, "parts": listed})
-        return
+def _state(needed: _BrokerTopology, part: TopologyPart, *, applied: bool, pruned: bool) -> str:
+    """Return the state of a part after this run."""
+    if part.state == "missing" and applied and not part.foreign:
+        return "created"
+    if part.state == "unused" and pruned and isinstance(needed.broker, TopologyPruner):
+        return "removed"
+    return part.state
+
+
+def _print_json(topologies: Sequence[_BrokerTopology], *, applied: bool, pruned: bool) -> None:
+    def described(needed: _BrokerTopology, part: TopologyPart) -> dict[str, object]:
+        return {
+            "broker": needed.name,
+            "kind": part.kind,
+            "name": part.name,
+            "detail": part.detail,
+            "foreign": part.foreign,
+            "state": _state(needed, part, applied=applied, pruned=pruned),
+        }
+
+    print_json(
+        {
+            "brokers": {needed.name: needed.url for needed in topologies},
+            "applied": applied,
+            "parts": [described(needed, part) for needed in topologies for part in needed.parts],
+            "unused": [described(needed, part) for needed in topologies for part in needed.unused],
+            "not_inspected": {needed.name: needed.error for needed in topologies if needed.error},
+        }
+    )
+
+
+def _print_tables(topologies: Sequence[_BrokerTopology], *, applied: bool, pruned: bool) -> None:
     if not topologies:
         echo("this broker needs no topology; `postroom init` prepares it")
     for needed in topologies:
-        own = [one for one in needed.parts if not one.common]
-        print_table(("kind", "name", "settings"), [(one.kind, one.name, one.detail) for one in own])
-        if common := len(needed.parts) - len(own):
+        rows = []
+        for part in (*needed.parts, *needed.unused):
+            if not part.common:
+                state = _state(needed, part, applied=applied, pruned=pruned)
+                owner = ", foreign" if part.foreign else ""
+                rows.append((part.kind, part.name, state + owner, part.detail))
+        print_table(("kind", "name", "state", "settings"), rows)
+        if common := sum(part.common for part in needed.parts):
             echo(f"and {common} resources for retry delays, which --json lists")
         echo("")
-        end = "all resources exist" if applied else "nothing was changed; --apply creates them"
-        echo(f"{needed.url}: {end}")
+        echo(f"{needed.url}: {'; '.join(_summary(needed, applied=applied, pruned=pruned))}")
+        title = broker_title(needed.name)
+        if needed.error:
+            eprint(f"warning: the {title} was not inspected: {needed.error}", "yellow")
         if not needed.groups:
-            eprint(_NO_CONSUMER.format(broker_title(needed.name)), "yellow")
+            eprint(_NO_CONSUMER.format(title), "yellow")
+
+
+def _summary(needed: _BrokerTopology, *, applied: bool, pruned: bool) -> Iterable[str]:
+    if not applied:
+        yield "nothing was changed"
+    absent = [part.name for part in needed.parts if part.foreign and part.state == "missing"]
+    if absent:
+        yield f"only the owner can create {', '.join(absent)}"
+    elif applied or all(part.state == "found" for part in needed.parts):
+        yield "all resources exist"
+    if not applied and any(part.state != "found" and not part.foreign for part in needed.parts):
+        yield "--apply creates what is missing"
+    if isinstance(needed.broker, TopologyPruner) and (pruned or needed.unused):
+        bindings = counted(len(needed.unused), "unused binding")
+        yield f"removed {bindings}" if pruned else f"--prune removes {bindings}"
