@@ -4,7 +4,6 @@ The test of a broker supplies the producer and the old consumer; see `take_over`
 """
 
 import json
-import os
 import subprocess
 import sys
 import time
@@ -86,7 +85,6 @@ class Service:
     ) -> None:
         self._folder = folder
         self._workers: list[subprocess.Popen[bytes]] = []
-        self._environment = {**os.environ, "POSTROOM_RELAY__LEASE": "5s"}
         application = _APPLICATION.format(
             database=database.replace("postgresql:", "postgresql+psycopg:", 1),
             broker=broker,
@@ -150,7 +148,6 @@ class Service:
         return subprocess.Popen(
             command,
             cwd=self._folder,
-            env=self._environment,
             stdout=output,
             stderr=subprocess.STDOUT,
         )
