@@ -1,23 +1,29 @@
 """Inspect the queues, manage dead letters and drop groups."""
 
+import logging
 from collections.abc import AsyncIterator, Collection, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
 from redis.exceptions import ResponseError
 
 from postroom._internal.clock import nearest_moment
-from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
+from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus, Sample
 from postroom.brokers.client import selection, take
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.partitions import partition_of, total
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.consumer import Entry
 from postroom.brokers.redis.layout import Layouts
 from postroom.brokers.redis.mapping import Fields
 from postroom.brokers.redis.partition import Members
 from postroom.brokers.redis.protocol import command
 from postroom.brokers.redis.topology import DELAYED, REQUEUED, Names
+from postroom.errors import InvalidOperation
+
+_log = logging.getLogger(__name__)
 
 _PAGE = 200
 _SEQUENCES = 2**20
@@ -74,24 +80,71 @@ class Admin:
         found += [_dead_status(group, dead) for group, dead in dead_counts.items() if dead]
         return sorted(found, key=lambda status: (status.group, status.topic))
 
+    async def foreign_queues(self, names: Names, group: str) -> list[QueueStatus]:
+        """Return the backlog of a group that reads a named stream; empty if it does not exist."""
+        stream = names.source.stream or ""
+        for info in await self._groups_of(names, stream):
+            if decode_text(info[b"name"]) == names.group(group):
+                status = await self._status(names, stream, names.group(group), info)
+                dead = await self._client.call("XLEN", names.dead(group))
+                members = (await Members(self._client, names.members(group, 1)).read()).members()
+                return [
+                    replace(
+                        status, group=group, topic=ALL_TOPICS, dead=dead, consumers=len(members)
+                    )
+                ]
+        return []
+
+    async def sample(self, streams: Sequence[tuple[Names, str]], limit: int) -> list[Sample]:
+        """Return the newest entries of these partitions and topics, the oldest of them first."""
+        entries: list[tuple[Entry, Names]] = []
+        for names, topic in streams:
+            key = names.stream(topic)
+            rows = await self._client.call("XREVRANGE", key, "+", "-", "COUNT", limit)
+            entries += [(Entry(topic, entry_id, fields), names) for entry_id, fields in rows or ()]
+        entries.sort(key=lambda pair: pair[0].order)
+        return [
+            Sample(
+                message=mapping.message_of(entry.topic, entry.fields, names.source),
+                native_id=mapping.native_id(entry.topic, entry.id, names.partition),
+                is_partitioned=bool(names.partition),
+            )
+            for entry, names in entries[-limit:]
+        ]
+
     async def dead_letters(self, group: str, limit: int) -> list[DeadLetter]:
         """Return the dead letters of a group, the oldest first."""
         return [_letter(group, *entry) for entry in await take(self._read_dead(group), limit)]
 
     async def replay(self, group: str, positions: Collection[int] | None, limit: int) -> int:
-        """Append dead letters to their topics' streams, for this group only; return how many."""
+        """Deliver dead letters again, to this group only; return how many."""
         done, wanted = 0, selection(positions)
+        trimmed = 0
         async for entry, fields in self._read_dead(group):
             if done >= limit:
                 break
-            topic = mapping.named(fields).get(mapping.TOPIC)
+            letter = mapping.named(fields)
+            topic = letter.get(mapping.TOPIC)
             if topic is None or not wanted(_position(entry)):
+                continue
+            if source_group := letter.get(mapping.SOURCE_GROUP):
+                keys = [self._names.dead(group), topic]
+                reply = await self._client.script(
+                    scripts.REDELIVER, keys, entry, source_group, letter[mapping.ENTRY]
+                )
+                done += self._client.checked(reply) > 0
+                trimmed += reply < 0
                 continue
             replayed = mapping.replayed_fields(fields, group)
             if mapping.PAYLOAD not in replayed[::2] and not replayed[2:]:
                 continue  # the original entry was trimmed, so there is no message to replay
             stream = await self._stream_of(decode_text(topic), fields)
             done += await self._republish(self._names.dead(group), stream, entry, replayed)
+        if trimmed:
+            reason = f"{trimmed} of the dead letters stay dead: their stream has been trimmed"
+            if not done:
+                raise InvalidOperation(reason, fix="have them sent again, and discard the letters")
+            _log.warning("%s", reason)
         return done
 
     async def discard(
@@ -229,7 +282,7 @@ def _letter(group: str, entry: bytes, fields: Fields) -> DeadLetter:
     return DeadLetter(
         group=group,
         position=_position(entry),
-        message=mapping.message_of(topic, fields),
+        message=mapping.message_of(topic, fields, mapping.source_of(found)),
         reason=decode_text(found.get(mapping.REASON, b"unknown")),
         attempts=mapping.number(found.get(mapping.ATTEMPTS)) or 0,
         died_at=mapping.moment(found.get(mapping.DIED_AT)) or _moment(entry),

@@ -2,7 +2,7 @@
 
 import os
 import socket
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
@@ -11,7 +11,16 @@ from secrets import token_hex
 from typing import Literal
 
 from postroom._internal.clock import check_span
-from postroom.broker import APPLY, BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.broker import (
+    APPLY,
+    BrokerFeatures,
+    DeadLetter,
+    Delivery,
+    QueueStatus,
+    Sample,
+    Source,
+    TopologyPart,
+)
 from postroom.brokers.client import (
     CLOSED,
     NOT_OPEN,
@@ -24,7 +33,7 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.partitioned import PartitionedSubscription
 from postroom.brokers.partitions import MOVE, Move, check_partitions, mismatch
-from postroom.brokers.redis import topology
+from postroom.brokers.redis import foreign, topology
 from postroom.brokers.redis.admin import Admin
 from postroom.brokers.redis.client import Client, Options
 from postroom.brokers.redis.consumer import Consumer, GroupMissing, KnownGroups
@@ -32,11 +41,18 @@ from postroom.brokers.redis.layout import Layout, Layouts
 from postroom.brokers.redis.partition import Members, Partition
 from postroom.brokers.redis.publisher import Publisher, PublishOptions
 from postroom.brokers.redis.subscription import RedisDelivery, Subscription
-from postroom.brokers.redis.topology import Names
+from postroom.brokers.redis.topology import OWN_CONSUMERS, Names
 from postroom.brokers.redis.url import parse
+from postroom.brokers.sources import StreamSources, missing_stream, with_state
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerError, BrokerUnavailable, TopologyMissing
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    InvalidOperation,
+    SettingsError,
+    TopologyMissing,
+)
 from postroom.message import Message
 
 _AnySubscription = Subscription | PartitionedSubscription[RedisDelivery]
@@ -133,6 +149,7 @@ class RedisBroker:
         self._joined: set[tuple[str, str]] = set()
         """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
         self._known_groups = KnownGroups()
+        self._sources = StreamSources()
 
     def __repr__(self) -> str:
         """Return the server and key prefix, without credentials."""
@@ -144,7 +161,7 @@ class RedisBroker:
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=True,
-            ordered_by_key=self._single or self._partitions is not None,
+            ordered_by_key=self._single or bool(self._partitions) or self._sources.all_foreign,
             spreads_keys=(self._partitions or 1) > 1,
             retry_holds_key=False,
             counts_attempts=True,
@@ -201,10 +218,28 @@ class RedisBroker:
         until = publish_deadline(timeout)
         return await self._publisher.publish(messages, until)
 
+    def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:  # noqa: ARG002 - all modes work
+        """Let the group read an existing stream, or start elsewhere. Raises SettingsError."""
+        source.require_only("Redis", "stream", "group", "payload_field", "start")
+        if source.stream and source.topics:
+            raise SettingsError("a Redis stream has no topics; leave out Source(topics=...)")
+        self._sources.add(group, source)
+
+    def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - the same for all
+        """Return None, because a sample is read outside the group."""
+        return None
+
+    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
+        """Return the newest entries of the group's streams."""
+        source = self._sources.of(group)
+        if source.stream and not await self._consumer(group).stream_exists(source.stream):
+            raise missing_stream(source)
+        return await self._admin().sample(self._streams(group, topics), limit)
+
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive the messages of these topics; a new group starts at the oldest entry."""
+        """Receive the messages of these topics, or of the stream that the source names."""
         check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
@@ -213,6 +248,8 @@ class RedisBroker:
     ) -> Sequence[Problem]:
         """Report topics missing from a group that has some of the others; `repair` adds them."""
         consumer = self._consumer(group)
+        if consumer.source.stream:
+            return await foreign.check_readers(self._consuming(), consumer, self._lease)
         missing = []
         layouts = await self._layouts().read(topics)
         for topic, layout in layouts.items():
@@ -254,10 +291,33 @@ class RedisBroker:
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumer groups needed for these groups and their topics."""
-        return topology.parts(self._names, groups, self._partitions)
+        parts = []
+        for group, topics in groups.items():
+            for names, topic in self._streams(group, topics):
+                parts.append(topology.stream_part(names, topic))
+                parts.append(topology.group_part(names, group, topic))
+        return list(dict.fromkeys(parts))
+
+    async def inspect_topology(
+        self,
+        groups: Mapping[str, Sequence[str]],
+        *,
+        other_topics: Collection[str] = (),  # noqa: ARG002 - a topic without a handler is not read
+    ) -> Sequence[TopologyPart]:
+        """Return the parts of `topology`, each as found or missing."""
+        exists: dict[TopologyPart, bool] = {}
+        for group, topics in groups.items():
+            for names, topic in self._streams(group, topics):
+                consumer = self._consumer(group, names=names)
+                exists[topology.stream_part(names, topic)] = await consumer.stream_exists(topic)
+                exists[topology.group_part(names, group, topic)] = await consumer.group_exists(
+                    topic
+                )
+        return [with_state(part, exists=exists[part]) for part in exists]
 
     async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
         """Return the existing groups that `apply_topology` would move to our `partitions`."""
+        groups = self._sources.own(groups)
         found = await self._layouts().read(topic for topics in groups.values() for topic in topics)
         old = {topic: one for topic, one in found.items() if one.partitions != self._partitions}
         existing = await self._admin().groups() if old else {}
@@ -274,6 +334,10 @@ class RedisBroker:
 
         Raises SettingsError if a topic that must move has unfinished messages or another group.
         """
+        for group in self._sources.foreign:
+            if group in groups:
+                await foreign.require_group(self._consumer(group), create=True)
+        groups = self._sources.own(groups)
         layouts = self._layouts()
         wanted = [topic for topics in groups.values() for topic in topics]
         found = await layouts.read(wanted)
@@ -295,21 +359,28 @@ class RedisBroker:
 
     async def queues(self) -> Sequence[QueueStatus]:
         """Return each group's backlog per topic, and its dead letter count across all topics."""
-        return await self._admin().queues()
+        admin = self._admin()
+        foreign_groups = self._sources.foreign
+        queues = [queue for queue in await admin.queues() if queue.group not in foreign_groups]
+        for group in foreign_groups:
+            queues += await admin.foreign_queues(self._names_of(group), group)
+        return queues
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
         """Return the dead letters, oldest first."""
         admin = self._admin()
-        groups = [group] if group is not None else sorted(await admin.groups())
-        found = [letter for each in groups for letter in await admin.dead_letters(each, limit)]
+        groups = [group] if group is not None else {*await admin.groups(), *self._sources.foreign}
+        found = [
+            letter for each in sorted(groups) for letter in await admin.dead_letters(each, limit)
+        ]
         return oldest_first(found, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Append dead letters to their streams, for this group only; return how many."""
+        """Deliver dead letters again, to this group only; return how many."""
         return await self._admin().replay(group, positions, limit)
 
     async def discard_dead(
@@ -323,6 +394,11 @@ class RedisBroker:
 
         Returns the number of its unfinished messages, including dead letters.
         """
+        if stream := self._sources.of(group).stream:
+            raise InvalidOperation(
+                f"the stream {stream!r} and its groups belong to another application",
+                fix="tell its owner that the group is no longer used",
+            )
         for each in {pair for pair in self._joined if pair[0] == group}:
             if topics is None or each[1] in topics:
                 self._joined.discard(each)
@@ -337,13 +413,19 @@ class RedisBroker:
         used = set(self._subscriptions.values())
         # The process id is read here, because a fork may follow `open`.
         identity = f"{socket.gethostname()}-{os.getpid()}-{self._token}"
+        if stream := self._sources.of(group).stream:
+            identity = OWN_CONSUMERS + identity
+            topics = [stream]
         name = next(each for each in (f"{identity}-{n}" for n in count(1)) if each not in used)
         subscription = self._subscription(topics, group, name, prefetch)
         self._subscriptions[subscription] = name
         try:
             try:
-                for topic, layout in (await self._layouts().read(topics)).items():
-                    await self._ensure_group(group, topic, layout)
+                if stream:
+                    await self._ensure_foreign_group(group, stream)
+                else:
+                    for topic, layout in (await self._layouts().read(topics)).items():
+                        await self._ensure_group(group, topic, layout)
                 await subscription.join()
             except GroupMissing as error:
                 raise BrokerUnavailable("a stream was deleted while subscribing") from error
@@ -358,7 +440,10 @@ class RedisBroker:
         self, topics: Sequence[str], group: str, name: str, prefetch: int
     ) -> _AnySubscription:
         lease, timeout = self._lease, self._options.timeout
-        if self._partitions is None:
+        names = self._names_of(group)
+        # Only the consumer knows the keys of a named stream, so one process must read all of it.
+        partitions = 1 if names.source.stream else self._partitions
+        if partitions is None:
             return Subscription(
                 self._consumer(group, name),
                 Client(self._options, "postroom-reader"),
@@ -368,7 +453,7 @@ class RedisBroker:
                 timeout=timeout,
                 single=self._single,
             )
-        parts = self._names.split(self._partitions)
+        parts = names.split(partitions)
 
         def partition(number: int) -> Partition:
             consumer = self._consumer(group, f"{name}-{token_hex(4)}", parts[number])
@@ -378,13 +463,19 @@ class RedisBroker:
             )
 
         return PartitionedSubscription(
-            Members(self._consuming(), self._names.members(group, self._partitions)),
+            Members(self._consuming(), names.members(group, partitions)),
             partition,
             name=name,
-            partitions=self._partitions,
+            partitions=partitions,
             prefetch=prefetch,
             lease=lease,
         )
+
+    async def _ensure_foreign_group(self, group: str, stream: str) -> None:
+        # A lost group is not recreated: at the end of the stream, it would silently skip entries.
+        create = self._declare and (group, stream) not in self._joined
+        await foreign.require_group(self._consumer(group), create=create)
+        self._joined.add((group, stream))
 
     async def _ensure_group(self, group: str, topic: str, layout: Layout) -> None:
         """Ensure that the group exists in all partitions. Raises BrokerUnavailable."""
@@ -410,20 +501,17 @@ class RedisBroker:
         await consumer.register(topic)
 
     async def _exists(self, group: str, topic: str, names: Names) -> bool:
-        try:
-            await self._consumer(group, names=names).check(topic)
-        except GroupMissing:
-            return False
-        return True
+        return await self._consumer(group, names=names).group_exists(topic)
 
     async def _create(self, group: str, topic: str, layout: Layout, *, stream: bool = True) -> None:
         """Create the group in all partitions; 0 is last, so the group is complete if it has 0."""
+        source = self._sources.of(group)
         if stream:
-            layout = await self._adopt(topic, layout, [group])
+            layout = await self._adopt(topic, layout, [group] if source.start == "earliest" else [])
         elif layout.partitions != self._partitions:
             raise self._mismatch(topic, layout)
         for names in reversed(self._names.split(self._partitions)):
-            after = b"0" if names.partition else layout.since
+            after = topology.start_id(source, b"0" if names.partition else layout.since)
             await self._consumer(group, names=names).create(topic, stream=stream, after=after)
 
     async def _adopt(self, topic: str, layout: Layout, groups: Sequence[str]) -> Layout:
@@ -441,7 +529,7 @@ class RedisBroker:
     def _consumer(self, group: str, name: str = "", names: Names | None = None) -> Consumer:
         return Consumer(
             self._consuming(),
-            names or self._names,
+            names or self._names_of(group),
             self._known_groups,
             self._layouts(),
             group=group,
@@ -449,6 +537,16 @@ class RedisBroker:
             lease=self._lease,
             delete=self._delete,
         )
+
+    def _names_of(self, group: str) -> Names:
+        return replace(self._names, source=self._sources.of(group))
+
+    def _streams(self, group: str, topics: Sequence[str]) -> list[tuple[Names, str]]:
+        """Return the partition and topic of each stream that the group reads."""
+        names = self._names_of(group)
+        if names.source.stream:
+            return [(names, names.source.stream)]
+        return [(part, topic) for topic in topics for part in names.split(self._partitions)]
 
     def _layouts(self) -> Layouts:
         return Layouts(self._consuming(), self._names, self._partitions)

@@ -23,7 +23,7 @@ from postroom.brokers.redis.protocol import (
     is_demoted,
 )
 from postroom.brokers.redis.scripts import Script
-from postroom.brokers.redis.topology import Names
+from postroom.brokers.redis.topology import OWN_CONSUMERS, Names
 from postroom.errors import BrokerUnavailable, TopologyMissing
 from postroom.lane import lane_of
 
@@ -102,7 +102,9 @@ class Consumer:
         delete: bool,
     ) -> None:
         """Act as consumer `name`; others claim entries that are idle for `lease` seconds."""
-        self.group = group
+        self.group = names.group(group)
+        self.source = names.source
+        self._dead = names.dead(group)
         self.name = name
         self._client = client
         self.partition = names.partition
@@ -110,12 +112,28 @@ class Consumer:
         self._layouts = layouts
         self._known_groups = known_groups
         self._lease = int(lease * 1000)
-        self._delete = "1" if delete else "0"
+        self._delete = "1" if delete and not self.source.stream else "0"
 
     async def check(self, topic: str) -> None:
         """Raise GroupMissing if the stream or the group is missing."""
         [reply] = await self._client.run(command("XPENDING", self._names.stream(topic), self.group))
         self.checked(reply)
+
+    async def group_exists(self, topic: str) -> bool:
+        """Return whether the topic's stream exists and has the group."""
+        try:
+            await self.check(topic)
+        except GroupMissing:
+            return False
+        return True
+
+    async def stream_exists(self, topic: str) -> bool:
+        """Return whether the topic's stream exists."""
+        [reply] = await self._client.run(command("XINFO", "GROUPS", self._names.stream(topic)))
+        if isinstance(reply, ResponseError) and "no such key" in str(reply):
+            return False
+        self.checked(reply)
+        return True
 
     async def check_layout(self, topics: Sequence[str]) -> None:
         """Raise TopologyMissing if one of the topics has been moved to other partitions."""
@@ -212,18 +230,14 @@ class Consumer:
         keys = [
             self._names.stream(topic),
             self._names.delayed(self.group, topic),
-            self._names.dead(self.group),
+            self._dead,
         ]
         if self.partition is not None:
             keys.append(self._names.active(self.group))
-        found, due = await self._script(
-            scripts.CLAIM,
-            keys,
-            0 if everything else self._lease,
-            limit,
-            topic,
-            "1" if takeover else "0",
-        )
+        arguments = (0 if everything else self._lease, limit, topic, "1" if takeover else "0")
+        while (reply := await self._script(scripts.CLAIM, keys, *arguments)) is None:
+            pass
+        found, due = reply
         entries = [
             Entry(topic, entry_id, fields, max(int(attempt), 1), redelivered=True)
             for entry_id, attempt, fields in found
@@ -254,7 +268,7 @@ class Consumer:
 
     async def dead_letter(self, entry: Entry, reason: str, attempts: int) -> bool:
         """Move the entry to the group's dead letters; return whether we owned it."""
-        stream, dead = self._names.stream(entry.topic), self._names.dead(self.group)
+        stream, dead = self._names.stream(entry.topic), self._dead
         fields = mapping.dead_fields(
             entry.fields,
             topic=entry.topic,
@@ -263,6 +277,7 @@ class Consumer:
             attempts=attempts,
             at=store_now(),
         )
+        fields += mapping.source_fields(self.source, self.group)
         if len(fields) > _MAX_LUA_ARGUMENTS:
             await self._client.call("XADD", dead, "*", *fields)
             return (await self.ack(entry.topic, [entry.id]))[0]
@@ -277,8 +292,9 @@ class Consumer:
     async def delete_idle_consumers(self, topic: str, idle: float) -> None:
         """Delete consumers that have no pending entries and were idle for `idle` seconds."""
         stream = self._names.stream(topic)
+        prefix = OWN_CONSUMERS if self.source.stream else ""
         reply = await self._client.script(
-            scripts.DELETE_IDLE_CONSUMERS, [stream], self.group, int(idle * 1000)
+            scripts.DELETE_IDLE_CONSUMERS, [stream], self.group, int(idle * 1000), prefix
         )
         self.checked(reply)
 

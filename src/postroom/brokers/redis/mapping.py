@@ -1,13 +1,16 @@
 """Convert between messages and stream entries."""
 
+import json
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import SPECVERSION, Binding
+from postroom.broker import Source
 from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.brokers.redis.protocol import bulk
+from postroom.brokers.sources import DEFAULT_SOURCE
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, Message
@@ -27,8 +30,12 @@ TOPIC, ENTRY = b"postroom-topic", b"postroom-entry"
 REASON, ATTEMPTS, DIED_AT = b"postroom-reason", b"postroom-attempts", b"postroom-died-at"
 ONLY = b"postroom-only"
 """The group that a replayed entry is for; other groups skip it."""
+SOURCE_GROUP, PAYLOAD_FIELD = b"postroom-source-group", b"postroom-payload-field"
+"""The source of a dead letter from a named stream, for commands that have loaded no consumer."""
 
-_DEAD_LETTER_HEADERS = frozenset({TOPIC, ENTRY, REASON, ATTEMPTS, DIED_AT})
+_DEAD_LETTER_HEADERS = frozenset(
+    {TOPIC, ENTRY, REASON, ATTEMPTS, DIED_AT, SOURCE_GROUP, PAYLOAD_FIELD}
+)
 _RESERVED = frozenset({ID, TYPE, CONTENT_TYPE, PAYLOAD, KEY, VERSION, DELIVER_AT, EXPIRES_AT})
 _MAX_ENTRY_BYTES = 1_000_000_000
 """Redis's size limit for an entry, in bytes."""
@@ -89,13 +96,15 @@ _ID, _PAYLOAD, _KEY, _VERSION = bulk(ID), bulk(PAYLOAD), bulk(KEY), bulk(VERSION
 _DELIVER_AT, _EXPIRES_AT = bulk(DELIVER_AT), bulk(EXPIRES_AT)
 
 
-def message_of(topic: str, fields: Fields) -> Message:
+def message_of(topic: str, fields: Fields, source: Source = DEFAULT_SOURCE) -> Message:
     """Convert an entry from any producer to a message; never raises.
 
     Without a `type` field, the topic is the type. Without an `id` field, the id is empty, which a
     consumer never treats as an id. A CloudEvent's attributes become message fields.
     """
     found = named(fields)
+    if source.stream and not (tuple(fields[:6:2]) == (ID, TYPE, CONTENT_TYPE) and PAYLOAD in found):
+        return _foreign_message(topic, fields, source.payload_field)  # `encode` did not write it
     theirs = found.pop(_EVENT_TYPE, None)
     content_type = found.get(CONTENT_TYPE) or theirs
     kind, key = found.get(TYPE), found.get(KEY)
@@ -112,6 +121,50 @@ def message_of(topic: str, fields: Fields) -> Message:
         expires_at=moment(found.get(EXPIRES_AT)),
     )
     return received(message, typed=kind is not None)
+
+
+def _foreign_message(topic: str, fields: Fields, payload_field: str | None) -> Message:
+    """Convert an entry of a named stream, where a field such as `id` may be that of an entity."""
+    values = named(_without(fields, _DEAD_LETTER_HEADERS))
+    payload = values.pop(_bytes(payload_field), None) if payload_field else None
+    if payload is None:
+        texts = {decode_text(name): decode_text(value) for name, value in values.items()}
+        payload = json.dumps(texts, ensure_ascii=False).encode()
+        content_type = b"application/json"
+    else:
+        declared = values.pop(_EVENT_TYPE, None) or values.get(CONTENT_TYPE)
+        content_type = declared or b"application/octet-stream"
+    message = Message(
+        id="",
+        type=topic,
+        content_type=decode_text(content_type),
+        payload=payload,
+        topic=topic,
+        headers={_header_of(name): decode_text(value) for name, value in values.items()},
+    )
+    return received(message, typed=False)
+
+
+def native_id(topic: str, entry: bytes, partition: int | None) -> str:
+    """Return the topic, the entry id, which starts with a timestamp, and any partition but 0."""
+    return f"{topic}/{entry.decode()}{f'@{partition}' if partition else ''}"
+
+
+def source_fields(source: Source, group: str) -> list[bytes]:
+    """Return the fields from which `source_of` restores a dead letter's source."""
+    if source.stream is None:
+        return []
+    return [SOURCE_GROUP, _bytes(group), PAYLOAD_FIELD, _bytes(source.payload_field or "")]
+
+
+def source_of(letter: Mapping[bytes, bytes]) -> Source:
+    """Return the source of a dead letter."""
+    stream, group, payload_field = (
+        decode_text(letter.get(name, b"")) or None for name in (TOPIC, SOURCE_GROUP, PAYLOAD_FIELD)
+    )
+    if group is None:
+        return DEFAULT_SOURCE
+    return Source(stream=stream, group=group, payload_field=payload_field)
 
 
 def own_key(fields: Fields) -> str | None:

@@ -43,6 +43,11 @@ class Partition(Subscription, PartitionReader[RedisDelivery]):
         except GroupMissing as error:
             raise BrokerUnavailable(_MISSING) from error
 
+    @property
+    def is_revoked(self) -> bool:
+        """Whether the partition may have another owner."""
+        return self.closed or not self.usable
+
     def refill(self) -> None:
         """Read more, if `buffer_room` allows it."""
         self._freed()

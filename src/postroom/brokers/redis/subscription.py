@@ -123,6 +123,11 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
 
     # Methods called by deliveries
 
+    @property
+    def is_revoked(self) -> bool:
+        """Whether another consumer may have claimed our entries."""
+        return self.closed or self._is_stale()
+
     def untrack(self, delivery: "RedisDelivery") -> None:
         """Stop counting the delivery as in flight."""
         self._in_flight.discard(delivery)
@@ -212,9 +217,10 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
                     mine[entry].lost = True
         self._drop_lost()
         self._heartbeat_at = at
-        await self.consumer.check_layout(self._topics)
-        for topic in self._topics:
-            await self.consumer.refresh_groups(topic)
+        if not self.consumer.source.stream:
+            await self.consumer.check_layout(self._topics)
+            for topic in self._topics:
+                await self.consumer.refresh_groups(topic)
         now = asyncio.get_running_loop().time()
         if now >= self._cleanup_at:
             self._cleanup_at = now + self._lease * _IDLE_LEASES
@@ -329,7 +335,9 @@ class RedisDelivery:
     def __init__(self, subscription: Subscription, entry: Entry) -> None:
         """Convert the entry to a message."""
         self.entry = entry
-        self.message: Message = mapping.message_of(entry.topic, entry.fields)
+        self.message: Message = mapping.message_of(
+            entry.topic, entry.fields, subscription.consumer.source
+        )
         self.redelivered = entry.redelivered
         self.lost = False
         """Whether another consumer is known to have claimed the entry."""
@@ -345,11 +353,23 @@ class RedisDelivery:
     def native_id(self) -> str | None:
         """The topic, the entry id, which starts with a timestamp, and any partition but 0."""
         partition = self._subscription.consumer.partition
-        return f"{self.entry.topic}/{self.entry.id.decode()}{f'@{partition}' if partition else ''}"
+        return mapping.native_id(self.entry.topic, self.entry.id, partition)
+
+    @property
+    def is_partitioned(self) -> bool:
+        """False in partition 0, which has all the entries of other programs in their order."""
+        return bool(self._subscription.consumer.partition)
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether another consumer may have the entry."""
+        return self.lost or self._subscription.is_revoked
 
     @property
     def broker_position(self) -> str:
         """The topic, the partition if there is one, and the entry id in its stream."""
+        if stream := self._subscription.consumer.source.stream:
+            return f"stream {stream}, entry {self.entry.id.decode()}"
         partition = self._subscription.consumer.partition
         part = "" if partition is None else f", partition {partition}"
         return f"topic {self.entry.topic}{part}, entry {self.entry.id.decode()}"

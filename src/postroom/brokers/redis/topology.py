@@ -1,12 +1,16 @@
 """Name the Redis keys, and list the topology: a stream per topic, with its consumer groups."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from postroom.broker import TopologyPart
+from postroom._internal.clock import to_micros
+from postroom.broker import Source, TopologyPart
+from postroom.brokers.sources import DEFAULT_SOURCE, group_must_exist
 
 REQUEUED, DELAYED = b"postroom:given-back", b"postroom:later"
 """The pseudo-consumers that hold requeued entries, and entries that wait for a retry."""
+OWN_CONSUMERS = "postroom:"
+"""The prefix of our consumer names in a stream that others own."""
+_MAX_SEQUENCE = 2**64 - 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,12 +21,21 @@ class Names:
     partition: int | None = None
     """The partition to which streams, retries and the active consumer belong."""
     partitions: int | None = None
+    source: Source = DEFAULT_SOURCE
+    """A stream that it names is the only topic, and has no prefix."""
 
     def split(self, partitions: int | None) -> list["Names"]:
         """Return the names of each partition; without partitions, only the plain names."""
-        if partitions is None:
-            return [Names(self.prefix)]
-        return [Names(self.prefix, number, partitions) for number in range(partitions)]
+        numbers = [None] if partitions is None else range(partitions)
+        return [replace(self, partition=number, partitions=partitions) for number in numbers]
+
+    def group(self, group: str) -> str:
+        """Return a group's name in Redis."""
+        return self.source.group or group
+
+    def _lease_scope(self, group: str) -> str:
+        stream = self.source.stream
+        return f"{_escaped(self.group(group))}:{stream}" if stream else group
 
     @property
     def _base(self) -> str:
@@ -37,11 +50,11 @@ class Names:
 
     def members(self, group: str, partitions: int) -> bytes:
         """Return the key that lists a group's subscriptions and their partitions."""
-        return f"{self.prefix}.members.{partitions}:{group}".encode()
+        return f"{self.prefix}.members.{partitions}:{self._lease_scope(group)}".encode()
 
     def stream(self, topic: str) -> bytes:
         """Return the stream of a topic. Raises UnicodeEncodeError."""
-        return f"{self._base}:{topic}".encode()
+        return (self.source.stream or f"{self._base}:{topic}").encode()
 
     def dead(self, group: str) -> bytes:
         """Return the stream of a group's dead letters."""
@@ -54,7 +67,7 @@ class Names:
     def active(self, group: str) -> bytes:
         """Return the key that names a group's single active consumer."""
         part = "" if self.partition is None else f".{self.partition}of{self.partitions}"
-        return f"{self.prefix}{part}.active:{group}".encode()
+        return f"{self.prefix}{part}.active:{self._lease_scope(group)}".encode()
 
     @property
     def topics(self) -> bytes:
@@ -67,33 +80,39 @@ def _escaped(group: str) -> str:
     return group.replace("%", "%25").replace(":", "%3A")
 
 
-def parts(
-    names: Names, groups: Mapping[str, Sequence[str]], partitions: int | None
-) -> list[TopologyPart]:
-    """Return the streams and groups needed for these groups and topics, in creation order.
-
-    Raises ValueError for names that cannot be encoded as UTF-8.
-    """
-    found: dict[tuple[str, str], TopologyPart] = {}
-    content = "one topic" if partitions is None else "one partition of a topic"
-    for group, topics in groups.items():
-        for stream in (_text(one, topic) for topic in topics for one in names.split(partitions)):
-            group.encode()
-            for part in (
-                TopologyPart(
-                    kind="stream",
-                    name=stream,
-                    detail=f"holds {content}; trimmed only with maxlen or delete_acked",
-                ),
-                TopologyPart(
-                    kind="group",
-                    name=f"{group} of {stream}",
-                    detail="starts at the oldest entry; entries are acknowledged explicitly",
-                ),
-            ):
-                found.setdefault((part.kind, part.name), part)
-    return list(found.values())
+def start_id(source: Source, since: bytes = b"0") -> bytes:
+    """Return the id after which a new group starts, which is not before `since`."""
+    if isinstance(source.start, str):
+        return b"$" if source.start == "latest" else since
+    milliseconds = to_micros(source.start) // 1000
+    if milliseconds <= int(since.partition(b"-")[0]):
+        return since
+    return b"%d-%d" % (milliseconds - 1, _MAX_SEQUENCE)
 
 
-def _text(names: Names, topic: str) -> str:
-    return names.stream(topic).decode()
+def stream_part(names: Names, topic: str) -> TopologyPart:
+    """Describe a topic's stream. Raises ValueError for a name that is not valid Unicode."""
+    content = "one topic" if names.partitions is None else "one partition of a topic"
+    foreign = names.source.stream is not None
+    detail = f"holds {content}; trimmed only with maxlen or delete_acked"
+    return TopologyPart(
+        kind="stream",
+        name=names.stream(topic).decode(),
+        detail="never trimmed by Postroom" if foreign else detail,
+        foreign=foreign,
+    )
+
+
+def group_part(names: Names, group: str, topic: str) -> TopologyPart:
+    """Describe a group of a stream. Raises ValueError for a name that is not valid Unicode."""
+    group.encode()
+    start = str(names.source.start)
+    start = {"earliest": "the oldest entry", "latest": "the end"}.get(start, start)
+    foreign = group_must_exist(names.source)
+    detail = f"starts at {start}; entries are acknowledged explicitly"
+    return TopologyPart(
+        kind="group",
+        name=f"{names.group(group)} of {names.stream(topic).decode()}",
+        detail="continues with its pending entries" if foreign else detail,
+        foreign=foreign,
+    )

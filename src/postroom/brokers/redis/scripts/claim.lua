@@ -3,10 +3,12 @@
 -- consumers. Claims due retries, requeued entries and the entries of dead consumers.
 -- Returns the entries, each with its attempt count and fields, and the milliseconds until the next
 -- retry is due, or -1. A partition adds the key of its active consumer; only that one may claim.
+-- Returns nothing if it must be called again, because there are too many abandoned entries.
 if KEYS[4] and redis.call('GET', KEYS[4]) ~= ARGV[2] then return {{}, -1} end
 local stream, waiting, dead_stream = KEYS[1], KEYS[2], KEYS[3]
 local group, me, lease, limit = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 local now, found = milliseconds(), {}
+local PAGE = 10000
 
 local function dead_letter(row)
   redis.call('XACK', stream, group, row[1])
@@ -40,10 +42,9 @@ if ARGV[6] == '1' then
         end
       end
     elseif one.name ~= me and one.name ~= REQUEUED and one.pending > 0 then
-      for _, row in ipairs(redis.call('XPENDING', stream, group, 'IDLE', lease, '-', '+',
-          math.min(one.pending, 10000), one.name)) do
-        requeue(row)
-      end
+      local rows = redis.call('XPENDING', stream, group, 'IDLE', lease, '-', '+', PAGE, one.name)
+      for _, row in ipairs(rows) do requeue(row) end
+      if #rows == PAGE then return false end
     end
   end
 end

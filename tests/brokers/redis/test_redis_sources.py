@@ -1,0 +1,203 @@
+"""Consuming a stream and a group that others own."""
+
+import json
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from postroom import Source
+from postroom.brokers.redis import RedisBroker
+from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError, TopologyMissing
+from tests.brokers.redis.fixtures import TOPIC, ask, billing, message, opened, outcome, receive
+
+GROUPS = {"billing": [TOPIC]}
+
+
+@pytest.fixture
+async def stream(redis_url, prefix):
+    name = f"{prefix}-orders"
+    await ask(redis_url, "XGROUP", "CREATE", name, "old", 0, "MKSTREAM")
+    return name
+
+
+@pytest.fixture
+def reader(client, redis_url, stream):
+    async def make(options=None, **fields):
+        broker = await opened(client, redis_url, **(options or {}))
+        source = Source(**{"stream": stream, "group": "old", **fields})
+        broker.set_source("billing", source, broker_retries=True)
+        return broker
+
+    return make
+
+
+async def add(url, stream, count):
+    script = "for n = 1, tonumber(ARGV[1]) do redis.call('XADD', KEYS[1], n .. '000-0', 'n', n) end"
+    await ask(url, "EVAL", script, 1, stream, count)
+
+
+async def read_as(url, stream, name, count):
+    await ask(url, "XREADGROUP", "GROUP", "old", name, "COUNT", count, "STREAMS", stream, ">")
+
+
+async def acknowledge(deliveries, count):
+    numbers = []
+    for _ in range(count):
+        delivery = await receive(deliveries)
+        numbers.append(int(delivery.message.headers["n"]))
+        await delivery.ack()
+    return numbers
+
+
+async def test_pending_entries_come_first_and_nothing_is_deleted(reader, redis_url, stream):
+    await add(redis_url, stream, 7)
+    await read_as(redis_url, stream, "b", 3)
+    await read_as(redis_url, stream, "a", 2)
+    await ask(redis_url, "XACK", stream, "old", "1000-0")
+    broker = await reader({"delete_acked": True, "maxlen": 1, "partitions": 4})
+
+    [queue] = await broker.queues()
+    [problem] = await broker.check_subscription("billing", [TOPIC], repair=True)
+    async with billing(broker, prefetch=2) as deliveries:
+        assert await acknowledge(deliveries, 6) == [2, 3, 4, 5, 6, 7]
+    with pytest.raises(InvalidOperation):
+        await broker.drop_group("billing")
+
+    assert (queue.group, queue.ready, queue.out, queue.consumers) == ("billing", 2, 4, 0)
+    assert (problem.advisory, problem.fix) == (True, "stop the old consumer")
+    assert await ask(redis_url, "XLEN", stream) == 7
+
+
+async def test_a_takeover_claims_more_than_one_page_of_entries(reader, redis_url, stream):
+    await add(redis_url, stream, 10_001)
+    await read_as(redis_url, stream, "a", 10_001)
+
+    async with billing(await reader()):
+        assert await ask(redis_url, "XPENDING", stream, "old", "-", "+", 1, "a") == []
+
+
+async def test_foreign_fields_are_headers_and_samples_equal_deliveries(reader, redis_url, stream):
+    fields = {"id": "7", "type": "book", "key": "é", "version": "2", "expires_at": "1"}
+    flat = [text for pair in fields.items() for text in pair]
+    await ask(redis_url, "XADD", stream, "*", *flat, "data", b"\xff\0")
+    await ask(redis_url, "XADD", stream, "*", *flat)
+    broker = await reader(payload_field="data")
+
+    samples = await broker.sample([TOPIC], group="billing", limit=5)
+    assert await broker.sample([TOPIC], group="billing", limit=1) == samples[1:]
+    async with billing(broker) as deliveries:
+        for sample in samples:
+            delivery = await receive(deliveries)
+            received = delivery.message
+            assert (received, delivery.native_id) == (sample.message, sample.native_id)
+            assert (received.id, received.type, received.headers) == ("", stream, fields)
+            assert received.key is received.version is received.expires_at is None
+
+    assert samples[0].message.payload == b"\xff\0"
+    assert json.loads(samples[1].message.payload) == fields
+
+
+async def test_an_entry_of_a_relay_keeps_its_meaning(reader, prefix):
+    name = f"{prefix}:{TOPIC}"
+    broker = await reader({"declare": True}, stream=name, group=None, payload_field="data")
+    sent = message("a", key="k", version=3)
+    await outcome(broker, sent)
+
+    async with billing(broker) as deliveries:
+        assert (await receive(deliveries)).message == replace(sent, topic=name)
+
+
+@pytest.mark.parametrize(
+    ("start", "first"), [("earliest", 1), (datetime.fromtimestamp(2, UTC), 2), ("latest", 4)]
+)
+@pytest.mark.parametrize("is_named", [True, False])
+async def test_start_applies_only_to_a_new_group(reader, redis_url, prefix, start, first, is_named):
+    name = f"{prefix}:{TOPIC}"
+    await add(redis_url, name, 3)
+    broker = await reader(stream=name if is_named else None, group=None, start=start)
+
+    parts = await broker.inspect_topology(GROUPS)
+    await broker.apply_topology(GROUPS)
+    await ask(redis_url, "XADD", name, "*", "n", 4)
+    await broker.apply_topology(GROUPS)
+
+    assert [(part.state, part.foreign) for part in parts] == [
+        ("found", is_named),
+        ("missing", False),
+    ]
+    async with billing(broker) as deliveries:
+        assert await acknowledge(deliveries, 1) == [first]
+
+
+@pytest.mark.parametrize("field", ["stream", "group"])
+async def test_a_misspelled_name_is_not_created(reader, prefix, field):
+    broker = await reader({"declare": True}, **{field: f"{prefix}-typo"})
+
+    with pytest.raises(TopologyMissing, match=rf"correct Source\({field}="):
+        await broker.apply_topology(GROUPS)
+
+
+async def test_a_deleted_stream_is_not_restored(reader, redis_url, stream):
+    async with billing(await reader({"lease": timedelta(seconds=1)})) as deliveries:
+        await ask(redis_url, "DEL", stream)
+        with pytest.raises(BrokerUnavailable):
+            await receive(deliveries)
+
+    assert await ask(redis_url, "EXISTS", stream) == 0
+
+
+async def test_a_replay_adds_no_entry_and_needs_no_source(reader, client, redis_url, stream):
+    await add(redis_url, stream, 2)
+    broker = await reader()
+    operator = await opened(client, redis_url)
+    async with billing(broker) as deliveries:
+        await (await receive(deliveries)).reject("failed")
+        await (await receive(deliveries)).retry(timedelta(0), "failed")
+        rejected = await receive(deliveries)
+        await rejected.reject("failed")
+    await ask(redis_url, "XTRIM", stream, "MAXLEN", 1)
+
+    assert (await operator.dead_letters("billing"))[1].message == rejected.message
+    assert await operator.replay_dead("billing") == 1
+    with pytest.raises(InvalidOperation, match="trimmed"):
+        await operator.replay_dead("billing")
+
+    async with billing(broker) as deliveries:
+        replayed = await receive(deliveries)
+    assert (rejected.attempt, replayed.attempt) == (2, 1)
+    assert (replayed.message, replayed.native_id) == (rejected.message, rejected.native_id)
+    assert await ask(redis_url, "XLEN", stream) == 1
+    assert [queue.dead for queue in await broker.queues()] == [1]
+
+
+async def test_a_standby_continues_in_order_and_revokes_deliveries(reader, redis_url, stream):
+    await add(redis_url, stream, 3)
+    first, second = await reader({"lease": timedelta(seconds=1)}), await reader()
+
+    async with billing(first, prefetch=1) as active, billing(second) as standby:
+        held = await receive(active)
+        assert not held.is_revoked
+        assert not held.is_partitioned
+        assert await second.check_subscription("billing", [TOPIC], repair=False) == []
+        active.fail("stops renewing its lease")
+
+        assert await acknowledge(standby, 3) == [1, 2, 3]
+        assert held.is_revoked
+
+
+@pytest.mark.parametrize(
+    ("source", "reason"),
+    [
+        (Source(queue="orders"), "does not apply to Redis"),
+        (Source(group="old"), "also needs stream="),
+        (Source(stream="orders", topics=["a"]), "has no topics"),
+        (Source(stream="orders", group="audit"), "only a part"),
+    ],
+)
+def test_an_unusable_source_is_refused(source, reason):
+    broker = RedisBroker()
+    broker.set_source("audit", Source(stream="orders"), broker_retries=False)
+
+    with pytest.raises(SettingsError, match=reason):
+        broker.set_source("billing", source, broker_retries=False)
