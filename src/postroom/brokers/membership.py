@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass, replace
 from typing import Protocol
 
 from postroom.broker import QueueStatus
+from postroom.brokers.client import StorageFull
 from postroom.brokers.partitions import fair_share, interleaved
 
 
@@ -61,6 +62,18 @@ class MemberStore(Protocol):
     async def replace(self, old: Snapshot, data: bytes) -> bool:
         """Write the record unless it has changed since `old`; return whether it was written."""
         ...
+
+
+class NoMemberStore:
+    """For a group that has no place for its record; its members take abandoned partitions."""
+
+    async def read(self) -> Snapshot:
+        """Return an empty record."""
+        return Snapshot(data=b"", now=0)
+
+    async def replace(self, old: Snapshot, data: bytes) -> bool:  # noqa: ARG002 - not stored
+        """Raise StorageFull."""
+        raise StorageFull("there is no place for leases")
 
 
 def encode(members: Sequence[Member]) -> bytes:

@@ -2,19 +2,21 @@
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, NamedTuple
 
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.client import selection, take
 from postroom.brokers.nats import mapping
+from postroom.brokers.nats.connection import NotPermitted
 from postroom.brokers.nats.failures import encode_lines
 from postroom.brokers.nats.headers import Lines, quoted
-from postroom.brokers.nats.jetstream import JetStream, StoredMessage
+from postroom.brokers.nats.jetstream import JetStream, StoredMessage, any_covers
 from postroom.brokers.nats.layout import Layout, partitions_of
-from postroom.brokers.nats.mapping import ParsedMessage, encode_raw, to_subject
+from postroom.brokers.nats.mapping import ParsedMessage, encode_raw, is_subject, to_subject
 from postroom.brokers.nats.partition import Members
-from postroom.brokers.nats.topology import Names, TopologyOptions, filters
+from postroom.brokers.nats.topology import Names, TopologyOptions, filters, set_filters
 from postroom.brokers.partitions import partition_of, total
 from postroom.errors import RefusedForGood
 
@@ -64,18 +66,51 @@ class Admin:
         found: dict[str, list[QueueStatus]] = {}
         for info in filter(self._names.is_ours, await api.consumers(self._names.stream)):
             group = self._names.group(str(info["name"]))
-            status = QueueStatus(
-                group=group,
-                topic=ALL_TOPICS,
-                ready=int(info["num_pending"]),
-                out=int(info["num_ack_pending"]),
-                delayed=0,  # what waits for a retry counts as out
-                dead=dead.get(self._names.dead_subject(group), 0),
-                oldest_at=await self._oldest(api, info),
+            status = await self.status(
+                api, group, info, dead.get(self._names.dead_subject(group), 0)
             )
             found.setdefault(group, []).append(status)
         stream = await api.stream(self._names.stream)
         return [await self._with_members(stream, total(parts)) for parts in found.values()]
+
+    async def status(
+        self, api: JetStream, group: str, info: Mapping[str, Any], dead: int = 0
+    ) -> QueueStatus:
+        """Return the backlog of one consumer, from the server's description of it."""
+        oldest_at = None
+        with suppress(NotPermitted):
+            oldest_at = await self._oldest(api, info)
+        return QueueStatus(
+            group=group,
+            topic=ALL_TOPICS,
+            ready=int(info["num_pending"]),
+            out=int(info["num_ack_pending"]),
+            delayed=0,  # what waits for a retry counts as out
+            dead=dead,
+            oldest_at=oldest_at,
+        )
+
+    async def compare(self, group: str, topics: Sequence[str]) -> tuple[list[str], list[str]]:
+        """Return the topics that an existing group lacks, and those that it does not need."""
+        api = await self._connect()
+        configs = await self._consumer_configs(api, group)
+        received = self._names.topics_in(name for config in configs for name in filters(config))
+        missing = [topic for topic in topics if configs and not any_covers(received, topic)]
+        # Postroom writes no wildcard, so someone else has added a filter that has one.
+        return missing, [topic for topic in received if topic not in topics and is_subject(topic)]
+
+    async def remove_unused(self, group: str, topics: Sequence[str]) -> None:
+        """Remove all other topics from a group's filters."""
+        api = await self._connect()
+        _, unused = await self.compare(group, topics)
+        for config in await self._consumer_configs(api, group) if unused else ():
+            await self._remove_filters(api, config, frozenset(unused))
+
+    async def _consumer_configs(self, api: JetStream, group: str) -> list[dict[str, Any]]:
+        names = self._names
+        parts = names.split(await partitions_of(api, names, group))
+        consumers = [await api.consumer(names.stream, part.consumer(group)) for part in parts]
+        return [info["config"] for info in consumers if info and names.is_ours(info)]
 
     async def _with_members(
         self, stream: Mapping[str, Any] | None, queue: QueueStatus
@@ -92,7 +127,7 @@ class Admin:
             return None
         after = int(info["ack_floor"]["stream_seq"]) + 1
         firsts = [
-            await api.message(self._names.stream, {"seq": after, "next_by_subj": subject})
+            await api.message(info["stream_name"], {"seq": after, "next_by_subj": subject})
             for subject in filters(info["config"])
         ]
         return min((first.at for first in firsts if first is not None), default=None)
@@ -166,8 +201,7 @@ class Admin:
     ) -> None:
         topic_of = self._names.topic_of_lane
         left = [each for each in filters(config) if (topic_of(each) or each) not in without]
-        kept = {name: value for name, value in config.items() if name != "filter_subject"}
-        await api.upsert_consumer(self._names.stream, {**kept, "filter_subjects": left})
+        await set_filters(api, self._names, config, left)
 
     async def _republish(
         self, api: JetStream, letter: StoredLetter, subjects: Sequence[str]

@@ -2,13 +2,23 @@
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import timedelta
-from itertools import count
+from itertools import count, starmap
+from typing import TypeVar
 from uuid import uuid4
 
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.broker import (
+    BrokerFeatures,
+    DeadLetter,
+    Delivery,
+    QueueStatus,
+    Sample,
+    Source,
+    TopologyPart,
+)
 from postroom.brokers.client import (
     CLOSED,
     ForkDetector,
@@ -19,30 +29,36 @@ from postroom.brokers.client import (
     respond_within,
 )
 from postroom.brokers.mapping import invalid_unicode, too_large
-from postroom.brokers.nats import admin, diagnostics, layout, topology
+from postroom.brokers.membership import MemberStore, NoMemberStore
+from postroom.brokers.nats import admin, diagnostics, layout, sampling, topology
 from postroom.brokers.nats.client import Client, PublishingClient
-from postroom.brokers.nats.connection import Options
+from postroom.brokers.nats.connection import NotPermitted, Options
 from postroom.brokers.nats.duplicates import Duplicates
+from postroom.brokers.nats.foreign import ForeignGroup, check_source
 from postroom.brokers.nats.jetstream import JetStream, any_covers
 from postroom.brokers.nats.mapping import EncodedMessage, encode
 from postroom.brokers.nats.partition import ActivityMonitor, Members, Partition
 from postroom.brokers.nats.publisher import Outgoing, Unrouted
 from postroom.brokers.nats.subscription import NatsDelivery, Subscription, required_consumer
-from postroom.brokers.nats.topology import Names, TopologyOptions, check_stream_name
+from postroom.brokers.nats.topology import Groups, Names, TopologyOptions, check_stream_name
 from postroom.brokers.nats.url import parse
 from postroom.brokers.partitioned import PartitionedSubscription
 from postroom.brokers.partitions import LAYOUT_MAX_AGE, Move, check_partitions
+from postroom.brokers.sources import StreamSources
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
+    InvalidOperation,
     OutcomeUnknown,
     RefusedForGood,
     RefusedForNow,
 )
 from postroom.lane import lane_of
 from postroom.message import Message
+
+T = TypeVar("T")
 
 _REASON_BYTES = 8192
 """Bytes of `max_payload` reserved for a dead letter's reason."""
@@ -139,6 +155,8 @@ class NatsBroker:
         """Each with its name. A new one reuses a name, and so the lease left after an outage."""
         self._updating = asyncio.Lock()
         """JetStream updates a stream as a whole, so concurrent updates would lose subjects."""
+        self._sources = StreamSources()
+        self._publishes = False
         self._admin = admin.Admin(self._names, lambda: self._consuming().api())
 
     def __repr__(self) -> str:
@@ -151,7 +169,7 @@ class NatsBroker:
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=True,
-            ordered_by_key=self._partitions is not None,
+            ordered_by_key=self._partitions is not None or self._sources.all_foreign,
             spreads_keys=(self._partitions or 1) > 1,
             retry_holds_key=False,
             counts_attempts=True,
@@ -160,6 +178,7 @@ class NatsBroker:
             reports_unroutable=True,
             max_message_bytes=self._limit,
             browses_dead_letters=True,
+            topic_patterns=True,
         )
 
     async def open(self) -> None:
@@ -191,6 +210,9 @@ class NatsBroker:
 
     async def ping(self) -> None:
         """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""
+        if not self._uses_own_stream:
+            await self.ping_passively()
+            return
         client = self._publishing()
         async with respond_within(self.place, self._options.connect_timeout.total_seconds() * 2):
             await client.probe()
@@ -199,7 +221,9 @@ class NatsBroker:
         """Check JetStream, and that the stream exists unless `declare` would create it."""
         async with respond_within(self.place, self._options.connect_timeout.total_seconds() * 2):
             api = await self._consuming().api()
-            if self._declare:
+            if not self._uses_own_stream:
+                await self._foreign_groups()[0].consumer(api)
+            elif self._declare:
                 await api.stream(self._names.stream)
             else:
                 await self._publishing().subjects(api)
@@ -225,6 +249,7 @@ class NatsBroker:
         """Publish the messages, one at a time for each of the given keys."""
         if not messages:
             return []
+        self._publishes = True
         until = publish_deadline(timeout, 0.95)
         try:
             client = self._publishing()
@@ -264,6 +289,30 @@ class NatsBroker:
             await client.subjects(await client.api())
         return known()
 
+    def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:
+        """Let the group read an existing stream, or start elsewhere. Raises SettingsError."""
+        source.require_only("NATS", "stream", "group", "start")
+        if source.stream:
+            check_source(source, broker_retries=broker_retries)
+        self._sources.add(group, source)
+
+    def know_topics(self, topics: Iterable[str], *, group: str | None) -> None:
+        """Note that Postroom's own stream is needed, if these topics are published."""
+        self._publishes |= group is None and any(topics)
+
+    def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - the same for all
+        """Return None, because a sample is read without a consumer."""
+        return None
+
+    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
+        """Return the newest messages of the subjects that the group receives."""
+        api = await self._consuming().api()
+        subjects = [*topics, *map(self._names.lanes, topics)]
+        if foreign := self._foreign(group, topics):
+            consumer = await foreign.require_foreign_parts(api)
+            subjects = topology.filters(consumer["config"]) if consumer else foreign.subjects
+        return await sampling.sample(api, self._names_of(group).consumed_stream, subjects, limit)
+
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
@@ -280,8 +329,10 @@ class NatsBroker:
     ) -> Sequence[Problem]:
         """Report topics that an existing group lacks; `repair` adds them and removes none."""
         api = await self._consuming().api()
+        if foreign := self._foreign(group, topics):
+            return await foreign.check(api, repair=repair)
         async with self._updating:
-            return await diagnostics.check_subscription(
+            return diagnostics.check_patterns(topics) + await diagnostics.check_subscription(
                 api,
                 self._names,
                 group,
@@ -292,17 +343,65 @@ class NatsBroker:
             )
 
     async def diagnose(self) -> Sequence[Problem]:
-        """Report streams that are nearly full."""
-        return await diagnostics.check_space(await self._consuming().api(), self._names)
+        """Report streams that are nearly full, and a missing one that `ping` may have accepted."""
+        if not self._uses_own_stream:
+            return []
+        api, stream = await self._consuming().api(), self._names.stream
+        if self._sources.all_foreign and not self._declare and await api.stream(stream) is None:
+            problem = f"the stream {stream!r} does not exist, so nothing can be published"
+            return [
+                Problem(problem=problem, fix="apply the topology of a consumer of those topics")
+            ]
+        return await diagnostics.check_space(api, self._names)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumers that these groups and their topics need."""
-        return topology.parts(self._names, self._topology, groups, self._partitions)
+        parts = []
+        if self._needs_own_streams(groups):
+            own = self._sources.own(groups)
+            parts = topology.parts(
+                self._names, self._topology, own, self._partitions, self._sources.of
+            )
+        for foreign in self._foreign_groups(groups):
+            parts += foreign.parts()
+        return list(dict.fromkeys(parts))
+
+    async def inspect_topology(
+        self,
+        groups: Mapping[str, Sequence[str]],
+        *,
+        other_topics: Collection[str] = (),  # noqa: ARG002 - filters can be listed
+    ) -> Sequence[TopologyPart]:
+        """Return the parts of `topology` with their state, and missing and unused filters."""
+        api = await self._consuming().api()
+        parts = [await topology.inspect(api, part) for part in self.topology(groups)]
+        for group, topics in groups.items():
+            with suppress(NotPermitted):
+                foreign = self._foreign(group, topics)
+                missing, unused = await (
+                    foreign.compare(api) if foreign else self._admin.compare(group, topics)
+                )
+                parts += [topology.filter_part(group, topic, "missing") for topic in missing]
+                parts += [topology.filter_part(group, topic, "unused") for topic in unused]
+        return parts
+
+    async def remove_unused(
+        self,
+        groups: Mapping[str, Sequence[str]],
+        *,
+        other_topics: Collection[str] = (),  # noqa: ARG002 - filters can be listed
+    ) -> None:
+        """Remove unused filter subjects; their messages and dead letters stay in the streams."""
+        for foreign in self._foreign_groups(groups):
+            await foreign.remove_unused(await self._consuming().api())
+        for group, topics in self._sources.own(groups).items():
+            await self._admin.remove_unused(group, topics)
 
     async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
         """Return the existing groups that `apply_topology` would move to our `partitions`."""
         api, names, wanted = await self._consuming().api(), self._names, self._partitions
-        if await api.stream(names.stream) is None:
+        groups = self._sources.own(groups)
+        if not groups or await api.stream(names.stream) is None:
             return []
         return [
             Move(group, await layout.partitions_of(api, names, group), wanted)
@@ -320,12 +419,22 @@ class NatsBroker:
 
     async def _create(self, api: JetStream, groups: Mapping[str, Sequence[str]]) -> None:
         async with self._updating:
-            await layout.Layout(api, self._names, self._topology, self._partitions).apply(groups)
+            if self._needs_own_streams(groups):
+                own = layout.Layout(
+                    api, self._names, self._topology, self._partitions, self._sources
+                )
+                await own.apply(self._sources.own(groups))
+            for foreign in self._foreign_groups(groups):
+                await foreign.apply(api)
 
-    async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - one stream
-        """Return the stream's `max_age`, or None if it has none."""
-        found = await (await self._consuming().api()).stream(self._names.stream)
-        nanos = int((found or {}).get("config", {}).get("max_age") or 0)
+    async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - set per stream
+        """Return the longest `max_age` of the consumed streams, or None if they have none."""
+        api = await self._consuming().api()
+        streams = [] if self._sources.all_foreign else [await api.stream(self._names.stream)]
+        for group in self._sources.foreign:
+            with suppress(NotPermitted):
+                streams.append(await api.stream(self._names_of(group).consumed_stream))
+        nanos = max((info["config"].get("max_age", 0) for info in streams if info), default=0)
         return timedelta(microseconds=nanos // 1000) if nanos else None
 
     async def queues(self) -> Sequence[QueueStatus]:
@@ -333,18 +442,30 @@ class NatsBroker:
 
         JetStream counts messages that wait for a retry as in flight (`out`).
         """
-        return await self._admin.queues()
+        own = await self._if_permitted(self._admin.queues())
+        queues = [queue for queue in own if not self._sources.of(queue.group).stream]
+        api = await self._consuming().api()
+        for foreign in self._foreign_groups():
+            consumer = await foreign.consumer(api)
+            if consumer is not None:
+                queues.append(await self._admin.status(api, foreign.group, consumer))
+        return queues
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
         """Return the dead letters of one group, or of all groups, oldest first."""
-        return await self._admin.dead_letters(group, limit)
+        return await self._if_permitted(self._admin.dead_letters(group, limit))
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Republish dead letters to their group with attempts reset; return how many."""
+        if self._sources.of(group).stream and await self.dead_letters(group, limit=1):
+            raise InvalidOperation(
+                f"{group!r} no longer reads the stream to which these dead letters would return",
+                fix="replay and consume them without Source(stream=...)",
+            )
         return await self._admin.replay(group, positions, limit)
 
     async def discard_dead(
@@ -359,36 +480,47 @@ class NatsBroker:
         Returns the number of deleted dead letters, plus the group's unfinished messages if `topics`
         is None. The messages themselves stay in the stream.
         """
+        if foreign := self._foreign(group, ()):
+            return await foreign.drop(await self._consuming().api(), topics)
         return await self._admin.drop(group, topics)
 
     @asynccontextmanager
     async def _subscribe(
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        client, parts = self._consuming(), self._names.split(self._partitions)
+        client, group_names = self._consuming(), self._names_of(group)
         api, inbox_prefix = await client.api(), self._options.inbox_prefix
-        await layout.check(api, self._names, group, self._partitions)
+        if foreign := self._foreign(group, topics):
+            await foreign.require_foreign_parts(api)
+            # Only the consumer knows the keys, so one process must read the whole stream.
+            parts = [group_names]
+        else:
+            await layout.check(api, self._names, group, self._partitions)
+            parts = self._names.split(self._partitions)
         if self._declare:
             await self.apply_topology({group: topics})
+        members: MemberStore = Members(client.api, group_names, group, len(parts))
+        if foreign and not await foreign.can_store_leases(api):
+            members = NoMemberStore()
         # Also those that others read, so that every process reports a missing partition.
         consumers = [await required_consumer(api, part, group) for part in parts]
         # The process id is read here, because a fork may follow `open`.
         names = (f"{self._token}-{os.getpid()}-{number}" for number in count(1))
         name = next(each for each in names if each not in self._subscriptions.values())
         subscription: _AnySubscription
-        if self._partitions is None:
+        if self._partitions is None and not foreign:
             subscription = Subscription(
                 client, self._names, group, prefetch=prefetch, inbox_prefix=inbox_prefix
             )
         else:
             lease = max(consumers[0]["config"]["ack_wait"] / _SECOND, _SHORTEST_LEASE)
             subscription = PartitionedSubscription(
-                Members(client.api, self._names, group, self._partitions),
+                members,
                 lambda number: Partition(
                     client, parts[number], group, prefetch=prefetch, inbox_prefix=inbox_prefix
                 ),
                 name=name,
-                partitions=self._partitions,
+                partitions=len(parts),
                 prefetch=prefetch,
                 lease=lease,
                 is_abandoned=ActivityMonitor(client.api, parts, group, lease).is_abandoned,
@@ -402,6 +534,36 @@ class NatsBroker:
                 await subscription.leave()
             finally:
                 del self._subscriptions[subscription]
+
+    def _names_of(self, group: str) -> Names:
+        return replace(self._names, source=self._sources.of(group))
+
+    def _foreign(self, group: str, topics: Sequence[str]) -> ForeignGroup | None:
+        names = self._names_of(group)
+        if not names.source.stream:
+            return None
+        return ForeignGroup(names, self._topology, group, topics if names.source.topics else ())
+
+    def _foreign_groups(self, groups: Groups | None = None) -> list[ForeignGroup]:
+        """Return those of these groups, or of all known ones, that read a named stream."""
+        groups = dict.fromkeys(self._sources.foreign, ()) if groups is None else groups
+        return list(filter(None, starmap(self._foreign, groups.items())))
+
+    def _needs_own_streams(self, groups: Groups) -> bool:
+        return not groups or bool(self._sources.own(groups) or self._topology.subjects)
+
+    @property
+    def _uses_own_stream(self) -> bool:
+        return self._publishes or not self._sources.all_foreign
+
+    async def _if_permitted(self, listing: Awaitable[list[T]]) -> list[T]:
+        """List Postroom's own streams, to which a reader of named streams needs no access."""
+        try:
+            return await listing
+        except NotPermitted:
+            if self._uses_own_stream:
+                raise
+            return []
 
     def _encode(
         self, message: Message, limit: int, *, laned: bool, scoped: bool = False

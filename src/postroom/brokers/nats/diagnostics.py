@@ -15,10 +15,12 @@ from postroom.brokers.nats.topology import (
     add_filters,
     add_subjects,
     filters,
+    stored_subjects,
 )
 from postroom.brokers.partitions import MOVE
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable, SettingsError
+from postroom.route import is_pattern
 
 _REPAIRS = 5
 _SETTLE = 0.2
@@ -50,7 +52,8 @@ async def check_subscription(
         stream = await _stream(api, names) if consumer else None
         if consumer is None or stream is None:
             return []
-        unstored = [topic for topic in topics if not _stores(stream["config"], topic)]
+        stored = stored_subjects(stream["config"])
+        unstored = [topic for topic in topics if not any_covers(stored, topic)]
         received = filters(consumer["config"])
         subjects = stream["config"].get("subjects") or []
         needed = {one: last.subjects(one, laned=names.lanes(one) in subjects) for one in topics}
@@ -89,10 +92,16 @@ async def _stream(api: JetStream, names: Names) -> Mapping[str, Any] | None:
         return {"config": {"subjects": [">"]}}
 
 
-def _stores(config: Mapping[str, Any], topic: str) -> bool:
-    # These can put any subject into the stream.
-    indirect = any(config.get(name) for name in ("mirror", "sources", "subject_transform"))
-    return indirect or any_covers(config.get("subjects") or [], topic)
+def check_patterns(topics: Sequence[str]) -> list[Problem]:
+    """Report patterns among the topics of a group in Postroom's own stream."""
+    return [
+        Problem(
+            problem=f"the topic {topic} is a pattern, which NATS matches only in a named stream",
+            fix="list the topics, or use Source(stream=..., topics=...)",
+            advisory=True,
+        )
+        for topic in filter(is_pattern, topics)
+    ]
 
 
 async def check_space(api: JetStream, names: Names) -> list[Problem]:

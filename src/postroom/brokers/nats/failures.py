@@ -25,6 +25,7 @@ class FailureStore:
 
     JetStream's delivery count also includes releases and consumer crashes, which are not failures.
     So failures are recorded in a stream, and looked up when a message is redelivered.
+    A group that reads a named stream keeps both in its database instead.
     """
 
     def __init__(self, names: Names, group: str, connect: ApiFactory) -> None:
@@ -35,6 +36,8 @@ class FailureStore:
 
     async def failed_sequences(self) -> set[int]:
         """Return the stream sequences that have failed attempts. Raises BrokerUnavailable."""
+        if self._names.source.stream:
+            return set()
         api = await self._connect()
         info = await api.stream(
             self._names.attempts, subjects=self._names.attempts_subject(self._group, None)
@@ -45,6 +48,8 @@ class FailureStore:
 
     async def failures(self, metadata: Metadata) -> int:
         """Return how many attempts at this message have failed. Raises BrokerUnavailable."""
+        if self._names.source.stream:
+            return 0
         api = await self._connect()
         subject = self._names.attempts_subject(self._group, metadata.sequence)
         found = await api.message(self._names.attempts, {"last_by_subj": subject})
@@ -60,6 +65,8 @@ class FailureStore:
         self, metadata: Metadata, message_id: str, failures: int, reason: str
     ) -> None:
         """Record a failed attempt. Raises BrokerUnavailable."""
+        if self._names.source.stream:
+            return
         record = {
             "stamp": metadata.timestamp,
             "id": message_id,
@@ -87,6 +94,11 @@ class FailureStore:
         self, metadata: Metadata, read: ParsedMessage, data: bytes, failures: int, reason: str
     ) -> None:
         """Store a dead letter in the first form that fits. Raises BrokerUnavailable."""
+        if self._names.source.stream:
+            raise BrokerUnavailable(
+                f"message {metadata.sequence} stays in the stream {metadata.stream!r}, for which "
+                f"NATS keeps no dead letters: {reason}"
+            )
         api = await self._connect()
         subject, limit = self._names.dead_subject(self._group), api.connection.max_payload
         for lines, payload in self._candidates(metadata, read, data, failures, reason):

@@ -41,6 +41,8 @@ class StoredMessage(NamedTuple):
     headers: bytes
     data: bytes
     at: datetime
+    timestamp: str
+    """`at` in nanoseconds since 1970, as in the metadata of a delivery."""
 
 
 class JetStream:
@@ -145,6 +147,7 @@ class JetStream:
             headers=b64decode(details.get("hdrs") or ""),
             data=b64decode(details.get("data") or ""),
             at=moment(str(details["time"])),
+            timestamp=_nanoseconds(str(details["time"])),
         )
 
     async def delete_message(self, stream: str, sequence: int) -> bool:
@@ -202,6 +205,27 @@ def moment(text: str) -> datetime:
     """Parse a JetStream timestamp."""
     whole, _, rest = text.removesuffix("Z").partition(".")
     return datetime.fromisoformat(f"{whole}.{rest[:6]:0<6}").replace(tzinfo=UTC)
+
+
+def _nanoseconds(text: str) -> str:
+    whole, _, fraction = text.removesuffix("Z").partition(".")
+    return f"{int(moment(whole).timestamp())}{fraction:0<9}"
+
+
+def overlaps(patterns: Sequence[str], others: Sequence[str]) -> bool:
+    """Whether some subject matches both one of the patterns and one of the others."""
+    return any(
+        _overlap(first.split("."), second.split(".")) for first in patterns for second in others
+    )
+
+
+def _overlap(first: Sequence[str], second: Sequence[str]) -> bool:
+    for words in zip(first, second, strict=False):
+        if ">" in words:
+            return True
+        if "*" not in words and words[0] != words[1]:
+            return False
+    return len(first) == len(second)
 
 
 def covers(pattern: str, subject: str) -> bool:

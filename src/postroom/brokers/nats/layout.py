@@ -12,6 +12,7 @@ from postroom.brokers.nats.connection import NotPermitted
 from postroom.brokers.nats.jetstream import JetStream, any_covers
 from postroom.brokers.nats.topology import Groups, Names, TopologyOptions, filters
 from postroom.brokers.partitions import MOVE, describe, mismatch, unfinished
+from postroom.brokers.sources import StreamSources
 from postroom.errors import SettingsError, TopologyMissing
 
 Info = Mapping[str, Any]
@@ -49,13 +50,19 @@ class Layout:
     """Applies the topology of groups that have `partitions`, or none."""
 
     def __init__(
-        self, api: JetStream, names: Names, options: TopologyOptions, partitions: int | None
+        self,
+        api: JetStream,
+        names: Names,
+        options: TopologyOptions,
+        partitions: int | None,
+        sources: StreamSources | None = None,
     ) -> None:
         """Create what is missing with these options."""
         self._api = api
         self._names = names
         self._options = options
         self._partitions = partitions
+        self._sources = sources or StreamSources()
 
     async def apply(self, groups: Groups) -> None:
         """Create, extend or move the groups. Safe to repeat after a crash. Raises SettingsError."""
@@ -92,7 +99,7 @@ class Layout:
         topics = list(dict.fromkeys([*topics, *known] if found != self._partitions else topics))
         if self._partitions is not None:
             await self._check_others(group, topics)
-            if not old and not current:
+            if not old and not current and self._sources.of(group).start != "latest":
                 await self._check_history(group, topics)
         return topics, old
 
@@ -101,7 +108,7 @@ class Layout:
     ) -> None:
         api, names = self._api, self._names
         found = names.partitions_in(stream, group)
-        inherited: dict[str, Any] = {}
+        inherited = topology.start_settings(self._sources.of(group))
         if old:
             inherited = {
                 "deliver_policy": "by_start_sequence",

@@ -269,6 +269,11 @@ class Metadata(NamedTuple):
     """Numbers all of the consumer's deliveries, also repeated ones, without gaps."""
 
 
+def native_id(stream: str, sequence: int, timestamp: str) -> str:
+    """Return the broker's id for a message."""
+    return f"{stream}/{sequence}@{timestamp}"
+
+
 def parse_metadata(reply: bytes) -> Metadata | None:
     """Parse a reply subject; return None if it is not a JetStream acknowledgement subject."""
     words = reply.decode("ascii", "replace").split(".")

@@ -83,6 +83,11 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
         super().requeue(delivery)
         self._held.add(delivery.metadata.sequence)
 
+    @property
+    def is_revoked(self) -> bool:
+        """Whether the partition may have another owner."""
+        return self.closed or not self.usable
+
     def refill(self) -> None:
         """Pull more, if `buffer_room` allows it."""
         self._schedule_pull()

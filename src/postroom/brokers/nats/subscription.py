@@ -16,7 +16,13 @@ from postroom.brokers.nats.client import Client
 from postroom.brokers.nats.connection import NoResponders
 from postroom.brokers.nats.failures import FailureStore
 from postroom.brokers.nats.jetstream import JetStream
-from postroom.brokers.nats.mapping import EncodedMessage, Metadata, ParsedMessage, parse_metadata
+from postroom.brokers.nats.mapping import (
+    EncodedMessage,
+    Metadata,
+    ParsedMessage,
+    native_id,
+    parse_metadata,
+)
 from postroom.brokers.nats.pull_requests import PullRequests
 from postroom.brokers.nats.topology import Names, check_consumer
 from postroom.brokers.nats.transport import RawMessage
@@ -48,6 +54,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         super().__init__()
         self._client = client
         self._names = names
+        self.partition = names.partition
         self._group = group
         self._prefetch = prefetch
         self._inbox = f"{inbox_prefix}.{uuid4().hex}"
@@ -68,14 +75,15 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         api = await self._client.api()
         name = self._names.consumer(self._group)
         found = await required_consumer(api, self._names, self._group)
-        await require_streams(api, self._names)
+        if not self._names.source.stream:
+            await require_streams(api, self._names)
         # The server saves its delivery counts late. After a crash it may report a first delivery
         # for a message that has already failed.
         self._failed_before = await self.failure_store.failed_sequences()
         self.ack_wait = found["config"]["ack_wait"] / _SECOND
         self._pull_requests = PullRequests(
             api.connection,
-            stream=self._names.stream,
+            stream=self._names.consumed_stream,
             consumer=name,
             config=found["config"],
             inbox=self._inbox,
@@ -111,7 +119,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             # A round trip: messages sent before the UNSUB arrive before this reply.
             api = await self._client.api()
             with suppress(BrokerUnavailable):
-                await api.consumer(self._names.stream, self._names.consumer(self._group))
+                await api.consumer(self._names.consumed_stream, self._names.consumer(self._group))
         rest = sorted((*self._ready, *self._in_flight), key=lambda one: one.metadata.sequence)
         held = [one for one in rest if not one.lost]
         self._ready.clear()
@@ -126,7 +134,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
                 self._drop_lost()
                 continue
             delivery = self._ready.pop(0)
-            if delivery.expired:
+            if delivery.expired and not self._names.source.stream:
                 delivery.deliver()
                 self._spawn(self._moves, delivery.dead_letter("expired", delivery.failures))
             else:
@@ -138,6 +146,11 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         self._schedule_pull()
 
     # Delivery callbacks
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether its messages may have gone to another consumer."""
+        return self.closed
 
     def untrack(self, delivery: "NatsDelivery") -> None:
         """Stop counting a delivery as in flight, and pull another."""
@@ -246,10 +259,10 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
 async def required_consumer(api: JetStream, names: Names, group: str) -> dict[str, Any]:
     """Describe a group's consumer. Raises TopologyMissing, or SettingsError if it is unsuitable."""
     name = names.consumer(group)
-    found = await api.consumer(names.stream, name)
+    found = await api.consumer(names.consumed_stream, name)
     if found is None:
-        raise TopologyMissing(f"stream {names.stream!r} has no consumer {name!r}; {APPLY}")
-    check_consumer(found["config"])
+        raise TopologyMissing(f"stream {names.consumed_stream!r} has no consumer {name!r}; {APPLY}")
+    check_consumer(found["config"], foreign=names.source.stream is not None)
     return found
 
 
@@ -297,7 +310,17 @@ class NatsDelivery:
     @property
     def native_id(self) -> str | None:
         """The stream and sequence, plus the timestamp in case the stream is recreated."""
-        return f"{self.metadata.stream}/{self.metadata.sequence}@{self.metadata.timestamp}"
+        return native_id(self.metadata.stream, self.metadata.sequence, self.metadata.timestamp)
+
+    @property
+    def is_partitioned(self) -> bool:
+        """False in partition 0, which has all the messages of other programs in their order."""
+        return bool(self._subscription.partition)
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether another consumer may have the message."""
+        return self.lost or self._subscription.is_revoked
 
     @property
     def broker_position(self) -> str:

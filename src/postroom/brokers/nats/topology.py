@@ -4,24 +4,26 @@ The streams hold the messages, the dead letters and the failed attempts.
 """
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
-from datetime import timedelta
-from typing import Any
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, timedelta
+from typing import Any, Literal
 from urllib.parse import quote, unquote
 
 from postroom._internal.clock import check_span
-from postroom.broker import TopologyPart
+from postroom.broker import Source, TopologyPart
 from postroom.brokers.client import check_positive
+from postroom.brokers.nats.connection import NotPermitted
 from postroom.brokers.nats.jetstream import MAX_BYTES_REQUIRED, ApiError, JetStream, any_covers
 from postroom.brokers.nats.mapping import is_subject
+from postroom.brokers.sources import DEFAULT_SOURCE, with_state
 from postroom.errors import SettingsError
 from postroom.lane import LANES
 
 _LONGEST_NAME = 255
 _SECOND = 1_000_000_000
 _DEFAULT_BYTES = 2**30
-_FORBIDDEN_CHARACTERS = frozenset(" .*>/\\\t\r\n")
+FORBIDDEN_CHARACTERS = frozenset(" .*>/\\\t\r\n")
 _PARTITION = re.compile(r"@[0-9]+of[0-9]+$")
 
 
@@ -33,15 +35,21 @@ class Names:
     partition: int | None = None
     """The partition to which consumers, replays and failed attempts belong."""
     partitions: int | None = None
+    source: Source = DEFAULT_SOURCE
+
+    @property
+    def consumed_stream(self) -> str:
+        """The stream to which the consumers belong."""
+        return self.source.stream or self.stream
 
     def split(self, partitions: int | None) -> list["Names"]:
         """Return the names of each partition; without partitions, only the plain names."""
         numbers = [None] if partitions is None else range(partitions)
-        return [Names(stream=self.stream, partition=one, partitions=partitions) for one in numbers]
+        return [replace(self, partition=number, partitions=partitions) for number in numbers]
 
     def consumer(self, group: str) -> str:
         """Return a group's consumer name. Raises ValueError if it is empty or too long."""
-        name = _token(group)
+        name = self.source.group or _token(group)
         if self.partition is not None:
             name += f"@{self.partition}of{self.partitions}"
         if not group or len(name) > _LONGEST_NAME:
@@ -100,7 +108,8 @@ class Names:
 
     def members_subject(self, group: str, partitions: int) -> str:
         """Return the subject that lists a group's subscriptions and their partitions."""
-        return f"{self.attempts}.{_token(group)}.members-{partitions}"
+        scope = f"of-{_token(self.source.stream)}" if self.source.stream else partitions
+        return f"{self.attempts}.{_token(group)}.members-{scope}"
 
     def _scope(self, group: str) -> str:
         return _token(group) if self.partition is None else f"{_token(group)}.{self.partition}"
@@ -146,7 +155,7 @@ def check_stream_name(name: str) -> None:
     if (
         not name
         or len(name) > _LONGEST_NAME - len("-tries")
-        or not _FORBIDDEN_CHARACTERS.isdisjoint(name)
+        or not FORBIDDEN_CHARACTERS.isdisjoint(name)
     ):
         raise ValueError(
             f"stream {name[:40]!r} is not a valid name: no spaces, dots, *, > or slashes, at most "
@@ -154,7 +163,7 @@ def check_stream_name(name: str) -> None:
         )
 
 
-def _is_pattern(text: str) -> bool:
+def is_filter(text: str) -> bool:
     """Whether the text is a valid subject or wildcard pattern for a stream."""
     words = text.split(".")
     if words[-1] == ">":
@@ -187,7 +196,7 @@ class TopologyOptions:
             check_span("max_age", self.max_age, least=timedelta(seconds=1))
         check_positive(replicas=self.replicas, max_bytes=self.max_bytes)
         for each in self.subjects:
-            if not _is_pattern(each):
+            if not is_filter(each):
                 raise ValueError(f"subjects: {each[:40]!r} is not a valid subject")
 
     def stream(self, names: Names, topics: Sequence[str]) -> dict[str, Any]:
@@ -249,20 +258,58 @@ Groups = Mapping[str, Sequence[str]]
 
 
 def parts(
-    names: Names, options: TopologyOptions, groups: Groups, partitions: int | None
+    names: Names,
+    options: TopologyOptions,
+    groups: Groups,
+    partitions: int | None,
+    source_of: Callable[[str], Source],
 ) -> list[TopologyPart]:
     """Return the streams and consumers of these groups. Raises ValueError for invalid names."""
     main = options.stream(names, _topics(groups))
     if partitions is not None:
         main["subjects"] += map(names.lanes, _topics(groups))
     streams = (main, options.dead(names), options.attempts(names))
-    found = [TopologyPart(kind="stream", name=one["name"], detail=_detail(one)) for one in streams]
+    found = [stream_part(config) for config in streams]
     for group, topics in groups.items():
         for part in names.split(partitions):
-            config = options.consumer(part, group, topics)
-            name = f"{names.stream} > {config['durable_name']}"
-            found.append(TopologyPart(kind="consumer", name=name, detail=_detail(config)))
+            config = options.consumer(part, group, topics) | start_settings(source_of(group))
+            found.append(consumer_part(names, config))
     return found
+
+
+def stream_part(config: Mapping[str, Any]) -> TopologyPart:
+    """Describe a stream of ours."""
+    return TopologyPart(kind="stream", name=config["name"], detail=_detail(config))
+
+
+def consumer_part(names: Names, config: Mapping[str, Any]) -> TopologyPart:
+    """Describe a consumer of ours."""
+    name = f"{names.consumed_stream} > {config['durable_name']}"
+    return TopologyPart(kind="consumer", name=name, detail=_detail(config))
+
+
+def filter_part(group: str, topic: str, state: Literal["missing", "unused"]) -> TopologyPart:
+    """Describe a topic that a group's consumers lack, or do not need."""
+    detail = "a filter subject of its consumer"
+    return TopologyPart(kind="filter", name=f"{topic} -> {group}", detail=detail, state=state)
+
+
+async def inspect(api: JetStream, part: TopologyPart) -> TopologyPart:
+    """Return a stream or consumer with its state, if we may read it."""
+    stream, _, consumer = part.name.partition(" > ")
+    try:
+        info = await (api.consumer(stream, consumer) if consumer else api.stream(stream))
+    except NotPermitted:
+        return part
+    return with_state(part, exists=info is not None)
+
+
+def start_settings(source: Source) -> dict[str, Any]:
+    """Return the settings with which a new consumer begins at the source's `start`."""
+    if isinstance(source.start, str):
+        return {"deliver_policy": "new"} if source.start == "latest" else {}
+    start = source.start.astimezone(UTC).isoformat().replace("+00:00", "Z")
+    return {"deliver_policy": "by_start_time", "opt_start_time": start}
 
 
 async def create_streams(
@@ -275,6 +322,11 @@ async def create_streams(
     topics = _topics(groups)
     await _stream(api, options.stream(names, topics), topics)
     await _stream(api, options.dead(names), [f"{names.dead}.>"])
+    await create_attempts_stream(api, names, options)
+
+
+async def create_attempts_stream(api: JetStream, names: Names, options: TopologyOptions) -> None:
+    """Create the stream of failed attempts and leases, if it is missing."""
     await _stream(api, options.attempts(names), [f"{names.attempts}.>"])
 
 
@@ -359,23 +411,40 @@ async def add_filters(
     missing = [each for each in dict.fromkeys(subjects) if not any_covers(existing, each)]
     if missing:
         kept = [each for each in existing if not any_covers(missing, each)]
-        changed = {name: value for name, value in config.items() if name != "filter_subject"}
-        await api.upsert_consumer(names.stream, {**changed, "filter_subjects": [*kept, *missing]})
+        await set_filters(api, names, config, [*kept, *missing])
 
 
-def check_consumer(config: Mapping[str, Any]) -> None:
+async def set_filters(
+    api: JetStream, names: Names, config: Mapping[str, Any], subjects: Sequence[str]
+) -> None:
+    """Replace an existing consumer's filter."""
+    kept = {name: value for name, value in config.items() if name != "filter_subject"}
+    await api.upsert_consumer(names.consumed_stream, {**kept, "filter_subjects": list(subjects)})
+
+
+def check_consumer(config: Mapping[str, Any], *, foreign: bool = False) -> None:
     """Raise SettingsError for a push consumer, or for one that could lose messages."""
     name = config.get("durable_name")
     fix = "delete it, and let `postroom topology MODULE:CONSUMER --apply` recreate it"
+    if foreign:
+        fix = 'name a new one beside it, with Source(group=..., start="latest" or a time)'
+    if foreign and config.get("headers_only"):
+        raise SettingsError(f"consumer {name!r} delivers no payloads (headers_only); {fix}")
     if config.get("deliver_subject"):
         raise SettingsError(f"consumer {name!r} is a push consumer; {fix}")
     if config.get("ack_policy") != "explicit":
         raise SettingsError(f"consumer {name!r} does not use ack_policy explicit; {fix}")
-    if config.get("max_deliver", -1) > 0:
+    if config.get("max_deliver", -1) > 0 and not foreign:  # there, it gets a warning
         raise SettingsError(
             f"consumer {name!r} silently drops a message after {config['max_deliver']} "
             f"deliveries (max_deliver); {fix}"
         )
+
+
+def stored_subjects(config: Mapping[str, Any]) -> list[str]:
+    """Return the subjects that a stream may contain."""
+    indirect = any(config.get(name) for name in ("mirror", "sources", "subject_transform"))
+    return [">"] if indirect else list(config.get("subjects") or [])
 
 
 def filters(config: Mapping[str, Any]) -> list[str]:
