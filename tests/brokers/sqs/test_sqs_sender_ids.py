@@ -3,7 +3,7 @@
 import asyncio
 import json
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +11,8 @@ import pytest
 from postroom import Consumer, Message, events, ids
 from postroom.connections import sqlite3_transactions
 from postroom.connections.transaction import join
-from postroom.consumer.receiving.identity import IdResolver
+from postroom.consumer.receiving.identifier import Identifier
+from postroom.drivers import open_store
 from postroom.message import State
 from postroom.outcome import Dead
 from postroom.store import Kept, Query
@@ -25,8 +26,12 @@ MASSTRANSIT = {"Content-Type": "application/vnd.masstransit+json"}
 NSERVICEBUS = {"NServiceBus.MessageId": "7"}
 
 
+def identifier(rule):
+    return Identifier(Consumer("billing", begin=nullcontext, store=open_store("memory:"), ids=rule))
+
+
 def identify(received, rule=ids.own):
-    return IdResolver(rule)(SimpleNamespace(message=received, native_id="p", redelivered=False))
+    return identifier(rule)(SimpleNamespace(message=received, native_id="p", redelivered=False))
 
 
 def send(sqs, sender_id):
@@ -80,10 +85,10 @@ async def test_a_replayed_dead_letter_has_the_senders_id(sqs):
     send(sqs, "7")
 
     async with subscribe(broker) as deliveries:
-        await IdResolver(ids.own)(await receive(deliveries)).reject("failed")
+        await identifier(ids.own)(await receive(deliveries)).reject("failed")
         await broker.replay_dead("billing")
 
-        assert IdResolver(ids.own)(await receive(deliveries)).message.id == "7"
+        assert identifier(ids.own)(await receive(deliveries)).message.id == "7"
 
 
 @pytest.mark.soak

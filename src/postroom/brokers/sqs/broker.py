@@ -3,13 +3,14 @@
 import asyncio
 import logging
 import re
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import timedelta
 from functools import partial
 
 from postroom._internal.tasks import for_each
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, Sample, TopologyPart
+from postroom.broker import Source as ConsumerSource
 from postroom.brokers.client import (
     CLOSED,
     ForkDetector,
@@ -21,7 +22,7 @@ from postroom.brokers.client import (
 from postroom.brokers.mapping import too_large
 from postroom.brokers.sqs import dead_letters, mapping
 from postroom.brokers.sqs.catalog import Catalog, Known
-from postroom.brokers.sqs.client import Client, Options
+from postroom.brokers.sqs.client import SOURCE_FIX, Client, Options
 from postroom.brokers.sqs.diagnostics import (
     PERMISSION_FIX,
     TOPOLOGY_FIX,
@@ -31,14 +32,15 @@ from postroom.brokers.sqs.diagnostics import (
 from postroom.brokers.sqs.filters import SentAttributes
 from postroom.brokers.sqs.names import Names, Source
 from postroom.brokers.sqs.publisher import Publisher
-from postroom.brokers.sqs.subscription import Subscription
+from postroom.brokers.sqs.subscription import Subscription, sample
 from postroom.brokers.sqs.topology import Builder, Layout
-from postroom.brokers.sqs.url import parse
+from postroom.brokers.sqs.url import check_queue, parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
+    InvalidOperation,
     ListingUnavailable,
     RefusedForGood,
     SettingsError,
@@ -131,6 +133,8 @@ class SqsBroker:
         self._publisher: Publisher | None = None
         self._catalog: Catalog | None = None
         self._subscriptions: set[Subscription] = set()
+        self._is_ordered: dict[str, bool] = {}
+        """Whether each loaded consumer's group reads FIFO queues."""
         self._reported: dict[Source, list[Problem]] = {}
 
     def __repr__(self) -> str:
@@ -140,12 +144,13 @@ class SqsBroker:
     @property
     def features(self) -> BrokerFeatures:
         """The capabilities of this broker."""
+        fifo = all(self._is_ordered.values()) if self._is_ordered else self._names.fifo
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=True,
-            ordered_by_key=self._names.fifo,
-            spreads_keys=self._names.fifo,
-            retry_holds_key=self._names.fifo,
+            ordered_by_key=fifo,
+            spreads_keys=fifo,
+            retry_holds_key=fifo,
             counts_attempts=False,
             delays_retry=True,
             dead_letters=True,
@@ -190,6 +195,37 @@ class SqsBroker:
             return [error] * len(messages)
         return await publisher.publish(messages, publish_deadline(timeout))
 
+    def set_source(self, group: str, source: ConsumerSource, *, broker_retries: bool) -> None:
+        """Let the group read an existing queue. Raises SettingsError."""
+        source.require_only("SQS", "queue")
+        if source.queue is None:
+            self._names.foreign.pop(group, None)
+            self._is_ordered[group] = self._names.fifo
+            return
+        if source.topics:
+            raise SettingsError(
+                "the owner of an SQS queue subscribes it to topics; leave out Source(topics=...)"
+            )
+        check_queue(source.queue, self._options.address.region)
+        self._names.add_foreign(group, source.queue, needs_dead_queue=broker_retries)
+        self._is_ordered[group] = self._names.foreign[group].fifo
+        self._known.add((), group)
+
+    def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - the same for all
+        """Return the side effects of receiving, because SQS cannot peek."""
+        return (
+            "SQS cannot peek, so the sampled messages are hidden from the running consumer for a "
+            "moment, and each counts as received once more, which can make a redrive policy move "
+            "it to a dead-letter queue"
+        )
+
+    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
+        """Receive the first messages of the group's queues, and release them."""
+        samples: list[Sample] = []
+        for source in self._plan({group: topics}):
+            samples += await sample(opened(self._client), source, limit - len(samples))
+        return samples
+
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
@@ -204,6 +240,22 @@ class SqsBroker:
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create what is missing. Raises SettingsError if something contradicts the options."""
         await self._builder().apply(self._plan(groups), self._names.queues)
+
+    async def inspect_topology(
+        self, groups: Mapping[str, Sequence[str]], *, other_topics: Collection[str] = ()
+    ) -> Sequence[TopologyPart]:
+        """Return the parts of `topology` with their state, and the unused subscriptions."""
+        builder, sources = self._builder(), self._plan(groups)
+        parts = await for_each(self.topology(groups), partial(builder.inspect, sources=sources))
+        unused = await builder.unused(sources, other_topics)
+        return [*parts, *unused.values()]
+
+    async def remove_unused(
+        self, groups: Mapping[str, Sequence[str]], *, other_topics: Collection[str] = ()
+    ) -> None:
+        """Delete the unused subscriptions; their queued messages stay."""
+        for arn in await self._builder().unused(self._plan(groups), other_topics):
+            await opened(self._client).call("sns:Unsubscribe", SubscriptionArn=arn)
 
     def know(self, groups: Iterable[str]) -> None:
         """List the queues of these names, even if Postroom did not create them."""
@@ -244,6 +296,11 @@ class SqsBroker:
 
         A queue of the option `queues` is kept. Raises InvalidOperation for a foreign queue.
         """
+        if foreign := self._names.foreign.get(group):
+            raise InvalidOperation(
+                f"the queue {foreign.queue} belongs to another application",
+                fix="tell its owner that it is no longer read",
+            )
         builder, sources = self._builder(), await opened(self._catalog).sources(group)
         count = sum(await for_each(sources, lambda source: builder.drop(source, topics)))
         known = self._known.groups.pop(group, set())
@@ -254,7 +311,7 @@ class SqsBroker:
     async def check_subscription(
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
-        """Check the group's queues and subscriptions; with `repair`, omit what is only advice."""
+        """Check the group's queues and subscriptions; with `repair`, omit advice about our own."""
         try:
             sources = self._plan({group: topics})
             created = await self._builder().require_ownership(sources)
@@ -286,6 +343,9 @@ class SqsBroker:
     async def _repair(self, source: Source, *, created: bool) -> list[Problem]:
         """Create what is missing, and return what still loses or reorders messages."""
         problems = before = await self._diagnostics().check_source(source)
+        if source.foreign:  # `subscribe` reports a missing queue, and applies `declare`
+            omitted = {SOURCE_FIX, TOPOLOGY_FIX} if self._declare else {SOURCE_FIX}
+            return [item for item in problems if item.fix not in omitted]
         if (created or self._declare) and any(TOPOLOGY_FIX in item.fix for item in problems):
             with suppress(ListingUnavailable, SettingsError):
                 await self._builder().apply([source], change_policy=self._declare)

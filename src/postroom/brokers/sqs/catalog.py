@@ -28,7 +28,7 @@ class Known:
 
     def add(self, topics: Iterable[str], group: str | None) -> None:
         """Add topics, and the group that consumes them."""
-        topics = set(topics)
+        topics = set() if group in self.names.foreign else set(topics)
         self.topics |= topics
         if group is None:
             self.published |= topics
@@ -54,7 +54,7 @@ class Catalog:
         guesses = [
             self._names.source(name, ALL_TOPICS)
             for name in groups
-            if self._names.uses_sns and not self._known.groups.get(name)
+            if self._names.uses_sns and not self._known.sources(name)
         ]
         try:
             tagged = await self._tagged()
@@ -62,10 +62,11 @@ class Catalog:
             if not sources:
                 raise
             tagged = []
-        by_queue = {source.queue: source for source in (*guesses, *tagged)}
+        foreign = {source.queue for source in self._names.foreign.values()}
+        by_queue = {item.queue: item for item in (*guesses, *tagged) if item.queue not in foreign}
         for source in sources:
             if by_queue.get(source.queue, source).group == source.group:
-                by_queue[source.queue] = source
+                by_queue[source.address] = source
         return [source for source in by_queue.values() if group in {None, source.group}]
 
     async def queues(self) -> list[QueueStatus]:
@@ -104,7 +105,7 @@ class Catalog:
         ]
 
     async def _status(self, source: Source) -> QueueStatus | None:
-        if (attributes := await self._client.queue_attributes(source.queue)) is None:
+        if (attributes := await self._client.queue_attributes(source.address)) is None:
             return None
         return QueueStatus(
             group=source.group,
@@ -112,7 +113,7 @@ class Catalog:
             ready=int(attributes.get(_COUNT, 0)),
             out=int(attributes.get(f"{_COUNT}NotVisible", 0)),
             delayed=int(attributes.get(f"{_COUNT}Delayed", 0)),
-            dead=message_count(await self._client.queue_attributes(source.dead_queue)),
+            dead=message_count(await self._client.dead_queue_attributes(source)),
             oldest_at=None,
         )
 
@@ -124,7 +125,9 @@ def message_count(attributes: Mapping[str, str] | None) -> int:
 
 
 def tags_of(source: Source) -> dict[str, str]:
-    """Return the tags of a source's lock queue."""
+    """Return the tags of a source's lock queue, which would mark a foreign queue as ours."""
+    if source.foreign:
+        return {}
     topic = {} if source.topic == ALL_TOPICS else {_TOPIC_TAG: _to_tag(source.topic)}
     return {_GROUP_TAG: _to_tag(source.group), **topic}
 

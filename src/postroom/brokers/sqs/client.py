@@ -4,6 +4,7 @@ import asyncio
 import random
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,7 +17,7 @@ from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY
 from postroom.brokers.client import CLOSED
 from postroom.brokers.sqs import errors
-from postroom.brokers.sqs.names import FIFO
+from postroom.brokers.sqs.names import FIFO, Source
 from postroom.brokers.sqs.url import Address
 from postroom.errors import BrokerUnavailable
 
@@ -26,6 +27,7 @@ Fields = dict[str, Any]
 Retryable = tuple[type[BrokerUnavailable], ...]
 TRANSIENT: Retryable = (errors.Throttled, errors.ServerError, errors.ConnectionLost)
 """Errors after which an idempotent request is repeated."""
+SOURCE_FIX = "correct Source(queue=...), or ask its owner for access"
 
 _MAX_CONNECTIONS = 256
 _RETRY_DELAYS = (0.05, 0.1, 0.2, 0.4, 0.8)
@@ -104,7 +106,9 @@ class Client:
             parameters["NextToken"] = page["NextToken"]
 
     async def queue_url(self, name: str, *, cached: bool = True) -> str:
-        """Return a queue's URL. Raises NotFound."""
+        """Return a queue's URL, which `name` may already be. Raises NotFound."""
+        if "/" in name:
+            return name
         if not cached or name not in self._queue_urls:
             try:
                 reply = await self.call("sqs:GetQueueUrl", QueueName=name)
@@ -121,6 +125,26 @@ class Client:
         except errors.NotFound:
             return None
         return dict(reply["Attributes"])
+
+    async def require_queue(self, source: Source) -> str:
+        """Return the URL of a source's queue. Raises NotFound if it is known to be missing."""
+        if not source.foreign:
+            return await self.queue_url(source.queue, cached=False)
+        with suppress(errors.AccessDenied):  # receiving does not need this permission
+            if await self.queue_attributes(source.address) is None:
+                raise errors.NotFound(
+                    f"there is no queue {source.queue}, or no access to it: {SOURCE_FIX}"
+                )
+        return await self.queue_url(source.address)
+
+    async def dead_queue_attributes(self, source: Source) -> dict[str, str] | None:
+        """Like `queue_attributes`; a source that needs no dead-letter queue needs no access."""
+        try:
+            return await self.queue_attributes(source.dead_queue)
+        except errors.AccessDenied:
+            if source.needs_dead_queue:
+                raise
+            return None
 
     async def topic_arn(self, name: str) -> str:
         """Return the ARN that a topic of this account has; SNS cannot look up a name."""

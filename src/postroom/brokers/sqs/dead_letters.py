@@ -151,7 +151,7 @@ class _Reader:
             message = item.letter.message
             deduplication_id = f"replay-{item.native_id}"
             fifo = mapping.fifo_fields(message.key, deduplication_id) if self.source.fifo else {}
-            await _send_copy(self.client, self.source.queue, message, None, fifo)
+            await _send_copy(self.client, self.source.address, message, None, fifo)
         await self.receiver.delete(item.receipt)
 
     def _require_held(self, receipt: Receipt) -> None:
@@ -197,7 +197,8 @@ async def _reading(client: Client, source: Source) -> AsyncIterator[_Reader | No
     """Lock a dead-letter queue, or two readers would each get a part; None if it is missing."""
     url = None
     with suppress(errors.NotFound):
-        url = await client.queue_url(source.dead_queue, cached=False)
+        if source.needs_dead_queue or await client.dead_queue_attributes(source):
+            url = await client.queue_url(source.dead_queue, cached=False)
     if url is None:
         yield None
         return

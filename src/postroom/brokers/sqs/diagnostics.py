@@ -10,7 +10,7 @@ from postroom._internal.clock import span
 from postroom._internal.tasks import for_each
 from postroom.brokers.sqs import mapping, policy
 from postroom.brokers.sqs.catalog import Catalog, Known, message_count
-from postroom.brokers.sqs.client import Client
+from postroom.brokers.sqs.client import SOURCE_FIX, Client
 from postroom.brokers.sqs.errors import AccessDenied, NotFound
 from postroom.brokers.sqs.filters import SentAttributes
 from postroom.brokers.sqs.names import Source
@@ -42,13 +42,17 @@ class Diagnostics:
         """Return the problems of a queue, its dead-letter queue and its subscriptions."""
         problems: list[Problem] = []
         try:
-            if (queue := await self._client.queue_attributes(source.queue)) is None:
-                return [missing_queue(source.queue)]
-            problems += _retention(source.queue, queue)
-            problems += _redrive(source, queue)
+            if source.foreign and not source.fifo:
+                problems.append(_unordered(source))
+            if (queue := await self._client.queue_attributes(source.address)) is None:
+                missing = missing_queue(source.queue)
+                return [replace(missing, fix=SOURCE_FIX) if source.foreign else missing]
+            settings = [*_retention(source.queue, queue), *_redrive(source, queue)]
+            problems += map(_for_owner, settings) if source.foreign else settings
             problems += _queue_limits(source, queue)
             problems += await self._check_topics(source, queue)
-            problems += await self._check_dead_letters(source, queue)
+            if source.needs_dead_queue:
+                problems += await self._check_dead_letters(source, queue)
         except AccessDenied as error:
             problem = f"queue {source.queue} was not fully checked: {error.reason}"
             problems.append(Problem(problem=problem, fix=PERMISSION_FIX, advisory=True))
@@ -78,7 +82,7 @@ class Diagnostics:
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
         """Return the longest retention of the known queues of these topics."""
         names = {
-            source.queue
+            source.address
             for group, own in self._known.groups.items()
             for source in self._names.sources(group, own.intersection(topics))
         }
@@ -96,7 +100,7 @@ class Diagnostics:
         return _size_of(await self._client.queue_attributes(self._names.queue(topic)) or {})
 
     async def _check_if_it_exists(self, source: Source) -> list[Problem]:
-        exists = await self._client.queue_attributes(source.queue)
+        exists = await self._client.queue_attributes(source.address)
         return await self.check_source(source) if exists else []
 
     async def _check_destination(self, topic: str) -> list[Problem]:
@@ -229,6 +233,16 @@ def missing_queue(name: str) -> Problem:
     return Problem(problem=f"queue {name} does not exist", fix=TOPOLOGY_FIX)
 
 
+def _unordered(source: Source) -> Problem:
+    problem = f"queue {source.queue} is a standard queue, so a key's messages arrive in any order"
+    fix = "if their order matters, give them versions, or ask its owner for a FIFO queue"
+    return Problem(problem=problem, fix=fix, advisory=True)
+
+
+def _for_owner(problem: Problem) -> Problem:
+    return replace(problem, fix=f"ask its owner to {problem.fix}", advisory=True)
+
+
 def _unknown_group(group: str) -> Problem:
     problem = f"the option filters names the group {group}, which has no queue"
     return Problem(problem=problem, fix="correct its name, or create its topology", advisory=True)
@@ -255,7 +269,10 @@ def _redrive(source: Source, queue: Attributes) -> Iterator[Problem]:
         problem += "; later messages of its key then overtake it"
     if target != source.dead_queue:
         problem += "; Postroom does not see it there"
-    if source.fifo or target != source.dead_queue or receives < _FEW_RECEIVES:
+    if source.foreign:
+        fix = f"allow at least {_FEW_RECEIVES} receives, and to alert on {target}"
+        yield Problem(problem=problem, fix=fix)
+    elif source.fifo or target != source.dead_queue or receives < _FEW_RECEIVES:
         fix = "remove its RedrivePolicy: consumers dead-letter failing messages themselves"
         yield Problem(problem=problem, fix=fix, advisory=not source.fifo)
 

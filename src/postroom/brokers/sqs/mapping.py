@@ -229,6 +229,8 @@ def _topic(source: Source, sns_topic: str | None) -> str:
         return source.topic
     if sns_topic:
         return source.sns_topics.get(sns_topic, sns_topic.removesuffix(FIFO))
+    if source.foreign:
+        return source.queue.removesuffix(FIFO)
     return next(iter(source.sns_topics.values())) if len(source.sns_topics) == 1 else ""
 
 

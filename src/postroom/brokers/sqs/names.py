@@ -25,6 +25,25 @@ class Source:
     queue: str
     sns_topics: Mapping[str, str] = field(compare=False)
     """Postroom's topics by their names in SNS."""
+    url: str | None = None
+    """The queue's URL, if the user gave it; it may be in another account."""
+    own_name: str | None = None
+    """For a queue that others own: the start of the names of our dead-letter and lock queues."""
+    needs_dead_queue: bool = True
+
+    @property
+    def foreign(self) -> bool:
+        """Whether others own the queue."""
+        return self.own_name is not None
+
+    @property
+    def address(self) -> str:
+        """The queue's URL if it was given, or else its name."""
+        return self.url or self.queue
+
+    @property
+    def _base(self) -> str:
+        return (self.own_name or self.queue).removesuffix(FIFO)
 
     @property
     def fifo(self) -> bool:
@@ -34,12 +53,12 @@ class Source:
     @property
     def dead_queue(self) -> str:
         """The dead-letter queue, which is of the same type."""
-        return f"{self.queue.removesuffix(FIFO)}-dead{FIFO if self.fifo else ''}"
+        return f"{self._base}-dead{FIFO if self.fifo else ''}"
 
     @property
     def lock_queue(self) -> str:
         """The queue that admits one reader of the dead letters, and whose tags name the group."""
-        return self.queue.removesuffix(FIFO) + LOCK_SUFFIX
+        return self._base + LOCK_SUFFIX
 
 
 class Names:
@@ -60,6 +79,21 @@ class Names:
         self._queues = {name.strip().removesuffix(FIFO) for name in queues}
         self.queues = sorted(self._queues - {ALL_TOPICS})
         self.uses_sns = ALL_TOPICS not in self._queues
+        self.foreign: dict[str, Source] = {}
+        """The queues that others own, by the group that reads each."""
+
+    def add_foreign(self, group: str, address: str, *, needs_dead_queue: bool) -> None:
+        """Let a group read the existing queue with this name or URL."""
+        self.foreign[group] = Source(
+            group=group,
+            topic=ALL_TOPICS,
+            queue=address.rpartition("/")[2],
+            sns_topics={},
+            url=address if "/" in address else None,
+            # `billing-dead` may be the target of the owner's redrive policy.
+            own_name=self.queue(f"{group}-postroom"),
+            needs_dead_queue=needs_dead_queue,
+        )
 
     def is_queue(self, topic: str) -> bool:
         """Return whether the option `queues` covers this topic."""
@@ -84,6 +118,8 @@ class Names:
 
     def sources(self, group: str, topics: Iterable[str]) -> list[Source]:
         """Return the queues from which a group receives these topics."""
+        if group in self.foreign:
+            return [self.foreign[group]]
         topics = dict.fromkeys(topics)
         sources = [self.source(group, topic) for topic in topics if self.is_queue(topic)]
         if subscribed := [topic for topic in topics if not self.is_queue(topic)]:

@@ -11,7 +11,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from postroom._internal.tasks import for_each, timeout_at
+from postroom._internal.tasks import for_each, timeout_at, to_its_end
+from postroom.broker import Sample
 from postroom.brokers.sqs import mapping
 from postroom.brokers.sqs.client import BATCH, Client, Fields
 from postroom.brokers.sqs.dead_letters import send_dead_letter
@@ -68,7 +69,7 @@ class Subscription(BufferedSubscription["SqsDelivery"]):
     async def join(self, sources: Sequence[Source]) -> None:
         """Check that the queues exist. Polling starts with the iteration."""
         client = self.client
-        urls = await for_each(sources, lambda source: client.queue_url(source.queue, cached=False))
+        urls = await for_each(sources, client.require_queue)
         for source, url in zip(sources, urls, strict=True):
             visibility = client.options.visibility_timeout
             self.receivers[source] = Receiver(client, url, visibility, self._drop_lost)
@@ -200,6 +201,25 @@ class Subscription(BufferedSubscription["SqsDelivery"]):
             self.drop(group)
 
 
+async def sample(client: Client, source: Source, limit: int) -> list[Sample]:
+    """Receive the first messages of a queue, and make them visible again."""
+    url = await client.require_queue(source)
+    receiver = Receiver(client, url, client.options.visibility_timeout)
+    samples: dict[str, Sample] = {}
+    try:
+        while (count := min(limit - len(samples), BATCH)) > 0:
+            if not (batch := await receiver.receive(count, min(client.options.wait_time, 1))):
+                break
+            for _, raw in batch:
+                message = mapping.decode(raw, source)[0]
+                samples[raw["MessageId"]] = Sample(
+                    message=message, native_id=raw["MessageId"], is_partitioned=source.fifo
+                )
+    finally:
+        await to_its_end(receiver.close())
+    return list(samples.values())
+
+
 class SqsDelivery:
     """Implements `Delivery`. SQS counts every receive, so attempts are not reported."""
 
@@ -217,6 +237,16 @@ class SqsDelivery:
     def broker_position(self) -> str:
         """Where operators find the message."""
         return f"queue {self._group.source.queue}, message {self.native_id}"
+
+    @property
+    def is_partitioned(self) -> bool:
+        """Whether the queue has message groups."""
+        return self._group.source.fifo
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether another consumer may have its message group."""
+        return not self._group.is_held
 
     async def ack(self) -> None:
         """Delete the message."""

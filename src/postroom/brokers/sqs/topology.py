@@ -2,13 +2,14 @@
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
 from postroom._internal.tasks import for_each
 from postroom.broker import ALL_TOPICS, TopologyPart
+from postroom.brokers.sources import with_state
 from postroom.brokers.sqs import errors, policy
 from postroom.brokers.sqs.catalog import Catalog, message_count, tags_of
 from postroom.brokers.sqs.client import Client, Fields, missing
@@ -48,11 +49,11 @@ class Layout:
         by_queue: dict[str, Source] = {}
         for group, topics in groups.items():
             for source in self.names.sources(group, topics):
-                if (other := by_queue.setdefault(source.queue, source)) != source:
+                if (other := by_queue.setdefault(source.address, source)) != source:
                     raise ValueError(_conflict(source, other))
-                if max(map(len, tags_of(source).values())) > _MAX_TAG:
+                if max(map(len, tags_of(source).values()), default=0) > _MAX_TAG:
                     raise ValueError(f"the group or topic of {source.queue} is too long: rename it")
-                if group in self.filters and source.topic != ALL_TOPICS:
+                if group in self.filters and (source.foreign or source.topic != ALL_TOPICS):
                     raise ValueError(f"queue {source.queue} cannot have a filter: use an SNS topic")
         return list(by_queue.values())
 
@@ -70,9 +71,15 @@ class Layout:
         return attributes
 
     def _parts(self, source: Source) -> Iterator[TopologyPart]:
-        yield _queue_part(source.queue)
+        if source.foreign:
+            detail = "FIFO" if source.fifo else _type_of(source.queue)
+            yield TopologyPart(kind="queue", name=source.address, detail=detail, foreign=True)
+        else:
+            yield _queue_part(source.queue)
+        if not source.needs_dead_queue:
+            return
         yield _queue_part(source.dead_queue)
-        tags = _listed(tags_of(source))
+        tags = _listed(tags_of(source)) or "none"
         yield TopologyPart(kind="queue", name=source.lock_queue, detail=f"FIFO, tags {tags}")
         if source.sns_topics:
             detail = f"SNS may send from this account's topics {self.names.prefix}*"
@@ -100,7 +107,7 @@ class Builder:
         await self.require_ownership(sources)
         unowned = [self._names.queue(topic) for topic in queues]
         await for_each(
-            {*unowned, *(source.queue for source in sources)},
+            {*unowned, *(source.queue for source in sources if not source.foreign)},
             partial(_require_type, "queue", self._client.queue_attributes),
         )
         await for_each(
@@ -115,6 +122,7 @@ class Builder:
 
     async def require_ownership(self, sources: Sequence[Source]) -> bool:
         """Return whether Postroom created any. Raises SettingsError if it did for another group."""
+        sources = [source for source in sources if not source.foreign]
         owners = await for_each((source.lock_queue for source in sources), self._catalog.owner)
         for source, owner in zip(sources, owners, strict=True):
             if owner is not None and owner.group != source.group:
@@ -123,6 +131,66 @@ class Builder:
                     f"{source.lock_queue} and apply the topology again"
                 )
         return any(owners)
+
+    async def inspect(self, part: TopologyPart, sources: Sequence[Source]) -> TopologyPart:
+        """Return a part of these sources with its state, if we may read it."""
+        with suppress(errors.AccessDenied):
+            return with_state(part, exists=await self._exists(part, sources))
+        return part
+
+    async def _exists(self, part: TopologyPart, sources: Sequence[Source]) -> bool:
+        client = self._client
+        if part.kind == "topic":
+            return await client.subscriptions(part.name) is not None
+        if part.kind == "subscription":
+            topic, _, name = part.name.partition(" -> ")
+            endpoints = [item["Endpoint"] for item in await client.subscriptions(topic) or ()]
+            return await client.queue_arn(name) in endpoints
+        queue = await client.queue_attributes(part.name)
+        if queue is None or part.kind == "queue":
+            return queue is not None
+        topics = next(source.sns_topics for source in sources if source.queue == part.name)
+        return all(
+            policy.admits(queue.get("Policy", ""), queue["QueueArn"], arn) is not False
+            for arn in await for_each(topics, client.topic_arn)
+        )
+
+    async def unused(
+        self, sources: Sequence[Source], other_topics: Collection[str]
+    ) -> dict[str, TopologyPart]:
+        """Return, by their ARNs, the subscriptions of our queues to topics that they have left."""
+        client = self._client
+        own = {
+            await client.queue_arn(source.queue): source
+            for source in sources
+            if source.sns_topics and await self._catalog.owner(source.lock_queue) == source
+        }
+        if not own:
+            return {}
+        own_topics = await client.topic_arn(self._names.prefix)
+        unused = {}
+        for item in await self._visible_subscriptions(other_topics):
+            source = own.get(item["Endpoint"])
+            topic = item["TopicArn"].rpartition(":")[2]
+            if (
+                source
+                and item["TopicArn"].startswith(own_topics)
+                and topic not in source.sns_topics
+            ):
+                unused[item["SubscriptionArn"]] = TopologyPart(
+                    kind="subscription",
+                    name=f"{topic} -> {source.queue}",
+                    detail="no handler needs its topic",
+                    state="unused",
+                )
+        return unused
+
+    async def _visible_subscriptions(self, topics: Collection[str]) -> list[Fields]:
+        """Return the account's subscriptions or, if that is denied, those of these topics."""
+        for scope in (None, topics):
+            with suppress(errors.AccessDenied):
+                return await self._subscriptions(scope)
+        return []
 
     async def drop(self, source: Source, topics: Sequence[str] | None) -> int:
         """Unsubscribe a group; return how many messages were deleted with its queues."""
@@ -147,9 +215,13 @@ class Builder:
 
     async def _create_source(self, source: Source, *, change_policy: bool) -> None:
         admission = await self._with_topics("", source) if source.sns_topics else None
-        await self._create_queue(source.queue, queue_policy=admission)
-        await self._create_queue(source.dead_queue)
-        await self._create_queue(source.lock_queue, tags_of(source))
+        if source.foreign:
+            await self._client.require_queue(source)
+        else:
+            await self._create_queue(source.queue, queue_policy=admission)
+        if source.needs_dead_queue:
+            await self._create_queue(source.dead_queue)
+            await self._create_queue(source.lock_queue, tags_of(source))
         if source.sns_topics:
             attributes = await self._wait_for_queue(source.queue)
             queue_arn = attributes["QueueArn"]
@@ -216,14 +288,17 @@ class Builder:
             )
         self._on_subscribe()
 
-    async def _unsubscribe(self, queue_arn: str, topics: Sequence[str] | None) -> None:
+    async def _subscriptions(self, topics: Collection[str] | None) -> list[Fields]:
         if topics is None:
             subscriptions = await self._client.list_all("sns:ListSubscriptions", "Subscriptions")
         else:
             lists = await for_each(map(self._names.sns_topic, topics), self._client.subscriptions)
             subscriptions = [item for items in lists for item in items or ()]
-        for item in subscriptions:
-            if item["Endpoint"] == queue_arn and item["SubscriptionArn"].startswith("arn:"):
+        return [item for item in subscriptions if item["SubscriptionArn"].startswith("arn:")]
+
+    async def _unsubscribe(self, queue_arn: str, topics: Sequence[str] | None) -> None:
+        for item in await self._subscriptions(topics):
+            if item["Endpoint"] == queue_arn:
                 await self._client.call("sns:Unsubscribe", SubscriptionArn=item["SubscriptionArn"])
 
     async def _delete_queue(self, name: str) -> int:

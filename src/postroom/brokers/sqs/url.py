@@ -4,9 +4,13 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
+from postroom.errors import SettingsError
+
 _URL = re.compile(r"(?i:sqs)://(?:([^:@/]*)(?::([^@/]*))?@)?([^@]*?)/?")
 _REGION = re.compile(r"[a-z]+(?:-[a-z]+)*(?:-?[0-9]+)?")
 _ENDPOINT = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[\w./-]*)?", re.ASCII)
+_QUEUE = re.compile(r"(https?://[^/@\s]+(/[\w.-]+)*/)?[\w-]{1,80}(\.fifo)?", re.ASCII)
+_QUEUE_REGION = re.compile(r"https?://sqs\.([a-z0-9-]+)\.amazonaws\.")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -22,6 +26,18 @@ class Address:
     def place(self) -> str:
         """The endpoint or the region, safe to print."""
         return self.endpoint or f"AWS region {self.region}"
+
+
+def check_queue(queue: str, region: str) -> None:
+    """Raise SettingsError unless this is the name or URL of a queue in the region."""
+    if not _QUEUE.fullmatch(queue):
+        raise SettingsError(
+            "Source(queue=...) must be the name or URL of an SQS queue, not its ARN"
+        )
+    if (match := _QUEUE_REGION.match(queue)) and match[1] != region:
+        raise SettingsError(
+            f"Source(queue=...) is in {match[1]}, but the broker in {region}; use sqs://{match[1]}"
+        )
 
 
 def parse(url: str, endpoint: str | None = None) -> Address:
