@@ -1,17 +1,39 @@
-"""Choose the id that the inbox deduplicates on, for messages from other producers.
+"""Rules that find the id, type, key or version of a message from another producer.
 
-    Consumer("orders", begin=begin, store=store, ids=ids.header("request-id"))
+    app.consumer("orders", ids=ids.body("eventId"), type_from=ids.header("event-type"))
 
-Any function from a `Delivery` to a string works. If it returns None or raises, the message is
-dead-lettered with the reason, because duplicates cannot be detected without an id.
+Any function of a `Delivery` works too; it sees the message as the broker delivered it. A message
+without an id is dead-lettered with the reason, because its duplicates cannot be detected.
 """
 
 from collections.abc import Callable
+from uuid import UUID
 
+from postroom._internal.arguments import check_arguments
 from postroom.broker import Delivery
+from postroom.codecs.decoding import Body
+from postroom.errors import SettingsError
 from postroom.message import new_id
 
 Ids = Callable[[Delivery], str | None]
+Rule = Callable[[Delivery], str | int | UUID | None]
+
+
+class FieldRule:
+    """Reads a field of a delivery. As `ids`, it falls back to the message's own id."""
+
+    def __init__(self, title: str, read: Callable[[Delivery, Body], str | None]) -> None:
+        """`read` has no fallback, and shares the parsed body with the other rules."""
+        self._title = title
+        self.read = read
+
+    def __call__(self, delivery: Delivery) -> str | None:
+        """Return the field's text, or else the message's own id."""
+        return self.read(delivery, Body(delivery.message)) or own(delivery)
+
+    def __repr__(self) -> str:
+        """Return the call that made it."""
+        return self._title
 
 
 def own(delivery: Delivery) -> str | None:
@@ -20,23 +42,68 @@ def own(delivery: Delivery) -> str | None:
 
 
 def header(name: str) -> Ids:
-    """Use this header as the id, ignoring case; fall back to the message's own id."""
+    """Read this header, ignoring case."""
     lower = name.lower()
 
-    def found(delivery: Delivery) -> str | None:
+    def read(delivery: Delivery, _body: Body) -> str | None:
         headers = delivery.message.headers
-        values = (text for each, text in headers.items() if each.lower() == lower)
-        return headers.get(name) or next(values, None) or own(delivery)
+        values = (text for other, text in headers.items() if other.lower() == lower)
+        return headers.get(name) or next(values, None)
 
-    return found
+    return FieldRule(f"ids.header({name!r})", read)
+
+
+def body(path: str) -> Ids:
+    """Read a string or a number from the JSON body, such as `eventId` or `data.items.0.sku`."""
+    check_arguments(body, SettingsError, path=path)
+    if not path or path.startswith("$."):
+        raise SettingsError(f"ids.body({path!r}) needs field names, as in 'order.id'")
+    return FieldRule(f"ids.body({path!r})", lambda _, parsed: parsed.text_at(path))
+
+
+def topic(word: int | None = None) -> Ids:
+    """Read the topic, routing key or subject, or one of its words between dots; -1 is the last."""
+    check_arguments(topic, SettingsError, word=word)
+
+    def read(delivery: Delivery, _body: Body) -> str | None:
+        if word is None:
+            return delivery.message.topic
+        words = delivery.message.topic.split(".")
+        return words[word] if -len(words) <= word < len(words) else None
+
+    return FieldRule(f"ids.topic({'' if word is None else word})", read)
+
+
+def joined(*rules: Rule) -> Ids:
+    """Join the values of these rules with `:`; it finds nothing unless all of them do."""
+    if not rules or not all(map(callable, rules)):
+        raise SettingsError('ids.joined takes rules, as in ids.joined(ids.topic(), ids.body("id"))')
+
+    def read(delivery: Delivery, parsed: Body) -> str | None:
+        parts = []
+        for rule in rules:
+            value = rule.read(delivery, parsed) if isinstance(rule, FieldRule) else rule(delivery)
+            if value is None or value == "":
+                return None
+            # Inboxes hold these ids, so no release may change the format.
+            parts.append(str(value).replace("\\", "\\\\").replace(":", "\\:"))
+        return ":".join(parts)
+
+    names = (getattr(rule, "__name__", None) or repr(rule) for rule in rules)
+    return FieldRule(f"ids.joined({', '.join(names)})", read)
+
+
+def position(delivery: Delivery) -> str | None:
+    """Return the id that the broker assigned, even if the message has one of its own.
+
+    It protects only against redelivery: a duplicate that is published again gets a new id and takes
+    effect again. RabbitMQ assigns no ids.
+    """
+    return delivery.native_id
 
 
 def native(delivery: Delivery) -> str | None:
-    """Return the message's own id, or else the id that the broker assigned to it.
-
-    The broker's id protects only against redelivery: a duplicate that is published again gets a new
-    id and takes effect again. RabbitMQ assigns no ids, so there is no fallback on it.
-    """
+    """Return the message's own id, or else its `position`."""
     return own(delivery) or delivery.native_id
 
 

@@ -104,6 +104,25 @@ class Message:
 _draft = draft_of(Message)
 
 
+def with_identity(
+    original: Message, name: str, key: str | None, version: int | None, message_id: str = ""
+) -> Message:
+    """Return the message with this type, key, version and, if given, id; faster than `replace`."""
+    message = _draft()
+    message.type = name
+    message.payload = original.payload
+    message.id = message_id or original.id
+    message.content_type = original.content_type
+    message.key = key
+    message.version = version
+    message.headers = original.headers
+    message.topic = original.topic
+    message.deliver_at = original.deliver_at
+    message.expires_at = original.expires_at
+    message.__class__ = Message
+    return cast("Message", message)
+
+
 def is_sensitive(message: Message) -> bool:
     """Return whether the message has the header `postroom-sensitive`, whatever its value."""
     return SENSITIVE in message.headers

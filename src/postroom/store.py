@@ -803,3 +803,20 @@ class Sharing(Protocol):
     def watched(self) -> bool:
         """Whether `wait` returns after every put, and when this property becomes false."""
         ...
+
+
+IDENTIFIED_AGAIN = "it was identified again, and waits for its turn"
+
+
+@runtime_checkable
+class Reidentifies(Protocol):
+    """Optional: a store that can change the identity of a stored message."""
+
+    async def reidentify(self, entry: Entry, message: Message) -> bool:
+        """Give the row the message's id, type, key, version and headers, and the lane of that key.
+
+        The row keeps its seq, and becomes a blocking retry that is due now. Returns False unless it
+        still has the entry's id and lane, and is ready, waiting or held. Raises StoreError if
+        another row of its route has the new id.
+        """
+        ...

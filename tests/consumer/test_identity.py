@@ -10,7 +10,7 @@ from datetime import timedelta
 from postroom import Desk, Query, State, events, ids
 from postroom.broker import Delivery
 from postroom.connections import run
-from postroom.consumer.receiving.identity import IdResolver
+from postroom.consumer.receiving.identifier import Identifier
 from postroom.errors import BrokerUnavailable, Undecodable
 from postroom.message import Message
 from tests.consumer.conftest import Billing, OrderPlaced, _message
@@ -134,7 +134,7 @@ async def test_without_deduplication_a_message_keeps_its_id_until_it_is_done(
     simple: Billing,
 ) -> None:
     """Else nobody could count how often it has failed, and it would be tried for ever."""
-    naming = IdResolver(ids.every_delivery)
+    naming = Identifier(simple.consumer(ids=ids.every_delivery))
     await simple.publish(order(1), order(1))
     async with simple.broker.subscribe(["shop.order-placed"], group="g", prefetch=2) as box:
         first = naming(await anext(box))

@@ -15,7 +15,7 @@ from postroom.checks.store import old_dead
 from postroom.connections.outages import disk_full, outage
 from postroom.consumer import Consumer
 from postroom.consumer.failures import reason_without_sql
-from postroom.consumer.receiving.checks import split_keys, split_keys_in_outbox
+from postroom.consumer.receiving.checks import split_keys, split_keys_in_outbox, unsupported_names
 from postroom.consumer.transactions.checks import (
     MISMATCH,
     MISMATCH_FIX,
@@ -141,6 +141,7 @@ async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Find
     with suppress(StoreError):  # the checks of the store report it
         if not found and (split := await split_keys_in_outbox(consumer, broker)):
             found.append(split)
+    found += unsupported_names(consumer, broker)
     if isinstance(broker, SubscriptionChecker) and consumer.topics:
         found += await broker.check_subscription(consumer.group, consumer.topics, repair=False)
     for one in found:

@@ -6,6 +6,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar, cast
 
+import msgspec
+
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     MAX_DECOMPRESSED,
@@ -38,6 +40,8 @@ _ESCAPES = re.compile(
     )""",
     re.IGNORECASE | re.VERBOSE,
 )
+_plain_data = msgspec.json.Decoder(float_hook=str).decode
+"""Keeps every digit of a number."""
 
 
 def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED) -> T:
@@ -113,3 +117,42 @@ def without_lone_surrogates(document: bytes) -> bytes:
     if not _SURROGATE.search(document):
         return document
     return _ESCAPES.sub(lambda escape: rb"\ufffd" if escape["lone"] else escape[0], document)
+
+
+class Body:
+    """A message's JSON payload as plain data, parsed at the first use."""
+
+    __slots__ = ("_data", "_max_bytes", "_message")
+
+    def __init__(self, message: Message, max_bytes: int = MAX_DECOMPRESSED) -> None:
+        """A compressed payload may expand to at most `max_bytes`."""
+        self._message = message
+        self._max_bytes = max_bytes
+        self._data: object = None
+
+    def text_at(self, path: str) -> str | None:
+        """Return the string or number at a dotted path, if there is one. Raises Undecodable."""
+        if self._data is None and self._message.payload:
+            self._data = self._parse()
+        value = self._data
+        rest = path
+        while rest and value is not None:
+            if isinstance(value, dict) and rest in value:  # a name may have dots
+                value = value[rest]
+                break
+            name, _, rest = rest.partition(".")
+            if isinstance(value, list) and name.isdecimal() and int(name) < len(value):
+                value = value[int(name)]
+            else:
+                value = value.get(name) if isinstance(value, dict) else None
+        if value is None or type(value) is str:
+            return value
+        if type(value) is not int:
+            raise Undecodable(f"{path} is a {type(value).__name__}, not a string or a number")
+        return str(value)
+
+    def _parse(self) -> object:
+        try:
+            return _plain_data(without_lone_surrogates(plain_json(self._message, self._max_bytes)))
+        except JSON_ERRORS as error:
+            raise Undecodable(f"the body is not JSON ({error})") from None

@@ -114,6 +114,15 @@ def field_names(cls: type) -> Iterable[str]:
     return [each.name for each in getattr(cls, "__attrs_attrs__", ())]
 
 
+def wire_name(cls: Any, name: str) -> str:
+    """Return the name that a field has in JSON."""
+    if _is_model(cls):
+        alias = getattr(cls.__pydantic_fields__.get(name), "validation_alias", None)
+        return alias if isinstance(alias, str) else name
+    fields = getattr(msgspec.inspect.type_info(cls), "fields", ())
+    return next((field.encode_name for field in fields if field.name == name), name)
+
+
 def plain(value: object) -> object:
     """Return the value as dicts, lists and simple values, for a comparison by content."""
     return msgspec.to_builtins(value, enc_hook=_plain_part)

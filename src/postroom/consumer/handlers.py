@@ -24,10 +24,10 @@ from postroom.connections.call_scope import CallScope, OpenCall, no_call_session
 from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TaskRules
 from postroom.errors import SettingsError, UnknownType, printable
-from postroom.message import Message, message_type
+from postroom.message import Message, MessageType, made_at, message_type
 from postroom.outbox import Outbox, PreparedPut, SyncOutbox, prepare_put
 from postroom.retry import RetryAfter
-from postroom.route import Routes, task_name
+from postroom.route import Routes, is_pattern, matches_pattern, task_name
 from postroom.tracing import NO_SPAN, ProcessSpan
 
 T = TypeVar("T")
@@ -230,6 +230,7 @@ def store_of_context(context: Any) -> object:
 
 Handler = Callable[[Any, Any], Any]
 Middleware = Callable[[Any], object]
+_TYPE_HINT = "; if its type is in a header or the body, set `type_from` on the consumer"
 SHORTEST_TIMEOUT = timedelta(milliseconds=1)
 
 UNEVALUATED: dict[str, Any] = {}
@@ -252,6 +253,8 @@ class Registration:
     inbox: bool
     is_async: bool
     time_limit: timedelta | None = None
+    declared: MessageType | None = None
+    """What `into` declares, if that includes a key, a version or sensitivity."""
 
     def decode(self, message: Message, max_bytes: int) -> object:
         """Return the event that the handler takes; raises like `Handlers.of`."""
@@ -279,7 +282,11 @@ class Handlers:
         self._untyped: dict[str, Registration | None] = {}
         """By topic: the handler for untyped messages; None if the topic has several types."""
         self._keyed: list[tuple[str, str, str | None]] = []
+        self._patterns: list[str] = []
+        """The types with wildcards, the most specific first."""
         self._prefix = ""
+        self.has_declarations = False
+        """Whether a handler's class declares a key, a version or sensitivity."""
         self.has_calls = False
         """Whether a handler has `transaction=False`."""
         self.skips_inbox = False
@@ -302,6 +309,11 @@ class Handlers:
     def __iter__(self) -> Iterator[Handler]:
         """Iterate over the handlers."""
         return (registration.handler for registration in self._table.values())
+
+    @property
+    def declares_keys(self) -> bool:
+        """Whether a handler's class declares a key."""
+        return any(entry.declared and entry.declared.key for entry in self._table.values())
 
     def transactional(self) -> Iterator[Handler]:
         """Iterate over the handlers that run in a transaction."""
@@ -416,7 +428,15 @@ class Handlers:
         function = getattr(handler, "func", handler)  # a partial has no name of its own
         label = getattr(function, "__name__", type(function).__name__)
         registration = Registration(
-            call, into, label, timeout, transaction, inbox, is_async(call), time_limit
+            call,
+            into,
+            label,
+            timeout,
+            transaction,
+            inbox,
+            is_async(call),
+            time_limit,
+            _declared(into),
         )
         for name in names:
             if name in self._table:
@@ -427,6 +447,9 @@ class Handlers:
         if topic is not None:
             self._untyped[topic] = None if topic in self._untyped else registration
         self._topics.append((topic, names))
+        self._patterns += filter(is_pattern, names)
+        self._patterns.sort(key=lambda name: (name.count("#"), -len(name.replace("*", ""))))
+        self.has_declarations |= registration.declared is not None
         self.has_calls |= not transaction
         self.skips_inbox |= not inbox
 
@@ -448,7 +471,8 @@ class Handlers:
         """Return the error for a message that no handler takes."""
         kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
         if not self.tasks:
-            return UnknownType(f"no handler takes {kind}")
+            is_untyped = kind == message.topic and made_at(message.id) is None
+            return UnknownType(f"no handler takes {kind}{_TYPE_HINT if is_untyped else ''}")
         from postroom.consumer.task_lookup import explain_unknown  # noqa: PLC0415 - rarely needed
 
         return UnknownType(
@@ -529,11 +553,25 @@ class Handlers:
         if task is not None or (registration is None and self.tasks):
             task = self.task_of(message)
             registration = None if task is None else self._table[task.message_type]
-        if registration is not None or kind != message.topic:
+        if registration is not None:
             return registration
         # Drivers name a message without a type after its topic.
-        listed = (self._table[name] for name in envelope_types(message) if name in self._table)
-        return self._untyped.get(message.topic.removeprefix(self._prefix)) or next(listed, None)
+        if kind == message.topic:
+            listed = (self._table[name] for name in envelope_types(message) if name in self._table)
+            registration = self._untyped.get(kind.removeprefix(self._prefix)) or next(listed, None)
+        return registration or self._by_pattern(kind)
+
+    def _by_pattern(self, kind: str) -> Registration | None:
+        for pattern in self._patterns if task_name(kind) is None else ():
+            if matches_pattern(pattern, kind):
+                return self._table[pattern]
+        return None
+
+
+def _declared(into: type | None) -> MessageType | None:
+    declared = None if into is None else message_type(into)
+    has_any = declared is not None and (declared.key or declared.version or declared.sensitive)
+    return declared if has_any else None
 
 
 def _checked_limit(name: str, given: Duration | None) -> timedelta | None:

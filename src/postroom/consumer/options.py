@@ -32,10 +32,10 @@ from postroom.consumer.result import Action
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
-from postroom.ids import Ids, native, own
+from postroom.ids import Ids, Rule, native, own
 from postroom.message import Limits, Message
 from postroom.retry import Backoff, RetryPolicy
-from postroom.route import DEFAULT_BROKER, Routes
+from postroom.route import DEFAULT_BROKER, Routes, is_pattern, matches_pattern
 from postroom.store import HandlerChecks, TokenBuckets, Writer
 
 if TYPE_CHECKING:
@@ -63,6 +63,9 @@ class ConsumerArguments(TypedDict, total=False):
     timeout: Duration | None
     time_limit: Duration | None
     ids: Ids
+    type_from: Rule | None
+    key_from: Rule | None
+    version_from: Rule | None
     retry: RetryPolicy
     errors: Mapping[type[BaseException], Action]
     on_dead: Literal["continue", "park"]
@@ -122,6 +125,13 @@ class ConsumerOptions:
     ids: Ids = own
     """Returns the id to deduplicate on; see `postroom.ids`. The default is the message's own id,
     and a message without one is dead-lettered."""
+    type_from: Rule | None = None
+    """Returns a delivery's type, which selects its handler; by default the message's own."""
+    key_from: Rule | None = None
+    """Returns a delivery's ordering key; by default the message's own, or else the field that the
+    handler's class declares."""
+    version_from: Rule | None = None
+    """Returns a delivery's version, for `versions`; the defaults are those of `key_from`."""
     retry: RetryPolicy = field(default_factory=RetryPolicy)
     """The number of attempts for a failing message, and the backoff between them."""
     errors: Mapping[type[BaseException], Action] = field(default_factory=dict)
@@ -367,6 +377,12 @@ class ConsumerOptions:
         """The topics that it subscribes to."""
         return self.handlers.topics(self.routes or Routes(), self.source.topics)
 
+    def subscribes_to(self, topic: str) -> bool:
+        """Return whether one of its topics is this one, or a pattern that matches it."""
+        topics = self.topics
+        patterns = filter(is_pattern, topics)
+        return topic in topics or any(matches_pattern(pattern, topic) for pattern in patterns)
+
     def introduce_to(self, broker: object) -> None:
         """Tell its broker what it reads, before any other call about its group."""
         if isinstance(broker, SourceReader):
@@ -440,6 +456,8 @@ class ConsumerOptions:
         coroutine function). For a name, the event is the raw `Message`, unless `into` is a class to
         decode it to. `topic` is the topic to subscribe to; it defaults to the class's topic, then
         the route's, then the type name. `timeout` and `time_limit` override the consumer's.
+
+        A name may be a pattern, in which `*` is one word between dots and `#` any number of words.
 
         With `transaction=False` it holds no connection, takes a `CallContext` or an
         `AsyncCallContext`, and is called at least once. With `inbox=False` no inbox row is written,

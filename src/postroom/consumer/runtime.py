@@ -10,18 +10,19 @@ from postroom.abilities.workers import RecordsWorkers
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
-from postroom.consumer.failures import reason_of
+from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.heartbeat import Heartbeat
 from postroom.consumer.lifespans import within_lifespans
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.receiving.delivery import DeliveryProcessor
-from postroom.consumer.receiving.identity import IdResolver
+from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.subscription import Subscription
 from postroom.consumer.result import Result
 from postroom.consumer.scheduler import Scheduler
 from postroom.consumer.stored.messages import StoredMessages, wait_for_stored_messages
+from postroom.consumer.stored.reidentification import Reidentification
 
 _STOP_TIMEOUT = 3.0
 """Seconds that a cancelled consumer has to finish a stop that was already under way."""
@@ -49,11 +50,15 @@ class Runtime:
         self._stop = stop
         self._parts = parts = SharedParts(options, driver, stepping=stepping)
         self._database = parts.database
-        self._identify = IdResolver(options.ids)
+        self._identify = Identifier(options, self._warn)
+        self._reidentification = Reidentification(parts, self._identify)
         self._acks = Acknowledger(options.name, parts.observers)
         self._catch_up = CatchUp(options)
         admission = Admission(lambda: True) if stepping else Admission(self._may_start, parts.slots)
         self._processor = DeliveryProcessor(parts, self._acks, admission)
+
+    def _warn(self, problem: str, fix: str) -> None:
+        self._parts.observers.emit(warning(self._options.name, problem, fix))
 
     def _may_start(self) -> bool:
         return not self._database.stopping and self._database.pause.current is None
@@ -164,10 +169,10 @@ class Runtime:
             async with self._database.pause.polling():
                 if not await wait_for_stored_messages(self._options, self._stop):
                     return
-        await StoredMessages(self._parts, self._catch_up).run(self._stop)
+        await StoredMessages(self._parts, self._catch_up, self._reidentification).run(self._stop)
 
     async def _run_subscription(self, broker: Subscriber) -> None:
         subscription = Subscription(
             self._parts, self._processor, self._identify, acks=self._acks, catch_up=self._catch_up
         )
-        await subscription.run(broker, self._stop)
+        await subscription.run(broker, self._stop, self._reidentification.before_subscribing)

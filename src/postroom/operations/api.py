@@ -257,18 +257,22 @@ class Operations:
         sample: int = 1000,
         ignore: Collection[str] = (),
         receivers: Sequence[Consumer] = (),
+        confirm: Callable[[str], bool] | None = None,
     ) -> Rehearsal:
         """Decode all unfinished messages and the newest sent ones as `consumers` would.
 
         No handler runs. `ignore` has patterns of types to leave out. A loop over many outboxes
         passes a shared consumer in `consumers` once, and all consumers in `receivers` each time.
+
+        Other producers' messages are sampled in the broker. If that could disturb a running
+        consumer, `confirm` gets the reason, and must return True.
         """
         check_arguments(
             Operations.rehearse, InvalidOperation, sample=sample, ignore=ignore, receivers=receivers
         )
         sources = await self._sources(consumers)
         require_consumers(receivers := receivers or sources.consumers, "rehearse")
-        return await Rehearser(sources, receivers, ignore).run(sample)
+        return await Rehearser(sources, receivers, ignore).run(sample, confirm)
 
     async def _sources(self, consumers: Sequence[Consumer]) -> Sources:
         return await Sources(

@@ -88,7 +88,7 @@ def receives(consumer: Consumer, route: Route | None, topic: str) -> bool:
     if route is not None and consumer.name in route.consumers:
         return True
     broker = DEFAULT_BROKER if route is None else route.broker
-    return broker == consumer.broker and topic in consumer.topics
+    return broker == consumer.broker and consumer.subscribes_to(topic)
 
 
 def has_handler(

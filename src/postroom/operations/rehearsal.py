@@ -1,15 +1,18 @@
-"""Decode stored messages with the consumers' current code, without running a handler."""
+"""Decode stored and sampled messages with the consumers' current code, and run no handler."""
 
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from typing import Literal
 
-from postroom.broker import Keeper
+from postroom.broker import Delivery, Keeper, Sample, Sampler, Source
 from postroom.consumer import Consumer
 from postroom.consumer.failures import hide_if_sensitive, reason_of
-from postroom.errors import UnknownType
+from postroom.consumer.receiving.identifier import Identifier
+from postroom.consumer.receiving.identity import identity_error
+from postroom.consumer.receiving.rules import UnidentifiedError
+from postroom.errors import BrokerUnavailable, Undecodable, UnknownType
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import published_topic, receives
@@ -21,7 +24,10 @@ from postroom.route import type_title
 from postroom.store import Query, consumer_of
 
 _PAGE = 200
-Verdict = Literal["ok", "undecodable", "no_handler"]
+Verdict = Literal[
+    "ok", "undecodable", "no_handler", "unidentified", "id_conflict", "duplicate", "ignored"
+]
+_PASSING = frozenset({"ok", "duplicate", "ignored"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,10 +39,24 @@ class RehearsedType:
     """None if none of the consumers subscribes to them."""
     result: Verdict
     states: Counter[str]
-    """Their number by state; `sent` is the sample."""
+    """Their number by state; `sent` is the outbox's sample, and `sampled` a broker's."""
     example_id: str
     error: str | None
     """That of the example."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RehearsedMessage:
+    """What a consumer would make of one message in its broker."""
+
+    consumer: str
+    id: str | None
+    type: str
+    key: str | None
+    version: int | None
+    handler: str | None
+    result: Verdict
+    error: str | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,15 +68,17 @@ class Rehearsal:
     warnings: Sequence[Notice]
     incomplete: bool
     """Whether a broker or a consumer's database was unreachable."""
+    messages: Sequence[RehearsedMessage] = ()
+    """The brokers' samples."""
 
     @property
     def failures(self) -> int:
         """How many deliveries would fail, or find no handler."""
-        return sum(row.states.total() for row in self.types if row.result != "ok")
+        return sum(row.states.total() for row in self.types if row.result not in _PASSING)
 
 
 class Rehearser:
-    """Keeps a count and an example for each type, and no messages."""
+    """Keeps a count and an example for each type, and no payloads."""
 
     def __init__(
         self, sources: Sources, receivers: Sequence[Consumer], ignore: Collection[str]
@@ -67,15 +89,20 @@ class Rehearser:
         self._ignore = ignore
         self._has_ignored = False
         self._types: dict[tuple[str, str | None, Verdict], RehearsedType] = {}
+        self._identifiers = {consumer: Identifier(consumer) for consumer in self._receivers}
+        self._messages: list[RehearsedMessage] = []
         self._unnamed: Counter[str] = Counter()
 
-    async def run(self, sample: int) -> Rehearsal:
-        """Decode all unfinished messages, and the newest `sample` sent ones of each database."""
+    async def run(self, sample: int, confirm: Callable[[str], bool] | None) -> Rehearsal:
+        """Decode all unfinished messages, and `sample` more of each database and foreign source."""
         sources = self._sources
         await sources.each(lambda database: self._read_rows(database, sample))
         for name in {consumer.broker for consumer in sources.consumers if consumer.broker}:
             with sources.tolerating(name):
                 await self._read_dead_letters(name)
+        for consumer in filter(self._has_other_producers, sources.consumers) if sample else ():
+            with sources.tolerating(consumer.broker or ""):
+                await self._read_broker(consumer, sample, confirm)
         for name, count in self._unnamed.items():
             text = f"{name} has {counted(count, 'stored message')}, but is not among the consumers"
             sources.warn("not_checked", text)
@@ -86,10 +113,17 @@ class Rehearser:
             )
             if not self._has_ignored and all(consumer.is_local for consumer in self._receivers):
                 text = "nothing was decoded: no call is unfinished, and finished ones are not kept"
+            elif not self._has_ignored and any(map(_has_source, self._receivers)):
+                text = "nothing was decoded: no message was sampled from the consumers' sources"
             code = "not_checked" if self._has_ignored else "nothing_compared"
             sources.warn(code, text)
-        types = sorted(self._types.values(), key=lambda row: (row.result == "ok", row.type))
-        return Rehearsal(types=types, warnings=sources.notices, incomplete=sources.incomplete)
+        types = sorted(self._types.values(), key=lambda row: (row.result in _PASSING, row.type))
+        return Rehearsal(
+            types=types,
+            warnings=sources.notices,
+            incomplete=sources.incomplete,
+            messages=self._messages,
+        )
 
     async def _read_rows(self, database: Database, sample: int) -> None:
         store, before = database.abilities.searchable, None
@@ -117,12 +151,88 @@ class Rehearser:
         for consumer in (consumer for consumer in consumers if consumer.group in with_dead):
             if isinstance(broker, Keeper) and (can_browse(broker) or not sources.passive):
                 async for letter in BrokerSource(
-                    broker, name, consumer.group, consumer.name
+                    broker, name, consumer.group, consumer.name, receiver=consumer
                 ).read():
                     self._add(consumer, letter.message, State.DEAD)
             else:
                 text = f"the broker's dead letters of {consumer.name} cannot be read passively"
                 sources.warn("broker_not_read", text)
+
+    def _has_other_producers(self, consumer: Consumer) -> bool:
+        """Return whether the outbox's sample may not show what the consumer receives."""
+        if consumer.broker is None or consumer.is_local:
+            return False
+        if _has_source(consumer) or Identifier(consumer).has_rules:
+            return True
+        rows = self._types.values()
+        return not any(row.consumer == consumer.name and row.states["sent"] for row in rows)
+
+    async def _read_broker(
+        self, consumer: Consumer, limit: int, confirm: Callable[[str], bool] | None
+    ) -> None:
+        sources = self._sources
+        broker = sources.postroom.broker_of(consumer)
+        skipped = f"the broker's messages for {consumer.name} were not sampled"
+        if not isinstance(broker, Sampler):
+            if _has_source(consumer):
+                sources.warn("not_checked", f"{skipped}: its driver cannot")
+            return
+        risk = broker.sampling_risk(consumer.group)
+        if risk is not None and (sources.passive or confirm is None or not confirm(risk)):
+            sources.warn("not_sampled", f"{skipped}: {risk}")
+            return
+        try:
+            samples = await broker.sample(consumer.topics, group=consumer.group, limit=limit)
+        except BrokerUnavailable as error:
+            if _has_source(consumer):
+                raise
+            # Postroom's own queue need not exist before the first deploy.
+            sources.warn("not_checked", f"{skipped}: {error.reason}")
+        else:
+            self._add_samples(consumer.within(limits=sources.postroom.settings.limits), samples)
+
+    def _add_samples(self, consumer: Consumer, samples: Sequence[Sample]) -> None:
+        def warn(problem: str, fix: str) -> None:
+            self._sources.warn("order", f"{consumer.name}: {problem}; {fix}")
+
+        identifier = Identifier(consumer, warn)
+        earlier: dict[str, Message] = {}
+        for sample in samples:
+            delivery = identifier.of_sample(sample)
+            message = delivery.message
+            if self._is_left_out(message):
+                continue
+            result, error = self._judge(consumer, delivery, earlier.get(message.id))
+            earlier.setdefault(message.id, message)
+            self._count(consumer, message, "sampled", result, error)
+            self._messages.append(
+                RehearsedMessage(
+                    consumer=consumer.name,
+                    id=None if getattr(delivery, "has_placeholder_id", False) else message.id,
+                    type=message.type,
+                    key=message.key,
+                    version=message.version,
+                    handler=consumer.handlers.name_of(message) or None,
+                    result=result,
+                    error=error and first_line(error),
+                )
+            )
+
+    def _judge(
+        self, consumer: Consumer, delivery: Delivery, with_same_id: Message | None
+    ) -> tuple[Verdict, str | None]:
+        message = delivery.message
+        if (error := identity_error(delivery)) is not None:
+            return ("ignored", None) if error.action == "ignore" else ("unidentified", error.reason)
+        result, reason = self._decode(consumer, message, None)
+        rule = consumer.errors.get(UnknownType if result == "no_handler" else Undecodable)
+        if result != "ok" and rule == "ignore":
+            return "ignored", None
+        if with_same_id is None or not consumer.handlers.uses_inbox(message):
+            return result, reason
+        if (with_same_id.type, with_same_id.payload) == (message.type, message.payload):
+            return "duplicate", None
+        return "id_conflict", "a different message has this id, so it is dropped; correct `ids`"
 
     def _add_row(self, database: Database, row: Entry) -> None:
         postroom, message = self._sources.postroom, row.message
@@ -138,16 +248,41 @@ class Rehearser:
             )
             consumers = list(subscribers) or [None]
         for consumer in consumers:
-            self._add(consumer, message, row.state, row.unreadable)
+            if consumer is None or name is None:
+                self._add(consumer, message, row.state, row.unreadable)
+            else:
+                self._add_stored(consumer, row)
+
+    def _add_stored(self, consumer: Consumer, row: Entry) -> None:
+        try:
+            message = self._identifiers[consumer].of_stored(row.message, needs_id=True)
+        except UnidentifiedError as error:
+            if not self._is_left_out(row.message):
+                result: Verdict = "ignored" if error.action == "ignore" else "unidentified"
+                self._count(consumer, row.message, row.state.value, result, error.reason)
+        else:
+            self._add(consumer, replace(message, id=row.message.id), row.state, row.unreadable)
 
     def _add(
         self, consumer: Consumer | None, message: Message, state: State, damage: str | None = None
     ) -> None:
+        if not self._is_left_out(message):
+            self._count(consumer, message, state.value, *self._decode(consumer, message, damage))
+
+    def _is_left_out(self, message: Message) -> bool:
         names = (message.type, type_title(message.type))
-        if any(fnmatchcase(name, pattern) for name in names for pattern in self._ignore):
-            self._has_ignored = True
-            return
-        result, error = self._decode(consumer, message, damage)
+        is_left_out = any(fnmatchcase(name, pattern) for name in names for pattern in self._ignore)
+        self._has_ignored |= is_left_out
+        return is_left_out
+
+    def _count(
+        self,
+        consumer: Consumer | None,
+        message: Message,
+        state: str,
+        result: Verdict,
+        error: str | None,
+    ) -> None:
         key = message.type, consumer.name if consumer else None, result
         if key not in self._types:
             self._types[key] = RehearsedType(
@@ -158,7 +293,7 @@ class Rehearser:
                 example_id=message.id,
                 error=error and first_line(error),
             )
-        self._types[key].states[state.value] += 1
+        self._types[key].states[state] += 1
 
     def _decode(
         self, consumer: Consumer | None, message: Message, damage: str | None
@@ -177,3 +312,7 @@ class Rehearser:
             is_unknown = isinstance(error, UnknownType)
             return "no_handler" if is_unknown else "undecodable", reason_of(error)
         return "ok", None
+
+
+def _has_source(consumer: Consumer) -> bool:
+    return consumer.source != Source()

@@ -11,6 +11,7 @@ from postroom.consumer.stored.handovers import INTERRUPTED
 from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.message import Entry
 from postroom.operations.sources import Database, Sources
+from postroom.store import IDENTIFIED_AGAIN
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,5 +68,6 @@ def running_for(attempt: RunningMessage, now: datetime) -> str:
 
 
 def waits_without_failure(row: Entry) -> bool:
-    """Return whether the row's error only says that its handler is running or was interrupted."""
-    return running_in(row) is not None or row.error in {STILL_RUNNING.error, INTERRUPTED.error}
+    """Return whether the row's error only says that its handler runs, or is about to."""
+    reasons = {STILL_RUNNING.error, INTERRUPTED.error, IDENTIFIED_AGAIN}
+    return running_in(row) is not None or row.error in reasons

@@ -98,6 +98,11 @@ class Sources:
                     self.databases.append(home := Database(store, consumer.name))
                 self.homes[consumer.name] = home
 
+    def receiver(self, broker: str, group: str) -> Consumer | None:
+        """Return the given consumer that has this group in this broker."""
+        own = (named for named in self.consumers if (named.broker, named.group) == (broker, group))
+        return next(own, None)
+
     async def open(self) -> Self:
         """Open the consumers' stores, and tell the brokers about their groups."""
         for database in self.databases[1:]:

@@ -11,11 +11,12 @@ from typing import Any, cast
 from unittest.mock import patch
 
 from postroom._internal.loops import for_handlers
-from postroom.broker import Delivery
+from postroom.broker import Delivery, Sample
 from postroom.codecs import encode
 from postroom.connections.at_once import at_once
 from postroom.consumer import Consumer, IgnoreStale, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.transactions.executor import Executor
 from postroom.errors import NoTransaction, SettingsError
 from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed, Warned
@@ -165,7 +166,8 @@ class HandlerCheck:
             raise SettingsError("effects takes a function, such as lambda: len(gateway.charges)")
         self._consumer, self._measure, self._allowed = consumer, effects, allow_list(allow)
         self._message = event if isinstance(event, Message) else encode(event)
-        handler, _ = consumer.handlers.of(self._message)
+        identified = Identifier(consumer).of_sample(Sample(message=self._message))
+        handler, _ = consumer.handlers.of(identified.message)
         code = getattr(inspect.unwrap(handler), "__code__", None)
         self._handler = f"{code.co_filename}:{code.co_firstlineno}" if code else consumer.name
         self._earlier: list[Effect] = []

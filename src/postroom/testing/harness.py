@@ -289,7 +289,7 @@ class Harness(PutAssertions):
             await self.broker.publish([message], timeout=timedelta(seconds=1))
         for declared in app.consumers:
             consumer = self._configured(declared)
-            subscribes = consumer.broker in brokers and message.topic in consumer.topics
+            subscribes = consumer.broker in brokers and consumer.subscribes_to(message.topic)
             receives = subscribes or inbox_route(consumer.name) in places
             if receives and (message.id, consumer.name) not in self._done:
                 if message.id in self._puts.webhooks:

@@ -48,6 +48,7 @@ PLANS = {
     "still-handed-over": ["(id=? AND route=?)"],
     "row-owners": ["PRIMARY KEY (rowid=?)", "PRIMARY KEY (route=? AND number=?)"],
     "set-waiting": ["PRIMARY KEY (rowid=?)"],
+    "reidentify": ["PRIMARY KEY (rowid=?)"],
     "set-dead": ["PRIMARY KEY (rowid=?)"],
     "set-sent": ["PRIMARY KEY (rowid=?)"],
     "delete-row": ["PRIMARY KEY (rowid=?)"],

@@ -1,6 +1,8 @@
 """The `rehearse` command: check that this code can read the messages that are stored."""
 
-from dataclasses import fields
+import sys
+from collections import Counter
+from dataclasses import asdict, fields
 from typing import Annotated, Any
 
 import typer
@@ -17,7 +19,11 @@ from postroom.route import type_title
 
 app = typer.Typer()
 
-_HINTS = {"nothing_compared": "--sample 0 checks only unfinished messages, and accepts none"}
+_HINTS = {
+    "nothing_compared": "--sample 0 checks only unfinished messages, and accepts none",
+    "not_sampled": "--yes accepts that",
+}
+_SHOWN_PER_TYPE = 5
 
 
 @app.command(
@@ -31,22 +37,29 @@ def rehearse(
     arguments: Consumers = None,
     *,
     sample: Annotated[
-        int, typer.Option("--sample", min=0, help="How many of the newest sent messages to add.")
+        int, typer.Option("--sample", min=0, help="How many sent messages, or a broker's, to add.")
     ] = 1000,
     ignore: Annotated[
         list[str] | None,
         typer.Option("--ignore", metavar="TYPE", help="Leave out a type or pattern; repeatable."),
     ] = None,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Sample a queue although that requeues messages.")
+    ] = False,
     paths: HiddenConsumerOption = None,
     as_json: Json = False,
 ) -> None:
     """Decode the waiting, scheduled, dead and recent messages with this code, before a deploy.
 
-    It changes nothing and runs no handler. Exits with 1 if a message would fail or has no handler,
+    It also shows the id, type, key and handler for a sample of other producers' messages. It
+    consumes nothing and runs no handler. Exits with 1 if a message would fail or has no handler,
     and if it finds no message, except with --sample 0.
     """
     named = [*(arguments or ()), *(paths or ())]
     consumers = chosen_consumers(context, named)
+
+    def confirm(risk: str) -> bool:
+        return yes or (sys.stdin.isatty() and typer.confirm(f"{risk}. Sample it?", err=True))
 
     async def check(target: Target) -> Rehearsal:
         return await target.operations.rehearse(
@@ -54,19 +67,24 @@ def rehearse(
             receivers=receiving_from(target.postroom, consumers),
             sample=sample,
             ignore=ignore or (),
+            confirm=confirm,
         )
 
     async def command(targets: Targets) -> None:
         results = await targets.each(check)
         targets.print_notices({name: results[name].warnings for name in results}, _HINTS)
         rows = [outbox_field(name) | _row(row) for name in results for row in results[name].types]
+        messages = [
+            outbox_field(name) | asdict(row) for name in results for row in results[name].messages
+        ]
         failures = sum(result.failures for result in results.values())
         if failures or (sample and all(map(_is_empty, results.values()))):
             targets.exit_code = max(targets.exit_code, Exit.PROBLEM)
         if as_json:
             outboxes = targets.document(results, lambda result: {"failures": result.failures})
-            print_json({"failures": failures, "types": rows, **outboxes})
+            print_json({"failures": failures, "types": rows, "messages": messages, **outboxes})
         else:
+            _print_messages(messages)
             _print(rows, failures)
 
     run_on_targets(context, named, command, all_by_default=True)
@@ -78,6 +96,22 @@ def _is_empty(result: Rehearsal) -> bool:
 
 def _row(row: RehearsedType) -> dict[str, Any]:
     return {field.name: getattr(row, field.name) for field in fields(row)}
+
+
+def _print_messages(messages: list[dict[str, Any]]) -> None:
+    counts = Counter[tuple[str, ...]]()
+    shown = []
+    for message in messages:
+        group = message["consumer"], message["type"], message["result"]
+        counts[group] += 1
+        if counts[group] <= _SHOWN_PER_TYPE:
+            shown.append(message)
+    if shown:
+        columns = [name for name in shown[0] if name != "error"]
+        print_table(columns, ([message[name] for name in columns] for message in shown))
+        if len(shown) < len(messages):
+            echo(f"and {len(messages) - len(shown)} more, which --json lists")
+        echo("")
 
 
 def _print(rows: list[dict[str, Any]], failures: int) -> None:

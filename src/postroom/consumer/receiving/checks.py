@@ -6,12 +6,12 @@ from itertools import combinations
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
-from postroom.broker import Subscriber
+from postroom.broker import SourceReader, Subscriber
 from postroom.consumer.failures import warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.diagnostics import Problem, SubscriptionChecker
 from postroom.message import Message
-from postroom.route import Routes
+from postroom.route import Routes, is_pattern
 from postroom.store import Query, Store
 
 _SAMPLE = 200
@@ -21,9 +21,36 @@ _ONE_TOPIC_FIX = (
 )
 
 
+def unsupported_names(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
+    """Yield the patterns and the fields of `source` that would receive nothing on this broker."""
+    source = options.source
+    if not isinstance(broker, SourceReader) and (ignored := source.other_than()):
+        yield Problem(
+            problem=f"the broker {getattr(broker, 'name', '')} ignores Source({ignored[0]}=...)",
+            fix="unless this is for development, set the URL of the broker that has it",
+            advisory=True,
+        )
+    has_patterns = getattr(getattr(broker, "features", None), "topic_patterns", False)
+    if not (has_patterns or source.queue or source.stream):
+        for topic in filter(is_pattern, options.topics):
+            yield Problem(
+                problem=f"this broker cannot subscribe to the pattern {topic}, so nothing arrives",
+                fix="name the topics with source=Source(topics=[...]); the pattern then selects "
+                "among their types",
+            )
+    for name, _ in options.handlers.types():
+        if ("*" in name or name.endswith(".>")) and not is_pattern(name):
+            yield Problem(
+                problem=f"the handler for {name} takes only a type with exactly that name",
+                fix="in a pattern, write * for one word between dots, and # for any number",
+            )
+
+
 def split_keys(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
     """Yield a problem if types that may share keys arrive on separately ordered topics."""
-    if _orders_across_topics(broker):
+    source = options.source
+    # With a source, type names say nothing about topics; `received` watches the deliveries.
+    if _orders_across_topics(broker) or source.topics or source.queue or source.stream:
         return
     split: set[str] = set()
     for first, second in combinations(options.handlers.keyed(options.routes or Routes()), 2):
@@ -74,9 +101,9 @@ class SubscriptionChecks:
         for issue in split_keys(options, self._broker):
             self._watching = False
             self._warn(issue)
-        if not isinstance(self._broker, SubscriptionChecker):
-            return ()
-        issues = await self._broker.check_subscription(options.group, options.topics, repair=True)
+        issues = list(unsupported_names(options, self._broker))
+        if isinstance(broker := self._broker, SubscriptionChecker):
+            issues += await broker.check_subscription(options.group, options.topics, repair=True)
         for issue in issues:
             self._warn(issue)
         return tuple(f"{issue.problem} ({issue.fix})" for issue in issues)

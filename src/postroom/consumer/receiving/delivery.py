@@ -3,7 +3,7 @@
 import asyncio
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import replace
+from contextlib import suppress
 from datetime import timedelta
 from itertools import islice
 from typing import assert_never
@@ -30,7 +30,13 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.cancellations import InheritedCancellations
 from postroom.consumer.receiving.former_ids import former_id_of, known_by_former_id
-from postroom.consumer.receiving.identity import id_error, stable_name, with_position
+from postroom.consumer.receiving.identity import (
+    IdentifiedDelivery,
+    identity_error,
+    is_revoked,
+    message_to_store,
+    stable_name,
+)
 from postroom.consumer.result import (
     AttemptOutcome,
     BatchOutcome,
@@ -44,8 +50,14 @@ from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
 from postroom.consumer.versions import VersionGapError
-from postroom.errors import BrokerError, DeliveryLost, NoTransaction, StoreUnavailable, printable
-from postroom.message import Message
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    DeliveryLost,
+    NoTransaction,
+    StoreUnavailable,
+    printable,
+)
 from postroom.outcome import Dead, Retry
 from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
@@ -76,7 +88,7 @@ class DeliveryProcessor:
         self._emit = acks.observers.emit
         self._cancellations = InheritedCancellations(parts.options)
         self._failed_attempts = BoundedCache[str, int]()
-        """By message id, for brokers that do not count attempts."""
+        """By message id, for the attempts that the broker has not counted."""
 
     async def work(self, delivery: Delivery, backlog: Backlog) -> bool | timedelta:
         """Process a delivery of the current subscription; return whether its key may continue.
@@ -84,6 +96,9 @@ class DeliveryProcessor:
         A delay means that the delivery is still open, and must be passed again after that time.
         """
         with self._acks.subscription.ending_on_error():
+            if is_revoked(delivery):
+                await self._drop_revoked(delivery)
+                return False
             result = await self._process(delivery, backlog, may_wait=self._broker_retries)
         if isinstance(result, Locked):
             return result.delay
@@ -107,7 +122,7 @@ class DeliveryProcessor:
                 outcome = await self._attempts.batches.run(
                     messages,
                     recovered,
-                    admission=self._admission_of(messages),
+                    admission=self._admission_of(deliveries),
                     is_head=self._is_head,
                 )
             except LockTimeoutError:
@@ -121,6 +136,12 @@ class DeliveryProcessor:
         reason = await self._database.verify_begin()
         if reason is not None:
             return await self._requeue(delivery, reason)
+        error = identity_error(delivery)
+        if error is not None and error.action == "ignore":
+            await self._acks.ack(delivery)
+            return Result.DONE
+        if error is not None and error.action != "dead":
+            return await self._requeue(delivery, error.reason)
         result = await self._process(delivery, NO_BACKLOG)
         if isinstance(result, Locked):
             return await self._requeue(delivery, f"a message waits, because {LOCKED}")
@@ -131,11 +152,11 @@ class DeliveryProcessor:
     ) -> Result | Locked:
         message = delivery.message
         attempt = delivery.attempt
-        if attempt is None:
-            attempt = self._failed_attempts.get(message.id, 0) + 1
-        missing_id = id_error(delivery)
-        if missing_id is not None:
-            return await self._failed(delivery, missing_id, attempt)
+        if attempt is None or self._failed_attempts:
+            attempt = max(attempt or 1, self._failed_attempts.get(message.id, 0) + 1)
+        unidentified = identity_error(delivery)
+        if unidentified is not None:
+            return await self._failed(delivery, unidentified, attempt)
         result = await self._skip_if_known(delivery) if former_id_of(delivery) else None
         if result is not None:
             return result
@@ -150,16 +171,17 @@ class DeliveryProcessor:
             return await self._expire(delivery, attempt)
         return await self._attempt(delivery, attempt, backlog, may_wait=may_wait)
 
-    def _admission_of(self, messages: Sequence[Message | None]) -> Admission:
-        """Add the expiry to the last check, which follows the wait for a connection."""
-        latest_start = None
-        for message in messages:
-            if message is not None and message.expires_at is not None:
-                latest_start = min(message.expires_at, latest_start or message.expires_at)
-        if latest_start is None:
-            return self._admission
-        is_open = self._admission.is_open
-        return replace(self._admission, is_open=lambda: is_open() and self._now() < latest_start)
+    def _admission_of(self, deliveries: Sequence[Delivery]) -> Admission:
+        """Add expiry and ownership to the last check, which follows the wait for a connection."""
+
+        def is_open() -> bool:
+            for delivery in deliveries:
+                expiry = delivery.message.expires_at
+                if is_revoked(delivery) or (expiry is not None and expiry <= self._now()):
+                    return False
+            return self._admission.is_open()
+
+        return Admission(is_open, self._admission.slots)
 
     async def _expire(self, delivery: Delivery, attempt: int) -> Result:
         """Make it a dead letter; in the inbox, the store's clock has the last word."""
@@ -175,7 +197,7 @@ class DeliveryProcessor:
             message,
             self._options.handlers.find(message),
             attempt,
-            admission=self._admission_of([message]) if message.expires_at else self._admission,
+            admission=self._admission_of([delivery]),
             is_recovered=delivery.redelivered,
             name=stable_name(delivery) if delivery.redelivered else None,
             is_head=self._is_head,
@@ -185,6 +207,8 @@ class DeliveryProcessor:
         is_late = message.expires_at is not None and message.expires_at <= self._now()
         if is_late and outcome is NOT_ADMITTED and self._admission.is_open():
             return await self._expire(delivery, attempt)
+        if outcome is NOT_ADMITTED and is_revoked(delivery):
+            return await self._drop_revoked(delivery)
         result = await self._answer(delivery, outcome, attempt, may_wait=may_wait)
         if not self._is_stepping:  # a test raises the error, and may inspect its frames
             request.free_error()
@@ -226,7 +250,7 @@ class DeliveryProcessor:
         if self._broker_retries:
             return False
         try:
-            rows = [Kept(self._consumer, with_position(delivery)) for delivery in deliveries]
+            rows = [Kept(self._consumer, message_to_store(delivery)) for delivery in deliveries]
             await self._database.store_messages(rows)
         except Exception:
             return False  # the single-message path reports the error
@@ -236,7 +260,9 @@ class DeliveryProcessor:
 
     def _may_share_batch(self, delivery: Delivery) -> bool:
         message = delivery.message
-        if id_error(delivery) is not None or self._is_copy(message):
+        if identity_error(delivery) is not None or self._is_copy(message):
+            return False
+        if is_revoked(delivery) or message.id in self._failed_attempts:
             return False
         if message.expires_at is not None and message.expires_at <= self._now():
             return False
@@ -247,7 +273,7 @@ class DeliveryProcessor:
 
     async def _leave_to_inbox(self, delivery: Delivery, attempt: int) -> Result:
         """Store a message unattempted, unless it is stored already, and acknowledge it."""
-        row = Kept(self._consumer, with_position(delivery))
+        row = Kept(self._consumer, message_to_store(delivery))
         try:
             stored = await self._database.store_messages([row])
         except Exception as failure:
@@ -261,6 +287,12 @@ class DeliveryProcessor:
         await self._acks.ack(delivery)
         return Result.STORED if stored else Result.DUPLICATE
 
+    async def _drop_revoked(self, delivery: Delivery) -> Result:
+        """Leave it to the partition's new owner; the other partitions continue."""
+        with suppress(DeliveryLost, BrokerUnavailable):
+            await delivery.release()
+        return Result.RETURNED
+
     async def _requeue(self, delivery: Delivery, reason: str) -> Result:
         await self._acks.requeue(delivery, reason)
         return Result.RETURNED
@@ -268,12 +300,17 @@ class DeliveryProcessor:
     async def _wait_or_fail(
         self, delivery: Delivery, error: BaseException, attempt: int
     ) -> Result | Locked:
-        """Keep the delivery open for an uncounted retry, which the broker would count."""
-        if not isinstance(error, RetryAfter) or error.count_attempt:
-            return await self._failed(delivery, error, attempt)
-        retry = Retry(delay=error.delay, error=error.reason)
-        self._emit(retry_event(self._consumer, delivery.message, attempt, retry, error))
-        return Locked(error.delay)
+        """Keep the delivery open for a retry that the broker would count, or let its key pass."""
+        is_uncounted = isinstance(error, RetryAfter) and not error.count_attempt
+        holds_key = isinstance(delivery, IdentifiedDelivery) and not delivery.has_broker_key
+        if is_uncounted or (holds_key and not isinstance(error, AmbiguousError)):
+            retry = self._failures.decide(error, attempt, reason_of(error))
+            if isinstance(retry, Retry):
+                if retry.attempted:
+                    self._failed_attempts[delivery.message.id] = attempt
+                self._emit(retry_event(self._consumer, delivery.message, attempt, retry, error))
+                return Locked(retry.delay)
+        return await self._failed(delivery, error, attempt)
 
     async def _failed(self, delivery: Delivery, error: BaseException, attempt: int) -> Result:
         settle = self._return_to_broker if self._broker_retries else self._store_in_inbox
@@ -299,7 +336,7 @@ class DeliveryProcessor:
         consumer = self._consumer
         message = delivery.message
         outcome = self._failures.store(error, attempt)
-        row = Kept(consumer, with_position(delivery), outcome, attempt - 1 + outcome.attempted)
+        row = Kept(consumer, message_to_store(delivery), outcome, attempt - 1 + outcome.attempted)
         try:
             stored = await self._database.store_messages([row])
         except Exception as failure:
@@ -409,7 +446,8 @@ class StoreFirstWriter:
         try:
             while self._arrived and not self._stopping:
                 deliveries = list(islice(self._arrived, _MAX_STORED))
-                await self._store(deliveries)
+                if owned := [delivery for delivery in deliveries if not is_revoked(delivery)]:
+                    await self._store(owned)
                 for _ in deliveries:
                     self._arrived.popleft()
         except Exception as error:
@@ -452,15 +490,15 @@ class StoreFirstWriter:
 
 
 def stored_row(options: ConsumerOptions, delivery: Delivery) -> Kept:
-    """Return the row for an unattempted delivery; one without an id is dead."""
-    error = id_error(delivery)
+    """Return the row for an unattempted delivery; one that is unidentified is dead."""
+    error = identity_error(delivery)
     outcome = None if error is None else options.failures.store(error, 1)
-    return Kept(options.name, with_position(delivery), outcome)
+    return Kept(options.name, message_to_store(delivery), outcome)
 
 
 def stored_event(consumer: str, delivery: Delivery) -> events.Event:
     """Return the event for a delivery that was stored with `stored_row`."""
-    error = id_error(delivery)
+    error = identity_error(delivery)
     if error is not None:
         return dead_event(consumer, delivery.message, error)
     return events.Stored(consumer=consumer, message=delivery.message)

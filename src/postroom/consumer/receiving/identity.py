@@ -1,7 +1,8 @@
-"""Assign each delivery the id that the inbox deduplicates on, before any other processing."""
+"""A delivery with its id, type, key and version, in the form that the inbox can store."""
 
+import json
 from collections.abc import Hashable
-from dataclasses import replace
+from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
 from hashlib import sha256
 
@@ -12,100 +13,45 @@ from postroom.codecs import (
     MAX_KEY_BYTES,
     MAX_TOPIC_BYTES,
     MAX_TYPE_BYTES,
-    flaw,
 )
-from postroom.codecs.foreign import SERVICE_ID, sender_id
-from postroom.errors import Undecodable, printable
-from postroom.ids import Ids, every_delivery, own
-from postroom.message import Message, new_id
+from postroom.consumer.receiving.rules import INT64_LIMIT, UnidentifiedError
+from postroom.message import Message, with_identity
 
 _POSITION = "postroom-broker-position"
+UNIDENTIFIED = "postroom-unidentified"
+"""The header of a stored message whose rules have failed: JSON with the fields that they saw."""
 _MAX_ID_BYTES = 255
-_INT64_LIMIT = 2**63
-_MISSING = (
-    "it has no id, so duplicates cannot be detected; set `ids` on the consumer to take the id "
-    "from elsewhere"
-)
 
 
-class IdResolver:
-    """Normalizes a delivery from any producer so that the inbox and outbox tables can store it."""
+@dataclass(frozen=True, slots=True)
+class OriginalFields:
+    """The value of the header `postroom-unidentified`."""
 
-    def __init__(self, ids: Ids) -> None:
-        """Use `ids` to find the id of each delivery."""
-        self._ids = ids
-        self._requeued = _RequeuedIds() if ids is every_delivery else None
-
-    def __call__(self, delivery: Delivery) -> Delivery:
-        """Return the delivery with an id, and with fields that fit in a row."""
-        message = delivery.message
-        has_own_id = bool(message.id)
-        if SERVICE_ID in message.headers:
-            headers = dict(message.headers)
-            has_own_id = headers.pop(SERVICE_ID) != message.id
-            message = message.with_headers(headers)
-            delivery = IdentifiedDelivery(delivery, message)
-        # Only the default rule: the inbox holds the ids that a configured one has given so far.
-        if not has_own_id and self._ids is own and (identified := _with_sender_id(delivery)):
-            return identified
-        message_id, problem = self._id(delivery)
-        stored = fit_to_row(message, message_id)
-        if stored is message and problem is None and self._requeued is None:
-            return delivery
-        return IdentifiedDelivery(delivery, stored, problem=problem, requeued=self._requeued)
-
-    def _id(self, delivery: Delivery) -> tuple[str, str | None]:
-        """Return an id and, if it is unusable for deduplication, the reason."""
-        if self._requeued is not None and delivery.redelivered:
-            assigned = self._requeued.take(delivery.message)
-            if assigned is not None:
-                return assigned, None
-        message = delivery.message
-        try:
-            message_id: object = self._ids(delivery)
-        except Exception as error:
-            problem = f"its id could not be found: {error!r}"
-        else:
-            if isinstance(message_id, str) and message_id:
-                return message_id, None
-            problem = (
-                f"its id is {message_id!r:.80}, which is not a string"
-                if message_id
-                else _missing(message)
-            )
-        # The dead letter still needs an id to be stored under.
-        return delivery.native_id or str(new_id()), printable(problem)
-
-
-def _with_sender_id(delivery: Delivery) -> Delivery | None:
-    """Return the delivery under the id from MassTransit or NServiceBus; None without one."""
-    message = delivery.message
-    message_id = sender_id(message)
-    if not message_id or flaw(message):
-        return None
-    identified = IdentifiedDelivery(delivery, fit_to_row(message, message_id))
-    # A rewind, or a second copy from SNS, is not reported as a redelivery.
-    is_new = message.id == delivery.native_id and not delivery.redelivered
-    if not is_new and (broker_id := message.id or delivery.native_id):
-        identified.former_id = _fit_text(broker_id, _MAX_ID_BYTES)
-    return identified
+    id: str
+    type: str
+    key: str | None
+    version: int | None
+    native_id: str | None
+    has_placeholder_id: bool
 
 
 class IdentifiedDelivery:
-    """A delivery whose message has been assigned its inbox id."""
+    """A delivery whose message has been identified."""
 
     def __init__(
         self,
         delivery: Delivery,
         message: Message,
         *,
-        problem: str | None = None,
-        requeued: "_RequeuedIds | None" = None,
+        requeued: "RequeuedIds | None" = None,
     ) -> None:
         """Wrap `delivery`, which still does the acknowledging."""
         self.message = message
-        self.problem = problem
-        """Why the message must not be handled; None if it has a usable id."""
+        self.error: UnidentifiedError | None = None
+        """Why the message must not be handled."""
+        self.has_placeholder_id = False
+        self.is_key_unknown = False
+        """Whether it cannot be handled now, and may get a key after a fix."""
         self.former_id: str | None = None
         """The broker's id, under which Postroom up to 0.3.0 may have handled or stored it."""
         self._delivery = delivery
@@ -143,6 +89,27 @@ class IdentifiedDelivery:
         """The message's position in the broker; empty if the broker reports none."""
         return _position(self._delivery)
 
+    @property
+    def has_broker_key(self) -> bool:
+        """Whether the broker knows its key, and so can hold that key during a retry."""
+        return self.message.key == self._delivery.message.key
+
+    def original_fields(self) -> str:
+        """Return the value of the header `postroom-unidentified`."""
+        seen = self._delivery.message
+        fields = seen.id, seen.type, seen.key, seen.version
+        return json.dumps(asdict(OriginalFields(*fields, self.native_id, self.has_placeholder_id)))
+
+    @property
+    def is_revoked(self) -> bool:
+        """See `Assigned`."""
+        return is_revoked(self._delivery)
+
+    @property
+    def acks_locally(self) -> bool:
+        """Whether `ack` never waits for the broker."""
+        return getattr(self._delivery, "acks_locally", False)
+
     async def ack(self) -> None:
         """Acknowledge the message."""
         await self._delivery.ack()
@@ -166,7 +133,7 @@ class IdentifiedDelivery:
             self._requeued.put(self._delivery.message, self.message.id)
 
 
-class _RequeuedIds:
+class RequeuedIds:
     """The ids of requeued messages, for `every_delivery`, which gives each delivery a new id.
 
     Reusing the id on redelivery makes it possible to count a message's failures. Identical messages
@@ -177,10 +144,12 @@ class _RequeuedIds:
         self._ids = BoundedCache[Hashable, list[str]]()
 
     def put(self, message: Message, assigned: str) -> None:
+        """Remember the id of a message that returns to the broker."""
         content = _content(message)
         self._ids[content] = [*self._ids.get(content, ()), assigned]
 
     def take(self, message: Message) -> str | None:
+        """Return and forget the id that a redelivered message had."""
         if not self._ids:
             return None
         content = _content(message)
@@ -192,34 +161,27 @@ class _RequeuedIds:
         return assigned.pop()
 
 
-def _missing(message: Message) -> str:
-    """Return why a message without an id is refused."""
-    why = flaw(message)
-    return _MISSING if why is None else f"it has no id that could be read: {why}"
-
-
 def _content(message: Message) -> Hashable:
     headers = tuple(sorted(message.headers.items()))
     return message.topic, message.type, message.id, message.key, message.payload, headers
 
 
-class MissingIdError(Undecodable):
-    """The message has no id.
-
-    A separate class, so that a rule that ignores undecodable payloads does not also ignore these.
-    """
+def identity_error(delivery: Delivery) -> UnidentifiedError | None:
+    """Return why the delivery could not be identified; None if it was."""
+    return delivery.error if isinstance(delivery, IdentifiedDelivery) else None
 
 
-def id_error(delivery: Delivery) -> Undecodable | None:
-    """Return the error for a delivery without a usable id, or None if it has one."""
-    if isinstance(delivery, IdentifiedDelivery) and delivery.problem is not None:
-        return MissingIdError(delivery.problem)
-    return None
+def is_revoked(delivery: Delivery) -> bool:
+    """Return whether the broker has given the delivery's partition to another process."""
+    return getattr(delivery, "is_revoked", False)
 
 
-def with_position(delivery: Delivery) -> Message:
-    """Return the message to store, with its broker position in a header if there is one."""
+def message_to_store(delivery: Delivery) -> Message:
+    """Return the message to store, with headers for its position and for a later replay."""
     message = delivery.message
+    if isinstance(delivery, IdentifiedDelivery) and delivery.error is not None:
+        headers = {**message.headers, UNIDENTIFIED: delivery.original_fields()}
+        message = message.with_headers(headers)
     position = _position(delivery)
     return message.with_headers({**message.headers, _POSITION: position}) if position else message
 
@@ -247,20 +209,14 @@ def fit_to_row(message: Message, message_id: str) -> Message:
     content_type = _fit_text(message.content_type, MAX_CONTENT_TYPE_BYTES)
     key = None if message.key is None else _fit_text(message.key, MAX_KEY_BYTES)
     version = message.version
-    if version is not None and not -_INT64_LIMIT <= version < _INT64_LIMIT:
+    if version is not None and not -INT64_LIMIT <= version < INT64_LIMIT:
         version = None
     fields = (message.id, message.type, message.topic, message.content_type)
     if (*fields, message.key, message.version) == (name, kind, topic, content_type, key, version):
         return message
-    return replace(
-        message,
-        id=name,
-        type=kind,
-        topic=topic,
-        content_type=content_type,
-        key=key,
-        version=version,
-    )
+    if (topic, content_type) != fields[2:]:
+        message = replace(message, topic=topic, content_type=content_type)
+    return with_identity(message, kind, key, version, name)
 
 
 def _fit_text(text: str, max_bytes: int) -> str:
@@ -275,3 +231,12 @@ def _fit_text(text: str, max_bytes: int) -> str:
 
 def _bytes(text: str) -> bytes:
     return text.encode("utf-8", "backslashreplace")
+
+
+def broker_id_if_repeated(delivery: Delivery) -> str | None:
+    """Return the broker's id of a message that may have been delivered before."""
+    message = delivery.message
+    # A rewind, or a second copy from SNS, is not reported as a redelivery.
+    is_new = message.id == delivery.native_id and not delivery.redelivered
+    broker_id = message.id or delivery.native_id
+    return _fit_text(broker_id, _MAX_ID_BYTES) if broker_id and not is_new else None

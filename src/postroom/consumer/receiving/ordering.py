@@ -20,7 +20,10 @@ from postroom.errors import BrokerUnavailable, DeliveryLost
 def slot_of(delivery: Delivery) -> Hashable:
     """Return the value shared by deliveries that must not run concurrently: the key, or the id."""
     message = delivery.message
-    return (message.id,) if message.key is None else message.key
+    if message.key is not None:
+        return message.key
+    # Those whose keys are unknown share a slot, so that they are stored in arrival order.
+    return () if getattr(delivery, "is_key_unknown", False) else (message.id,)
 
 
 BatchWork = Callable[[Sequence[Delivery]], Awaitable[BatchOutcome]]

@@ -15,6 +15,7 @@ from postroom.consumer.receiving.delivery import (
     stored_row,
 )
 from postroom.consumer.receiving.former_ids import known_by_former_id
+from postroom.consumer.receiving.identity import is_revoked
 from postroom.consumer.receiving.ordering import KeyScheduler, slot_of
 from postroom.store import driver_of
 
@@ -91,6 +92,8 @@ class StallMonitor:
 
     async def _store(self, job: Job, waiting: Sequence[Delivery]) -> bool:
         """Store and acknowledge what waits for one key; return False if that failed."""
+        if any(map(is_revoked, waiting)):
+            return False
         # The running messages go first, so that the order holds if they fail or the process dies.
         running = [
             delivery for delivery in job.deliveries if slot_of(delivery) == slot_of(waiting[0])

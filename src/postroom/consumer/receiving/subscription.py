@@ -1,13 +1,14 @@
 """Keep a subscription alive through outages of the broker and of the consumer's database."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
 
 from postroom import events
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, timeout_after, unless_stopped
-from postroom.broker import GroupPreparer, Subscriber
+from postroom.broker import Delivery, GroupPreparer, Subscriber
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
@@ -16,7 +17,8 @@ from postroom.consumer.receiving.delivery import (
     DeliveryProcessor,
     StoreFirstWriter,
 )
-from postroom.consumer.receiving.identity import IdResolver
+from postroom.consumer.receiving.identifier import Identifier
+from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.consumer.receiving.stalls import StallMonitor
 from postroom.errors import BrokerUnavailable, StoreError, StoreUnavailable
@@ -32,7 +34,7 @@ class Subscription:
         self,
         parts: SharedParts,
         processor: DeliveryProcessor,
-        identify: IdResolver,
+        identify: Identifier,
         *,
         acks: Acknowledger,
         catch_up: CatchUp,
@@ -57,14 +59,20 @@ class Subscription:
         self._ending = False
         """Whether the subscription has stopped receiving, and waits for its handlers."""
 
-    async def run(self, broker: Subscriber, stop: asyncio.Event) -> None:
-        """Consume until `stop` is set; running handlers finish, and the rest is requeued."""
+    async def run(
+        self, broker: Subscriber, stop: asyncio.Event, prepare: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Consume until `stop` is set; running handlers finish, and the rest is requeued.
+
+        `prepare` runs before the first subscription, once the database can be used.
+        """
         failures = 0
         self._options.introduce_to(broker)
         checks = SubscriptionChecks(self._options, broker, self._observers)
         reason = await self._probe_until(stop)
         if reason is not None:
             failures = await self._pause(reason, 1, stop)
+        await unless_stopped(prepare(), stop)
         while not stop.is_set():
             reason = await self._consume(broker, checks, stop)
             if reason is None:
@@ -164,8 +172,12 @@ class Subscription:
                 with self._catch_up.receiving(broker, worker.pending) as position:
                     async for delivery in deliveries:
                         position.received += 1
-                        checks.received(delivery.message)
-                        worker.add(self._identify(delivery))
+                        identified = self._identify(delivery)
+                        if identity_error(identified) is not None:
+                            await self._add_unidentified(delivery, identified, worker)
+                            continue
+                        checks.received(identified.message)
+                        worker.add(identified)
             finally:
                 self._ending = True
                 cancel_until_done(watching)
@@ -177,6 +189,32 @@ class Subscription:
                 await worker.end(within=self._options.stalled_after)
                 if stop.is_set() and not self._may_redeliver_running():
                     await worker.end()
+
+    async def _add_unidentified(
+        self, delivery: Delivery, identified: Delivery, worker: KeyScheduler | StoreFirstWriter
+    ) -> None:
+        """Apply `errors`. Any later delivery may have the same key, so all wait during a retry."""
+        options = self._options
+        attempt = 1
+        while (error := identity_error(identified)) is not None:
+            if error.action == "pause":
+                delay = options.probe.delay(attempt)
+            elif error.action == "retry" and attempt < options.retry.max_attempts:
+                delay = options.retry.backoff.delay(attempt)
+            else:
+                break
+            self._paused = True
+            self._observers.emit(
+                events.ConsumerPaused(consumer=self._consumer, error=error.reason, delay=delay)
+            )
+            await asyncio.sleep(delay.total_seconds())
+            attempt += 1
+            identified = self._identify(delivery)
+        self._report_recovery()
+        if error is not None and error.action == "ignore":
+            await self._acks.ack(identified)
+        else:
+            worker.add(identified)
 
     def _may_redeliver_running(self) -> bool:
         """Return whether a peer could take the other keys: it waits for the running inbox rows."""

@@ -19,6 +19,7 @@ from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.stored.gaps import GapScheduler
+from postroom.consumer.stored.reidentification import Reidentification
 from postroom.consumer.stored.worker import InboxWorker
 from postroom.errors import (
     SettingsError,
@@ -42,7 +43,7 @@ STILL_RUNNING = Retry(
 class StoredMessages(LaneOwner):
     """Handles the stored messages, concurrently with new deliveries."""
 
-    def __init__(self, parts: SharedParts, catch_up: CatchUp) -> None:
+    def __init__(self, parts: SharedParts, catch_up: CatchUp, identities: Reidentification) -> None:
         options = parts.options
         name = options.name
         store = options.store
@@ -57,7 +58,13 @@ class StoredMessages(LaneOwner):
         # Each renewal reads the pauses anyway, so it updates the subscription's too.
         self._leases.pauses[inbox_route(name)] = parts.database.pause
         self._worker = InboxWorker(
-            parts, store, self._leases, self._gaps, options=self._options, observers=self._observers
+            parts,
+            store,
+            self._leases,
+            self._gaps,
+            identities,
+            options=self._options,
+            observers=self._observers,
         )
         self._workers = [self._worker]
         self._begin = options.begin

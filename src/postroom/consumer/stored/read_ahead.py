@@ -16,6 +16,7 @@ from itertools import islice
 
 from postroom.abilities.workers import HandOver
 from postroom.consumer.attempts.request import Attempt
+from postroom.consumer.result import Unavailable
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Dead, Outcome, Retry
@@ -43,6 +44,8 @@ class Row:
     """Whether its server was replaced while it ran; its outcome is then dropped."""
     handover: HandOver | None = None
     """Set once it may have been handed over."""
+    verdict: Outcome | Unavailable | None = None
+    """Its outcome, if identifying it again has shown that it gets no attempt."""
     looked_up_at: float = -math.inf
     is_new: bool = False
     """Whether the inbox had no row for it at that time."""
@@ -89,6 +92,8 @@ class ReadAhead:
     def add(self, rows: Iterable[Row]) -> None:
         """Queue the rows, except those whose key refuses them; a later read finds those again."""
         for row in rows:
+            if row.entry.seq in self.rows:  # it was identified again, and has changed its lane
+                self._stopped.add(row.key)
             key = row.key
             if key in self._stopped:
                 continue
@@ -103,8 +108,8 @@ class ReadAhead:
 
     def add_finished(self, row: Row, outcome: Outcome) -> None:
         """Add a row that needs no handler."""
-        self.rows[row.entry.seq] = row
-        self.finished[row] = outcome
+        if self.rows.setdefault(row.entry.seq, row) is row:
+            self.finished[row] = outcome
 
     def take(self, limit: int, may_share: Callable[[Row], bool]) -> list[Row]:
         """Return the rows for one transaction: a single row, or up to `limit` that may share it."""

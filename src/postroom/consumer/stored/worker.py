@@ -40,6 +40,7 @@ from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
 from postroom.consumer.stored.peers import Peers
 from postroom.consumer.stored.read_ahead import ReadAhead, Row, rows_of
 from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
+from postroom.consumer.stored.reidentification import Reidentification, Verdicts
 from postroom.consumer.stored.ticks import StaleTicks
 from postroom.consumer.task_rules import ERROR
 from postroom.consumer.transactions.commit_check import Backlog
@@ -78,6 +79,7 @@ class InboxWorker(RouteWorker):
         store: Store,
         leases: LaneLeases,
         gaps: GapScheduler,
+        identities: Reidentification,
         *,
         options: RelayOptions,
         observers: Observers,
@@ -107,6 +109,7 @@ class InboxWorker(RouteWorker):
         self._outcomes = RowOutcomes(parts, store, gaps, self._takeovers, self._peers)
         self._stale_ticks = StaleTicks(parts, self._ahead)
         self._checks_clocks = consumer.broker is None and parts.database.locks.has_row_locks
+        self._identities = identities
         self._hung = HungHandlers(parts)
         self._debounced = DebouncedCalls(parts)
         self.handovers = Handovers(parts, leases, self._ahead)
@@ -286,22 +289,32 @@ class InboxWorker(RouteWorker):
                 max_bytes=read.max_bytes,
                 skip=skip,
             )
+            verdicts = await self._identities.check(self.store, entries)
+            if verdicts is None or self._identities.is_scanning:
+                await self._identities.rewrite_page(self.store)
+                self.wakeup.set()
+            if verdicts is None:
+                return
             await self.handovers.find_keys(read.lanes, entries)
             # A lane may have moved to a peer during the read.
             occupied = await self._lanes.occupy(self._reads.note_result(read, entries))
             entries = [entry for entry in entries if entry.lane in occupied]
-            blocked = () if self._is_read_outdated else self._queue(read.lanes, entries)
+            blocked = () if self._is_read_outdated else self._queue(read.lanes, entries, verdicts)
             self._start_tasks()
             await self._hold(read.lanes, blocked)
         if self._reads.needs_another(read):
             self.wakeup.set()
 
-    def _queue(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Sequence[Entry]:
+    def _queue(
+        self, lanes: Sequence[Lane], entries: Sequence[Entry], verdicts: Verdicts
+    ) -> Sequence[Entry]:
         """Queue the rows that can run; return those that an earlier row blocks."""
         now = self.sweeper.now()
         todo = plan(entries, suspects=(), now=now, park=self._consumer.on_dead == "park")
         self._queue_expired_calls(todo)
         rows = rows_of(todo.send, lanes)
+        for row in rows if verdicts else ():
+            row.verdict = verdicts.get(row.entry.seq)
         # A read of only blocked or expired rows says nothing about how far a dead owner got.
         if rows or not entries:
             self._takeovers.mark_recovered(lanes, rows, abandoned=self.leases.abandoned, now=now)
@@ -422,6 +435,8 @@ class InboxWorker(RouteWorker):
     async def _attempt(
         self, row: Row, admission: Admission, backlog: Backlog
     ) -> Outcome | Unavailable:
+        if row.verdict is not None:
+            return row.verdict
         expiry = row.entry.message.expires_at
         if expiry and expiry <= self.sweeper.now() and self._may_expire_with_hook(row):
             return await self._outcomes.of_expired(row)
@@ -506,7 +521,7 @@ class InboxWorker(RouteWorker):
         headers = entry.message.headers
         if self._may_expire_with_hook(row) or TICK in headers or DEBOUNCE in headers:
             return False
-        return self._attempts.batches.may_include(entry.message)
+        return row.verdict is None and self._attempts.batches.may_include(entry.message)
 
     def _new_attempt(self, row: Row, admission: Admission, backlog: Backlog) -> Attempt:
         message = row.entry.message

@@ -160,4 +160,6 @@ def pinned_source(sources: Sources, action: Action, pins: Sequence[Pin]) -> Mess
         )
     sources.postroom.know([group])
     consumer = consumer_of_group(sources.postroom.name, group)
-    return BrokerSource(broker, name, group, consumer, ids=ids)
+    return BrokerSource(
+        broker, name, group, consumer, ids=ids, receiver=sources.receiver(name, group)
+    )

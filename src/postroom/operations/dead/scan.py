@@ -264,8 +264,9 @@ class MessageScan:
                 sources.warnings += [broker_not_read(name, group, count)] if count else []
             elif isinstance(broker, Keeper) and (count or self._by_position):
                 ids = None if self._by_position else self._ids_on(inbox_route(consumer))
+                receiver = sources.receiver(name, group)
                 readable.append(
-                    BrokerSource(broker, name, group, consumer, self.scope.selection, ids)
+                    BrokerSource(broker, name, group, consumer, self.scope.selection, ids, receiver)
                 )
         return readable
 

@@ -6,6 +6,9 @@ from datetime import UTC, datetime
 
 from postroom._internal.external import error_of
 from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
+from postroom.consumer import Consumer
+from postroom.consumer.receiving.identifier import Identifier
+from postroom.ids import own
 from postroom.message import Entry, Message
 from postroom.operations.selection import ALL, Selection, count_rows, scan_rows
 from postroom.operations.sources import Database
@@ -92,16 +95,28 @@ class BrokerSource:
     selection: Selection = field(default_factory=Selection)
     ids: Collection[str] | None = None
     """If given, it has only the dead letters with these message ids."""
+    receiver: Consumer | None = None
+    """The group's consumer, if it is loaded; its rules identify the dead letters."""
     _letters: Sequence[DeadLetter] | None = field(default=None, init=False)
 
     async def letters(self) -> Sequence[DeadLetter]:
         """Read the dead letters once, because that is costly; most brokers must read all."""
         if self._letters is None:
-            if self.ids is not None and isinstance(self.broker, DeadLetterLookup):
-                self._letters = await self.broker.dead_letters_with(self.group, self.ids)
+            has_own_ids = self.receiver is None or self.receiver.ids is own
+            if self.ids is not None and has_own_ids and isinstance(self.broker, DeadLetterLookup):
+                letters = await self.broker.dead_letters_with(self.group, self.ids)
             else:
-                self._letters = await self.broker.dead_letters(self.group, limit=ALL)
+                letters = await self.broker.dead_letters(self.group, limit=ALL)
+            self._letters = self.identified(letters)
         return self._letters
+
+    def identified(self, letters: Sequence[DeadLetter]) -> Sequence[DeadLetter]:
+        """Return them as their consumer sees them, since the broker keeps the original."""
+        if self.receiver is None or not (identifier := Identifier(self.receiver)).is_active:
+            return letters
+        return [
+            replace(letter, message=identifier.of_dead_letter(letter.message)) for letter in letters
+        ]
 
     async def read(self, ids: Collection[str] | None = None) -> AsyncIterator[DeadMessage]:
         """Yield the matches, oldest first; `ids` narrows them."""

@@ -295,7 +295,12 @@ async def _letters(
                 letters += [
                     (name, replace(letter, group=consumer))
                     for letter in await BrokerSource(
-                        broker, name, group, consumer, ids=ids
+                        broker,
+                        name,
+                        group,
+                        consumer,
+                        ids=ids,
+                        receiver=sources.receiver(name, group),
                     ).letters()
                     if letter.message.id in ids
                 ]

@@ -99,7 +99,7 @@ def _subscribers(evidence: Evidence) -> set[str]:
     named = evidence.sources.consumers
     queues = (one for broker in brokers for one in evidence.queues.get(broker, ()))
     return {
-        *(one.name for one in named if one.broker in brokers and topic in one.topics),
+        *(one.name for one in named if one.broker in brokers and one.subscribes_to(topic or "")),
         *(one.group for one in queues if one.topic == topic),
     }
 

@@ -660,6 +660,11 @@ class MemoryStore(MemoryWriter):
             self._keep_now(hooks_of([settled], [entry.seq]))
         return True
 
+    async def reidentify(self, entry: Entry, message: Message) -> bool:
+        """Change a stored message's identity; see `Reidentifies`."""
+        with self._mutex:
+            return self._tables.reidentify(entry, message, self._clock.now())
+
     def _keep_now(self, kept: Sequence[Kept]) -> None:
         """Store messages while the mutex is held, without waiting for callers' transactions."""
         if not kept:

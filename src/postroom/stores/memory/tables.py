@@ -11,10 +11,11 @@ from postroom._internal.clock import to_micros
 from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.abilities.workers import HandOver
-from postroom.lane import Lane, Pause
-from postroom.message import Entry, State
+from postroom.errors import StoreUnavailable
+from postroom.lane import Lane, Pause, lane_of
+from postroom.message import Entry, Message, State
 from postroom.outcome import Dead, Outcome, Retry, Sent
-from postroom.store import AuditRecord, Failure, Query, consumer_of
+from postroom.store import IDENTIFIED_AGAIN, AuditRecord, Failure, Query, consumer_of
 from postroom.stores.actions import set_back
 from postroom.stores.balancing import LaneId
 from postroom.stores.heartbeats import Heartbeat
@@ -140,6 +141,21 @@ class Tables:
     def change(self, entry: Entry) -> None:
         """Replace the row with the seq of this entry."""
         self.outbox[entry.seq] = entry
+
+    def reidentify(self, entry: Entry, message: Message, now: datetime) -> bool:
+        """Give an unfinished row this message, as a blocking retry that is due."""
+        row = self.outbox.get(entry.seq)
+        if row is None or (row.message.id, row.lane) != (entry.message.id, entry.lane):
+            return False
+        if row.state not in {State.READY, State.WAITING, State.HELD}:
+            return False
+        if message.id != row.message.id and (row.route, message.id) in self.ids:
+            raise StoreUnavailable(f"another row has the id {message.id}")
+        self.ids.remove((row.route, row.message.id))
+        self.ids.add((row.route, message.id))
+        row = replace(row, state=State.WAITING, blocks=True, due_at=now, error=IDENTIFIED_AGAIN)
+        self.change(replace(row, message=message, lane=lane_of(message.key, message.id)))
+        return True
 
     def owned(self, lanes: Collection[Lane]) -> frozenset[LaneId]:
         """Return the lanes whose epoch still matches the caller's (the fencing check)."""

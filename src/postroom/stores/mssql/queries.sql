@@ -774,6 +774,13 @@ select iif(object_id(N'postroom_worker', N'U') is null, 0, 1)
     * has_perms_by_name(N'postroom_cancel', N'OBJECT', N'SELECT')
     * has_perms_by_name(N'postroom_cancel', N'OBJECT', N'DELETE');
 
+-- name: reidentify
+update entry
+set id = :id, type = :type, [key] = :key, version = :version, headers = :headers, lane = :lane,
+    state = 'waiting', blocks = 1, due_at = {now}, error = :error
+from postroom_outbox as entry with ({seek-seq}, rowlock)
+where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
+
 -- name: set-waiting
 update entry set {as-waiting} from {chosen-to-change};
 

@@ -721,6 +721,12 @@ from information_schema.columns
 where table_schema = database() and table_name = 'postroom_cancel'
     and find_in_set('select', privileges);
 
+-- name: reidentify
+update postroom_outbox force index (by_seq)
+set id = :id, type = :type, `key` = :key, version = :version, headers = :headers, lane = :lane,
+    state = 'waiting', blocks = 1, due_at = {now}, error = :error
+where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
+
 -- name: set-waiting
 update postroom_outbox force index (by_seq) set {as-waiting} where seq in :seqs;
 

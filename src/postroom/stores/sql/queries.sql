@@ -240,6 +240,12 @@ where {where-seqs};
 state = 'waiting', blocks = :blocks, attempts = attempts + :attempts, error = :error,
     due_at = :due_at;
 
+-- name: reidentify
+update postroom_outbox
+set id = :id, type = :type, key = :key, version = :version, headers = :headers, lane = :lane,
+    state = 'waiting', blocks = true, due_at = {now}, error = :error
+where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
+
 -- name: set-waiting
 update postroom_outbox as entry set {as-waiting} where {where-seqs};
 

@@ -20,12 +20,14 @@ from postroom.abilities.workers import HandOver, Worker
 from postroom.connections.outages import disk_full
 from postroom.diagnostics import Problem
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
-from postroom.lane import Lane, Pause
+from postroom.lane import Lane, Pause, lane_of
 from postroom.message import Entry, Message, State
 from postroom.outcome import Settled
 from postroom.statement import Row
 from postroom.store import (
+    IDENTIFIED_AGAIN,
     Activity,
+    Addressed,
     AuditRecord,
     Failure,
     InboxStatus,
@@ -45,7 +47,7 @@ from postroom.stores.actions import (
     replay_of,
 )
 from postroom.stores.intervals import Intervals
-from postroom.stores.rows import queued_row, seen_key
+from postroom.stores.rows import new_row, queued_row, seen_key
 from postroom.stores.sql import (
     admin,
     browsing,
@@ -571,6 +573,23 @@ class SqlStore(SqlWriter):
     def _own_values(self, row: Row) -> Row:
         """Return a `Statement`'s values in the form that the store's own connection needs."""
         return row
+
+    async def reidentify(self, entry: Entry, message: Message) -> bool:
+        """Change a stored message's identity; see `Reidentifies`."""
+        row = new_row(Addressed(entry.route, message), 0)
+        values = {name: row[name] for name in ("id", "type", "key", "version", "headers", "lane")}
+        values |= {"seq": entry.seq, "old_id": entry.message.id, "old_lane": entry.lane}
+        numbers = sorted({entry.lane, lane_of(message.key, message.id)})
+
+        async def write(tx: Transaction) -> bool:
+            lanes = [{"route": entry.route, "number": number} for number in numbers]
+            if not tx.single_writer:
+                await tx.change_many("lock-lanes", lanes)
+            if "note-orphaned" in tx.sql:  # its former key may have held rows
+                await tx.change_many("note-orphaned", lanes)
+            return bool(await tx.change("reidentify", error=IDENTIFIED_AGAIN, **values))
+
+        return await self._dialect.write(write)
 
     # The methods of `RunsTasks`
 

@@ -8,10 +8,10 @@ from functools import partial
 
 import pytest
 
-from postroom.lane import Lane
+from postroom.lane import Lane, lane_of
 from postroom.message import Message, State
 from postroom.outcome import Dead, Retry, Settled
-from postroom.store import Kept, Query, inbox_route
+from postroom.store import Kept, Query, Reidentifies, inbox_route
 from postroom.testing.conformance.stage import (
     ALL,
     SECOND,
@@ -41,6 +41,33 @@ async def lanes_of(stage: Stage) -> Sequence[Lane]:
 
 class StoredMessageTests(StoreHooks):
     """`keep`, and the later processing of stored messages."""
+
+    async def test_a_row_that_is_identified_again_keeps_its_place(self, stage: Stage) -> None:
+        store = stage.store
+        if not isinstance(store, Reidentifies):
+            pytest.skip("the store cannot change a row's identity")
+        await keep(stage, message("placeholder"), message("later", "é'k"))
+        await keep(stage, message("dead"), outcome=DEAD)
+        lanes = await lanes_of(stage)
+        await stage.read(lanes)
+        before = await stage.row("placeholder")
+        identified = replace(
+            before.message, id="é'1", type="é't", key="é'k", version=7, headers={"a": "é"}
+        )
+
+        assert await store.reidentify(before, identified)
+
+        assert not await store.reidentify(before, identified)
+        assert not await store.reidentify(await stage.row("dead"), message("other"))
+        after = await stage.row("é'1")
+        assert (after.message, after.seq, after.lane) == (
+            identified,
+            before.seq,
+            lane_of("é'k", ""),
+        )
+        assert [entry.behind for entry in await stage.read(lanes)] == [True]
+        await store.sweep(lanes, limit=ALL, orphans=True)
+        assert await stage.send_all(lanes) == ["é'1", "later"]
 
     async def test_stored_rows_tell_what_became_of_them(self, stage: Stage) -> None:
         now = stage.clock.now()

@@ -1,0 +1,267 @@
+"""Give each delivery its id, type, key and version, before any other processing."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import TypeVar, cast
+
+from postroom._internal.sensitive_errors import hide_text
+from postroom.broker import Delivery, Sample
+from postroom.codecs import (
+    flaw,
+)
+from postroom.codecs.decoding import Body
+from postroom.codecs.errors import JSON_ERRORS
+from postroom.codecs.foreign import SERVICE_ID, sender_id
+from postroom.codecs.serializers import reader
+from postroom.consumer.failures import reason_of
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.receiving.identity import (
+    UNIDENTIFIED,
+    IdentifiedDelivery,
+    OriginalFields,
+    RequeuedIds,
+    broker_id_if_repeated,
+    fit_to_row,
+)
+from postroom.consumer.receiving.rules import Rules, UnidentifiedError, Warn
+from postroom.consumer.result import Action
+from postroom.errors import Undecodable, UnknownType
+from postroom.ids import every_delivery, own
+from postroom.message import Message, is_sensitive, new_id, with_identity
+from postroom.retry import RetryAfter
+from postroom.route import task_name
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _SampledDelivery(Sample):
+    """What a rule can read of a delivery, for a message that no broker is delivering."""
+
+    attempt: int | None = None
+    redelivered: bool = False
+
+
+class Identifier:
+    """Normalizes a delivery from any producer so that the inbox and outbox tables can store it."""
+
+    def __init__(self, options: ConsumerOptions, warn: Warn = lambda _problem, _fix: None) -> None:
+        self._options = options
+        self._handlers = options.handlers
+        self._policy = options.failures
+        self._max_bytes = options.max_payload_bytes
+        self._rules = Rules(options, warn)
+        self._requeued = RequeuedIds() if options.ids is every_delivery else None
+        self._has_field_rules = any((options.type_from, options.key_from, options.version_from))
+        self.has_rules = self._has_field_rules or options.ids is not own
+        self._expects_keys = options.key_from is not None or options.handlers.declares_keys
+        self.is_active = self.has_rules or options.handlers.has_declarations
+        """Whether a rule or a class can add anything to a message's own fields."""
+
+    def __call__(self, delivery: Delivery) -> Delivery:
+        """Return the delivery with its identity, and with fields that fit in a row."""
+        message = delivery.message
+        if self.has_rules or not message.id or SERVICE_ID in message.headers:
+            identified = self._by_rules(delivery)
+        else:
+            if self.is_active:
+                message = self._rules.with_declared(message)
+            message = fit_to_row(message, message.id)
+            if message is delivery.message and (message.key is not None or not self._expects_keys):
+                return delivery
+            identified = IdentifiedDelivery(delivery, message)
+        if identified.message.key != delivery.message.key:
+            self._rules.check_order(delivery, identified.message)
+        elif identified.message.key is None and self._expects_keys:
+            self._check_missing_key(identified)
+        return identified
+
+    def _check_missing_key(self, identified: IdentifiedDelivery) -> None:
+        message = identified.message
+        error = identified.error
+        if error.action != "ignore" if error else self._rules.is_key_unknown(message):
+            identified.is_key_unknown = True
+            self._rules.warn(
+                "a message cannot be handled and its key is unknown, so later messages of that key "
+                "may pass it",
+                "correct what its error names; until then, `postroom pause` keeps the order",
+            )
+        elif error is None and self._options.key_from and self._handlers.find(message):
+            name = self._handlers.type_of(message)
+            problem = f"`key_from` finds no key in a {name}, which therefore has no order"
+            self._rules.warn(problem, "correct the rule, unless that type needs none")
+
+    def of_sample(self, sample: Sample) -> Delivery:
+        """Identify a message that is not being delivered; the result cannot be acknowledged."""
+        return self(_as_delivery(sample))
+
+    def of_dead_letter(self, message: Message) -> Message:
+        """Identify a broker's dead letter; it keeps an id of its own, which commands may name."""
+        identified = self._by_rules(_as_delivery(Sample(message=message)))
+        if message.id or identified.has_placeholder_id or self._requeued is not None:
+            return replace(identified.message, id=message.id)
+        return identified.message
+
+    def _by_rules(self, delivery: Delivery) -> IdentifiedDelivery:
+        message = delivery.message
+        has_own_id = bool(message.id)
+        if SERVICE_ID in message.headers:
+            headers = dict(message.headers)
+            has_own_id = headers.pop(SERVICE_ID) != message.id
+            delivery = IdentifiedDelivery(delivery, message.with_headers(headers))
+        body = Body(delivery.message, self._max_bytes)
+        errors: list[UnidentifiedError] = []
+        message = self._with_fields(delivery, body, errors)
+        senders_id = ""
+        # Only the default rule: the inbox holds the ids that a configured one has given so far.
+        if not has_own_id and self._options.ids is own and not flaw(message):
+            senders_id = sender_id(message)
+        message_id = senders_id or _collecting(errors, self._id_of, delivery, body)
+        # A dead letter still needs an id to be stored under.
+        message = fit_to_row(message, message_id or delivery.native_id or str(new_id()))
+        identified = IdentifiedDelivery(delivery, message, requeued=self._requeued)
+        if senders_id:
+            identified.former_id = broker_id_if_repeated(delivery)
+        if errors:
+            identified.error = self._explained(errors[0], message)
+            identified.has_placeholder_id = message_id is None
+        return identified
+
+    def _with_fields(
+        self, delivery: Delivery, body: Body, errors: list[UnidentifiedError]
+    ) -> Message:
+        """Find as much as possible, so that even a dead letter can park its key."""
+        rules = self._rules
+        message = delivery.message
+        if self._has_field_rules:
+            name = _collecting(errors, rules.type_of, delivery, body)
+            if name is None:
+                errors[0].lacks_type = True
+            key = _collecting(errors, rules.key_of, delivery, body) or message.key
+            version = _collecting(errors, rules.version_of, delivery, body)
+            message = with_identity(message, name or message.type, key, version)
+        return rules.with_declared(message)
+
+    def _id_of(self, delivery: Delivery, body: Body) -> str:
+        if self._requeued is not None and delivery.redelivered:
+            assigned = self._requeued.take(delivery.message)
+            if assigned is not None:
+                return assigned
+        return self._rules.id_of(delivery, body)
+
+    def _explained(self, error: UnidentifiedError, message: Message) -> UnidentifiedError:
+        """Return a copy without frames, with the text of a rule's exception if it is safe."""
+        cause = error.__cause__
+        explained = UnidentifiedError(error.reason)
+        if cause is not None:
+            if is_sensitive(message) or (error.lacks_type and self._handlers.sensitive_types()):
+                hide_text(cause)
+            explained = UnidentifiedError(f"{error.reason} ({reason_of(cause):.500})")
+            explained.__cause__ = cause
+        explained.action = self._action(cause, None if error.lacks_type else message)
+        return explained
+
+    def _action(self, cause: BaseException | None, typed: Message | None) -> Action:
+        is_unknown = typed is not None and self._handlers.find(typed) is None
+        if is_unknown and self._policy.errors.get(UnknownType) == "ignore":
+            return "ignore"
+        if isinstance(cause, RetryAfter):
+            return "retry"
+        if cause is None or isinstance(cause, Undecodable) or not self._policy.names(cause):
+            return "dead"
+        return self._policy.action(cause)
+
+    def of_stored(self, message: Message, *, needs_id: bool = False) -> Message:
+        """Return a stored message with what can be identified now; the same object if nothing.
+
+        An id changes only if it was a placeholder. Raises UnidentifiedError; for a message that
+        lacks nothing but its id, only with `needs_id`.
+        """
+        if self._options.broker is None:
+            return message
+        if UNIDENTIFIED in message.headers:
+            original = _parse_original(message.headers[UNIDENTIFIED])
+            if original is not None:
+                return self._of_unidentified(message, original, needs_id=needs_id)
+        if not self.is_active or self._is_local(message):
+            return message
+        completed = self._with_missing_fields(message) if self._has_field_rules else message
+        completed = self._rules.with_declared(completed)
+        if completed is message or completed == message:
+            return message
+        return fit_to_row(completed, message.id)
+
+    def _is_local(self, message: Message) -> bool:
+        routes = self._options.routes
+        route = None if routes is None else routes.of_type(message.type)
+        is_routed = route is not None and self._options.name in route.consumers
+        return is_routed or task_name(message.type) is not None
+
+    def _with_missing_fields(self, message: Message) -> Message:
+        """Leave the other fields alone: a rule must not be applied to its own result."""
+        rules = self._rules
+        lacks_type = message.type == message.topic or self._handlers.find(message) is None
+        lacks_version = message.version is None and self._options.version_from is not None
+        if not (lacks_type or lacks_version or message.key is None):
+            return message
+        delivery = _as_delivery(Sample(message=message))
+        body = Body(message, self._max_bytes)
+        name = _collecting([], rules.type_of, delivery, body) if lacks_type else None
+        key = _collecting([], rules.key_of, delivery, body) if message.key is None else message.key
+        version = message.version
+        if lacks_version:
+            version = _collecting([], rules.version_of, delivery, body)
+        typed = with_identity(message, name or message.type, key, version)
+        if message.type == message.topic or self._handlers.find(typed) is not None:
+            return typed
+        return with_identity(message, message.type, key, version)
+
+    def _of_unidentified(
+        self, stored: Message, original: OriginalFields, *, needs_id: bool
+    ) -> Message:
+        headers = {name: text for name, text in stored.headers.items() if name != UNIDENTIFIED}
+        message = with_identity(stored, original.type, original.key, original.version)
+        message = replace(message, id=original.id, headers=headers)
+        delivery = _as_delivery(Sample(message=message, native_id=original.native_id))
+        body = Body(message, self._max_bytes)
+        errors: list[UnidentifiedError] = []
+        message = self._with_fields(delivery, body, errors)
+        if errors:
+            raise self._explained(errors[0], message)
+        message_id = None
+        if original.has_placeholder_id and self._requeued is None:
+            message_id = _collecting(errors, self._rules.id_of, delivery, body)
+        if errors:
+            error = self._explained(errors[0], message)
+            if needs_id or error.action != "dead":
+                raise error
+            problem = f"a replayed {message.type} still has no id, so each copy takes effect"
+            self._rules.warn(problem, "correct `ids` before you replay")
+        return fit_to_row(message, message_id or stored.id)
+
+
+def _collecting(
+    errors: list[UnidentifiedError],
+    find: Callable[[Delivery, Body], T],
+    delivery: Delivery,
+    body: Body,
+) -> T | None:
+    try:
+        return find(delivery, body)
+    except UnidentifiedError as error:
+        errors.append(error)
+        return None
+
+
+def _parse_original(text: str) -> OriginalFields | None:
+    try:
+        return cast("OriginalFields", reader(OriginalFields)(text.encode()))
+    except JSON_ERRORS:  # a producer may send any header
+        return None
+
+
+def _as_delivery(sample: Sample) -> Delivery:
+    delivery = _SampledDelivery(
+        message=sample.message, native_id=sample.native_id, is_partitioned=sample.is_partitioned
+    )
+    return cast("Delivery", delivery)

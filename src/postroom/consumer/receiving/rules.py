@@ -1,0 +1,247 @@
+"""Find a message's id, type, key and version, without any I/O.
+
+The consumer's rule comes first, then the message's own field, then what the handler's class
+declares.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum
+from typing import Any
+from uuid import UUID
+
+from postroom._internal.cache import BoundedCache
+from postroom.broker import Delivery
+from postroom.codecs import flaw
+from postroom.codecs.decoding import Body
+from postroom.codecs.serializers import wire_name
+from postroom.consumer.handlers import Registration
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import Action
+from postroom.errors import Undecodable, UnknownType, printable
+from postroom.ids import FieldRule, Rule, every_delivery, native, own
+from postroom.message import SENSITIVE, Message, MessageType, is_sensitive, made_at, with_identity
+
+Warn = Callable[[str, str], None]
+"""Takes a problem and its fix."""
+INT64_LIMIT = 2**63
+_KEY_SAMPLE = 20
+"""How many messages of a type have their key compared with that of their class."""
+_FIELDS = {"ids": "id", "type_from": "type", "key_from": "key", "version_from": "version"}
+
+
+class UnidentifiedError(Undecodable):
+    """A rule has failed, or the message has no id; a rule's exception is the `__cause__`.
+
+    A separate class, so that a rule that ignores undecodable payloads does not also ignore these.
+    """
+
+    action: Action = "dead"
+    """What the consumer's `errors` say about it."""
+    lacks_type = False
+
+
+class Rules:
+    """Applies one consumer's rules, and warns once of each reason why a key may lose its order."""
+
+    def __init__(self, options: ConsumerOptions, warn: Warn) -> None:
+        self._options = options
+        self._handlers = options.handlers
+        self._max_bytes = options.max_payload_bytes
+        self._warn = warn
+        self._warnings = BoundedCache[str, None]()
+        self._compared: dict[str, int] = {}
+        self._broker_keys = BoundedCache[str, str]()
+        """By the key from a rule or a class: the key that its last message had in the broker."""
+
+    def id_of(self, delivery: Delivery, body: Body) -> str:
+        """Return the id. Raises UnidentifiedError."""
+        rule = self._options.ids
+        message = delivery.message
+        message_id = _read("ids", rule, delivery, body)
+        if not message_id and message.id and isinstance(rule, FieldRule):
+            return message.id
+        if isinstance(message_id, str) and message_id:
+            return message_id
+        if message_id:
+            raise _error(f"its id is a {type(message_id).__name__}, which is not a string")
+        if (why := flaw(message)) is not None:
+            raise _error(f"it has no id that could be read: {why}")
+        tried = "" if rule in (own, native, every_delivery) else f" by {_title(rule)}"
+        raise _error(
+            f"it has no id{tried}, so duplicates cannot be detected; set `ids` on the consumer to "
+            "take the id from elsewhere"
+        )
+
+    def type_of(self, delivery: Delivery, body: Body) -> str:
+        """Return the type. Raises UnidentifiedError."""
+        rule = self._options.type_from
+        message = delivery.message
+        if rule is None:
+            return message.type
+        name = _read_text("type_from", rule, delivery, body)
+        is_untyped = message.type in {"", message.topic}
+        if name is None and is_untyped and message.type not in self._handlers.names():
+            # Otherwise a misspelled rule would give every type to the topic's only handler.
+            raise _error(f"it has no type by {_title(rule)}; correct `type_from` on the consumer")
+        return name or message.type
+
+    def key_of(self, delivery: Delivery, body: Body) -> str | None:
+        """Return the key, before a class's declaration applies. Raises UnidentifiedError."""
+        rule = self._options.key_from
+        key = None if rule is None else _read_text("key_from", rule, delivery, body)
+        return delivery.message.key if key is None else key
+
+    def version_of(self, delivery: Delivery, body: Body) -> int | None:
+        """Return the version, before a class's declaration applies. Raises UnidentifiedError."""
+        rule = self._options.version_from
+        text = None if rule is None else _read_text("version_from", rule, delivery, body)
+        if text is None:
+            return delivery.message.version
+        if (version := _version(text)) is None:
+            raise _error(
+                f"its version by {_title(rule)} is not a 64-bit integer; correct `version_from` on "
+                "the consumer"
+            )
+        return version
+
+    def with_declared(self, message: Message) -> Message:
+        """Fill in the key, version and sensitivity that its handler's class declares."""
+        registration = self._handlers.find(message)
+        declared = None if registration is None else registration.declared
+        if registration is None or declared is None:
+            return message
+        if declared.sensitive and not is_sensitive(message):
+            message = message.with_headers({**message.headers, SENSITIVE: "true"})
+        has_rule = self._options.key_from is not None
+        is_compared = not has_rule and self._compared.get(declared.name, 0) < _KEY_SAMPLE
+        needs_key = declared.key is not None and (message.key is None or is_compared)
+        if not needs_key and (declared.version is None or message.version is not None):
+            return message
+        key, version = self._declared_values(message, registration, declared)
+        if key is not None and message.key is not None and not has_rule:
+            self._compare_keys(message, key, declared)
+            if key != message.key:
+                version = None  # it counts per declared key, so another key's would look stale
+        key = key if message.key is None else message.key
+        version = version if message.version is None else message.version
+        if (key, version) == (message.key, message.version):
+            return message
+        return with_identity(message, message.type, key, version)
+
+    def _declared_values(
+        self, message: Message, registration: Registration, declared: MessageType
+    ) -> tuple[str | None, int | None]:
+        names = declared.key, declared.version
+        try:
+            event = registration.decode(message, self._max_bytes)
+        except Exception:  # the attempt reports it, and `park` and `erase` still need the key
+            key, version = (self._raw_field(message, registration.into, name) for name in names)
+        else:
+            key, version = (self._field(event, name) for name in names)
+        return key, _version(version)
+
+    def _field(self, event: object, name: str | None) -> str | None:
+        if name is None:
+            return None
+        try:
+            value = event[name] if isinstance(event, dict) else getattr(event, name)
+        except Exception:  # a property may raise anything
+            problem = f"the field {name!r} of {type(event).__qualname__} cannot be read"
+            self.warn(f"{problem}, so its messages may lose their order", "correct its @message")
+            return None
+        return _text(value)
+
+    def _raw_field(self, message: Message, cls: Any, name: str | None) -> str | None:
+        with suppress(Exception):
+            return name and Body(message, self._max_bytes).text_at(wire_name(cls, name))
+        return None
+
+    def _compare_keys(self, message: Message, key: str, declared: MessageType) -> None:
+        self._compared[declared.name] = self._compared.get(declared.name, 0) + 1
+        is_put = made_at(message.id) is not None  # which may override the declared key
+        if key != message.key and not is_put:
+            self.warn(
+                f"{declared.name} arrives with a key other than its field {declared.key!r}, so "
+                "only the producer's key has an order, and the class's version is not read",
+                "set `key_from` on the consumer to choose the key",
+            )
+
+    def is_key_unknown(self, message: Message) -> bool:
+        """Return whether a message without a key may get one after a fix of the consumer."""
+        registration = self._handlers.find(message)
+        if registration is None:
+            return self._options.errors.get(UnknownType) != "ignore"
+        if registration.declared is not None and registration.declared.key is not None:
+            try:
+                registration.decode(message, self._max_bytes)
+            except Exception:
+                return True
+        return False
+
+    def check_order(self, delivery: Delivery, message: Message) -> None:
+        """Warn if the broker may divide the messages of a key that it does not know."""
+        if message.key is None or not getattr(delivery, "is_partitioned", False):
+            return
+        broker_key = delivery.message.key
+        if broker_key is not None:
+            earlier = self._broker_keys.get(message.key, broker_key)
+            self._broker_keys[message.key] = broker_key
+            if earlier == broker_key:
+                return
+        self.warn(
+            f"the producer of {message.topic} does not partition by the consumer's key, so the "
+            "messages of one key may be handled out of order",
+            "have it send that key as the record key, session or message group, or set `versions`",
+        )
+
+    def warn(self, problem: str, fix: str) -> None:
+        """Report a problem, unless it has been reported."""
+        if problem not in self._warnings:
+            self._warnings[problem] = None
+            self._warn(printable(problem), fix)
+
+
+def _read(option: str, rule: Rule, delivery: Delivery, body: Body) -> object:
+    try:
+        return rule.read(delivery, body) if isinstance(rule, FieldRule) else rule(delivery)
+    except Exception as error:
+        raise _error(
+            f"its {_FIELDS[option]} could not be found by {_title(rule)}; correct `{option}` on "
+            "the consumer"
+        ) from error
+
+
+def _read_text(option: str, rule: Rule, delivery: Delivery, body: Body) -> str | None:
+    value = _read(option, rule, delivery, body)
+    if type(value) is str:
+        return value or None
+    if isinstance(value, bool) or not isinstance(value, str | int | UUID | None):
+        raise _error(
+            f"its {_FIELDS[option]} is a {type(value).__name__}; `{option}` must return a string, "
+            "an int or None"
+        )
+    return _text(value)
+
+
+def _text(value: object) -> str | None:
+    """Return a field's value as `put` writes it in a key."""
+    if isinstance(value, Enum):
+        value = value.value
+    return None if value is None else str(value)
+
+
+def _version(text: str | None) -> int | None:
+    try:
+        number = int(text or "")
+    except ValueError:
+        return None
+    return number if -INT64_LIMIT <= number < INT64_LIMIT else None
+
+
+def _title(rule: object) -> str:
+    return repr(rule) if isinstance(rule, FieldRule) else getattr(rule, "__name__", "its rule")
+
+
+def _error(reason: str) -> UnidentifiedError:
+    return UnidentifiedError(printable(reason))

@@ -1,0 +1,120 @@
+"""Identify stored messages again, after a fix of the consumer's rules or classes.
+
+Invariant: a row gets its key only after the earlier rows have got theirs. Rows without a key lie in
+different lanes, so identifying each at its own attempt would apply a key in any order. No row is
+queued under its former identity, because reads would skip it and return its successors.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from postroom.abilities.workers import running_in
+from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.receiving.identifier import Identifier
+from postroom.consumer.receiving.rules import UnidentifiedError
+from postroom.consumer.result import Unavailable
+from postroom.errors import StoreError
+from postroom.message import Entry, Message, State
+from postroom.outcome import Dead, Outcome, Sent
+from postroom.store import IDENTIFIED_AGAIN, Query, Reidentifies, Store, inbox_route
+
+Verdicts = dict[int, Outcome | Unavailable]
+"""By seq."""
+_PAGE = 100
+_UNFINISHED = (State.READY, State.WAITING, State.HELD)
+_OLD_DRIVER = "`type_from` gives it another type, which the store's driver cannot save; upgrade it"
+
+
+class Reidentification:
+    """Rewrites the rows in place, so that they are ordinary rows afterwards."""
+
+    def __init__(self, parts: SharedParts, identifier: Identifier) -> None:
+        self._options = parts.options
+        self._versions = parts.versions
+        self._identifier = identifier
+        self._route = inbox_route(parts.options.name)
+        self._lock = asyncio.Lock()
+        self._rewritten_to = 0
+        """The seq that the current scan has reached; 0 between scans."""
+
+    @property
+    def is_scanning(self) -> bool:
+        """Whether `rewrite_page` has more rows to look at."""
+        return self._rewritten_to > 0
+
+    async def before_subscribing(self) -> None:
+        """Give the stored messages their keys, so that no delivery overtakes them."""
+        store = self._options.store
+        if self._options.mode != "broker" and self._identifier.is_active:
+            with suppress(StoreError):  # each row is checked again when it is read
+                if isinstance(store, Store) and await self._is_oldest_outdated(store):
+                    await self.rewrite_page(store)
+                    while self.is_scanning:
+                        await self.rewrite_page(store)
+
+    async def _is_oldest_outdated(self, store: Store) -> bool:
+        query = Query(route=self._route, states=(State.READY, State.WAITING))
+        oldest = await store.find(query, limit=_PAGE)
+        # A peer's scan may be under way.
+        return any(entry.error == IDENTIFIED_AGAIN or self._new_message(entry) for entry in oldest)
+
+    async def check(self, store: Store, entries: Sequence[Entry]) -> Verdicts | None:
+        """Return the outcomes of the rows that get no attempt; None if one must be rewritten."""
+        verdicts: Verdicts = {}
+        for entry in entries if self._options.broker is not None else ():
+            try:
+                message = self._identifier.of_stored(entry.message)
+            except UnidentifiedError as error:
+                verdicts[entry.seq] = self._outcome_of(entry, error)
+                continue
+            if message is entry.message or entry.unreadable or running_in(entry):
+                continue
+            if await self._is_duplicate(store, entry, message):
+                verdicts[entry.seq] = Sent()
+            elif isinstance(store, Reidentifies):
+                return None
+            elif message.type != entry.message.type:
+                verdicts[entry.seq] = Dead(_OLD_DRIVER, blocks=self._options.failures.park)
+        return verdicts
+
+    def _outcome_of(self, entry: Entry, error: UnidentifiedError) -> Outcome | Unavailable:
+        policy = self._options.failures
+        match error.action:
+            case "ignore":
+                return Sent()
+            case "pause":
+                return Unavailable(error.reason)
+            case "retry":
+                return policy.retry.decide(entry.attempts + 1, error.reason, blocks=policy.park)
+            case _:
+                return policy.store(error, entry.attempts + 1)
+
+    async def rewrite_page(self, store: Store) -> None:
+        """Begin or continue a scan of all unfinished rows, in their order."""
+        if not isinstance(store, Reidentifies):
+            return
+        async with self._lock:
+            query = Query(route=self._route, states=_UNFINISHED, after_seq=self._rewritten_to)
+            page = await store.find(query, limit=_PAGE)
+            for entry in page:
+                message = self._new_message(entry)
+                if message is not None and not await self._is_duplicate(store, entry, message):
+                    await store.reidentify(entry, message)
+            self._rewritten_to = page[-1].seq if len(page) == _PAGE else 0
+        self._versions.wake()  # the rows are due
+
+    def _new_message(self, entry: Entry) -> Message | None:
+        if entry.unreadable or running_in(entry):
+            return None
+        try:
+            message = self._identifier.of_stored(entry.message)
+        except UnidentifiedError:  # `check` gives it its outcome
+            return None
+        return None if message is entry.message else message
+
+    async def _is_duplicate(self, store: Store, entry: Entry, message: Message) -> bool:
+        if message.id == entry.message.id:
+            return False
+        others = await store.find(Query(route=self._route, ids=[message.id]), limit=1)
+        return any(other.seq != entry.seq for other in others)

@@ -1,0 +1,428 @@
+"""Another producer's message gets its id, type, key and version from rules and classes."""
+
+import gzip
+import json
+from dataclasses import dataclass, replace
+from types import SimpleNamespace
+from uuid import UUID
+
+import msgspec
+import pydantic
+import pytest
+
+from postroom import (
+    Consumer,
+    Desk,
+    IgnoreStale,
+    Message,
+    ParkGaps,
+    Query,
+    Source,
+    State,
+    events,
+    ids,
+    message,
+)
+from postroom.broker import Sample
+from postroom.connections import sqlite3_transactions
+from postroom.consumer import Result
+from postroom.consumer.receiving.identifier import Identifier
+from postroom.consumer.receiving.identity import identity_error
+from postroom.errors import SettingsError, UnknownType
+from postroom.route import matches_pattern
+from postroom.testing.delivering import deliver
+from postroom.testing.handler_check import check_handler_async
+from tests.consumer.conftest import SHORT
+
+MODES = ["direct", "store-first", "broker"]
+DEAD = Query(states=[State.DEAD])
+RULES = {"ids": ids.body("eventId"), "type_from": ids.header("kind")}
+
+
+@message("created", key="order_number", version="step")
+class Created(msgspec.Struct, rename="camel"):
+    order_number: str
+    step: int
+    total: int = 0
+
+
+@message("cancelled", key="order_number", version="step")
+class Cancelled(msgspec.Struct, rename="camel"):
+    order_number: str
+    step: int
+
+
+def foreign(kind, order, step, **fields):
+    body = {"eventId": f"{order}-{step}", "orderNumber": order, "step": step, **fields}
+    payload = json.dumps(body).encode()
+    return Message(id="", type="orders", topic="orders", payload=payload, headers={"kind": kind})
+
+
+def bare_consumer(billing, **options):
+    return Consumer(
+        "billing",
+        begin=sqlite3_transactions(billing.path),
+        store=billing.store,
+        retry=SHORT,
+        observers=[billing.events.append],
+        **{"source": Source(topics=["orders"]), **options},
+    )
+
+
+def consumer_of(billing, **options):
+    consumer = bare_consumer(billing, **options)
+
+    @consumer.on(Created, Cancelled)
+    def record(event, context):
+        row = "billing", event.order_number, event.step
+        context.connection.execute("insert into effect values (?, ?, ?)", row)
+        billing.invoke(event, context)
+
+    return consumer
+
+
+def until(billing, kind, count):
+    return lambda: billing.count(kind) >= count
+
+
+def warnings(billing):
+    return [event.problem for event in billing.events if isinstance(event, events.Warned)]
+
+
+def identify(consumer, received, warn=lambda *_: None, **fields):
+    return Identifier(consumer, warn).of_sample(Sample(message=received, **fields))
+
+
+@pytest.mark.parametrize("batch", [1, 10])
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_declared_key_keeps_its_order_through_a_retry(simple, mode, batch):
+    def fail_once(event, context):
+        if isinstance(event, Created) and context.attempt == 1:
+            raise ConnectionRefusedError
+
+    simple.invoke = fail_once
+    created = foreign("created", "a", 1)
+    await simple.publish(created, created, foreign("cancelled", "a", 2))
+    consumer = consumer_of(simple, mode=mode, batch=batch, errors={OSError: "retry"}, **RULES)
+
+    await simple.consume(consumer, until=until(simple, events.Committed, 2))
+
+    assert simple.effects() == [("a", 1), ("a", 2)]
+    assert warnings(simple) == []
+
+
+async def test_a_key_that_the_broker_does_not_know_still_runs_out_of_attempts(simple):
+    simple.invoke = lambda event, _: 1 / (event.step - 1)
+    await simple.publish(foreign("created", "a", 1), foreign("cancelled", "a", 2))
+
+    await simple.consume(consumer_of(simple, mode="broker", **RULES), until=simple.done(1))
+
+    assert simple.count(events.HandlerFailed) == SHORT.max_attempts - 1
+    assert len(await simple.broker.dead_letters("billing")) == 1
+    assert simple.effects() == [("a", 2)]
+
+
+@pytest.mark.parametrize(("rule", "steps"), [(IgnoreStale(), [2]), (ParkGaps(), [1, 2])])
+async def test_a_declared_version_is_checked(simple, rule, steps):
+    await simple.publish(foreign("cancelled", "a", 2), foreign("created", "a", 1))
+
+    await simple.consume(
+        consumer_of(simple, versions=rule, **RULES),
+        until=lambda: simple.count(events.Committed) + simple.count(events.Duplicate) == 2,
+    )
+
+    assert simple.effects() == [("a", step) for step in steps]
+
+
+async def test_a_declared_version_is_not_counted_under_the_producers_other_key(simple):
+    await simple.publish(*(replace(foreign("created", order, 1), key="ann") for order in "ab"))
+
+    await simple.consume(consumer_of(simple, versions=IgnoreStale(), **RULES), until=simple.done(2))
+
+    assert simple.effects() == [("a", 1), ("b", 1)]
+    [warning] = warnings(simple)
+    assert "a key other than its field 'order_number'" in warning
+
+
+async def test_an_undecodable_message_parks_its_declared_key(simple):
+    await simple.publish(foreign("created", "a", 1, total="?"), foreign("cancelled", "a", 2))
+
+    await simple.consume(consumer_of(simple, on_dead="park", **RULES), until=simple.done(2))
+
+    assert simple.effects() == []
+    rows = await simple.store.find(Query(key="a"), limit=9)
+    assert [row.message.id for row in rows] == ["a-1", "a-2"]
+
+
+@pytest.mark.parametrize("mode", ["direct", "store-first"])
+@pytest.mark.parametrize(
+    ("mistake", "named"),
+    [
+        ({"ids": ids.own}, "set `ids`"),
+        ({"ids": ids.body("eventID")}, "by ids.body('eventID')"),
+        ({"ids": ids.own, "type_from": ids.header("knid")}, "correct `type_from`"),
+        ({"key_from": lambda delivery: delivery.message.headers["order"]}, "correct `key_from`"),
+        ({"version_from": ids.body("orderNumber")}, "correct `version_from`"),
+    ],
+)
+async def test_a_replay_after_the_fix_takes_effect_once_and_in_order(simple, mode, mistake, named):
+    sent = [foreign("created", "a", step) for step in (1, 1, 2, 3, 2, 4, 5, 6)]
+    await simple.publish(*sent)
+    wrong = consumer_of(simple, mode=mode, **RULES | mistake)
+    await simple.consume(wrong, until=simple.done(len(sent)))
+    dead = await simple.store.find(DEAD, limit=99)
+    assert {row.message.payload for row in dead} == {original.payload for original in sent}
+    assert all(named in row.error for row in dead)
+
+    await Desk(simple.store).replay(DEAD)
+    await simple.publish(sent[0], foreign("cancelled", "a", 7))
+    await simple.consume(
+        consumer_of(simple, mode=mode, **RULES),
+        until=lambda: simple.count(events.Committed) >= 7 and not simple.stored(),
+    )
+
+    assert simple.effects() == [("a", step) for step in range(1, 8)]
+
+
+async def test_a_replay_without_the_fix_of_its_type_dies_again(simple):
+    wrong = RULES | {"type_from": ids.header("knid")}
+    await simple.publish(foreign("created", "a", 1))
+    await simple.consume(consumer_of(simple, **wrong), until=simple.done(1))
+
+    await Desk(simple.store).replay(DEAD)
+    await simple.consume(consumer_of(simple, **wrong), until=until(simple, events.DeadLettered, 2))
+
+    [dead] = await simple.store.find(DEAD, limit=9)
+    assert "correct `type_from`" in dead.error
+
+
+async def test_messages_that_waited_for_a_type_rule_run_in_order_before_new_ones(simple):
+    await simple.publish(*(foreign("created", "a", step) for step in range(1, 9)))
+    await simple.consume(consumer_of(simple, ids=RULES["ids"]), until=simple.done(8))
+    failure = next(event for event in simple.events if isinstance(event, events.HandlerFailed))
+    assert "set `type_from`" in failure.error
+    assert "its key is unknown" in warnings(simple)[0]
+
+    await simple.publish(foreign("cancelled", "a", 9))
+    await simple.consume(consumer_of(simple, **RULES), until=until(simple, events.Committed, 9))
+
+    assert simple.effects() == [("a", step) for step in range(1, 10)]
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_other_types_are_ignored_even_without_an_id(simple, mode):
+    await simple.publish(foreign("viewed", "a", 1, eventId=None), foreign("created", "a", 2))
+    consumer = consumer_of(simple, mode=mode, errors={UnknownType: "ignore"}, **RULES)
+
+    await simple.consume(consumer, until=until(simple, events.Committed, 1))
+
+    assert simple.effects() == [("a", 2)]
+    assert simple.count(events.DeadLettered) == 0
+    assert warnings(simple) == []
+
+
+@pytest.mark.parametrize(
+    ("errors", "failures", "steps", "dead"),
+    [
+        ({LookupError: "retry"}, 2, [1, 2], 0),
+        ({LookupError: "retry"}, 3, [2], 1),
+        ({LookupError: "pause"}, 5, [1, 2], 0),
+        ({LookupError: "ignore"}, 1, [2], 0),
+        ({Exception: "ignore"}, 1, [2], 1),
+    ],
+)
+async def test_a_rules_exception_follows_errors(simple, errors, failures, steps, dead):
+    remaining = [KeyError()] * failures
+
+    def flaky(delivery):
+        if remaining:
+            raise remaining.pop()
+        return RULES["ids"](delivery)
+
+    await simple.publish(foreign("created", "a", 1), foreign("cancelled", "a", 2))
+    consumer = consumer_of(simple, errors=errors, probe=SHORT.backoff, **RULES | {"ids": flaky})
+
+    await simple.consume(consumer, until=simple.done(2))
+
+    assert simple.effects() == [("a", step) for step in steps]
+    assert simple.count(events.DeadLettered) == dead
+
+
+async def test_the_only_handler_of_a_topic_gets_no_other_type(simple):
+    consumer = bare_consumer(simple, **RULES)
+    handled = []
+    consumer.on(Created, topic="orders")(handled.append)
+    untyped = replace(foreign("delete", "b", 1), headers={})
+
+    results = await deliver(consumer, foreign("delete", "a", 1), untyped)
+
+    assert (results, handled) == ([Result.STORED, Result.DEAD], [])
+
+
+async def test_the_parts_of_a_split_record_are_told_apart_by_their_positions(simple):
+    await simple.publish(*(replace(foreign("created", "a", n), id="ours") for n in (1, 2, 3)))
+
+    await simple.consume(consumer_of(simple, **RULES | {"ids": ids.position}), until=simple.done(3))
+
+    assert len(simple.effects()) == 3
+
+
+async def test_the_handler_check_takes_a_foreign_message(simple):
+    await check_handler_async(consumer_of(simple, **RULES), foreign("created", "a", 1))
+
+    assert simple.effects() == [("a", 1)]
+
+
+@pytest.mark.parametrize(
+    ("rule", "payload", "expected"),
+    [
+        (ids.body("a.b.1"), b'{"a": {"b": [0, 7]}}', "7"),
+        (ids.body("a.b"), b'{"a.b": "dotted"}', "dotted"),
+        (ids.body("a"), b'{"a": 0}', "0"),
+        (ids.body("a"), b'{"a": 123456789012345678901234567890}', "123456789012345678901234567890"),
+        (ids.body("a"), b'{"a": 1700000000.123456789}', "1700000000.123456789"),
+        (ids.body("a"), gzip.compress('{"a": "é"}'.encode("utf-16"), mtime=0), "é"),
+        (ids.body("a.b"), b'{"a": "text"}', None),
+        (ids.body("a"), b"", None),
+        (ids.header("absent"), b"", None),
+        (ids.topic(-1), b"", "42"),
+        (ids.topic(5), b"", None),
+        (ids.joined(ids.topic(0), ids.body("a")), b'{"a": "x:y"}', "order:x\\:y"),
+        (ids.joined(ids.topic(0), ids.body("a")), b"{}", None),
+        (lambda _: UUID(int=1), b"", "00000000-0000-0000-0000-000000000001"),
+    ],
+)
+async def test_what_a_rule_finds(simple, rule, payload, expected):
+    received = Message(id="own", type="t", topic="order.paid.42", payload=payload)
+
+    delivery = identify(consumer_of(simple, key_from=rule), received)
+
+    assert (delivery.message.key, identity_error(delivery)) == (expected, None)
+
+
+@pytest.mark.parametrize(
+    ("payload", "reason"),
+    [(b"<order/>", "not JSON"), (b'{"a": {}}', "a is a dict"), (b"[" * 99_999, "not JSON")],
+    ids=["xml", "object", "nested"],
+)
+async def test_a_body_that_a_rule_cannot_read_names_the_cause(simple, payload, reason):
+    received = Message(id="", type="t", payload=payload)
+
+    error = identity_error(identify(consumer_of(simple, ids=ids.body("a")), received))
+
+    assert reason in error.reason
+
+
+async def test_a_class_declares_its_key_and_sensitivity_also_through_into(simple):
+    @message("reset", key="user_id", sensitive=True)
+    class Reset(pydantic.BaseModel):
+        user_id: UUID = pydantic.Field(alias="UserId")
+
+    consumer = bare_consumer(simple, ids=lambda delivery: int(delivery.message.payload))
+    consumer.on("Auth.Reset", into=Reset)(print)
+    payload = json.dumps({"UserId": "A" * 32, "token": "secret"}).encode()
+
+    delivery = identify(consumer, Message(type="Auth.Reset", payload=payload))
+
+    assert delivery.message.key == str(UUID("a" * 32))
+    assert "secret" not in repr(delivery.message) + identity_error(delivery).reason
+
+
+async def test_a_declared_field_that_the_class_lacks_only_warns(simple):
+    @message("created", key="number")
+    @dataclass
+    class Partial:
+        step: int
+
+    consumer = bare_consumer(simple, **RULES)
+    consumer.on(Partial)(lambda _: None)
+
+    assert await deliver(consumer, foreign("created", "a", 1)) == [Result.DONE]
+    assert "the field 'number'" in warnings(simple)[0]
+
+
+@pytest.mark.parametrize(
+    ("broker_keys", "is_partitioned", "count"),
+    [([None], True, 1), ([None], False, 0), (["x", "x"], True, 0), (["x", "y", "z"], True, 1)],
+)
+async def test_a_key_across_partitions_is_reported(simple, broker_keys, is_partitioned, count):
+    problems = []
+    consumer = consumer_of(simple, key_from=ids.body("orderNumber"), **RULES)
+    identifier = Identifier(consumer, lambda problem, _: problems.append(problem))
+
+    for key in broker_keys:
+        received = replace(foreign("created", "a", 1), key=key)
+        identifier.of_sample(Sample(message=received, is_partitioned=is_partitioned))
+
+    assert ["does not partition by" in problem for problem in problems] == [True] * count
+
+
+async def test_no_handler_starts_for_a_revoked_delivery(simple):
+    released = []
+
+    async def release():
+        released.append(True)
+
+    delivery = SimpleNamespace(
+        message=foreign("created", "a", 1),
+        attempt=1,
+        redelivered=False,
+        native_id=None,
+        is_revoked=True,
+        release=release,
+    )
+    consumer = consumer_of(simple, **RULES)
+
+    result = await consumer.step(delivery)
+    consumer.close()
+
+    assert (result, released, simple.effects()) == (Result.RETURNED, [True], [])
+
+
+async def test_the_most_specific_pattern_takes_a_type(simple):
+    consumer = bare_consumer(simple)
+    taken = []
+    for name in ("#", "loan.#", "*.*", "loan.*", "loan.paid"):
+        consumer.on(name)(lambda _, __, name=name: taken.append(name))
+
+    names = ("loan.paid", "loan.due", "loan.due.soon", "card.due", "ping")
+    await deliver(consumer, *(Message(type=name, payload=b"{}") for name in names))
+
+    assert taken == ["loan.paid", "loan.*", "loan.#", "*.*", "#"]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name", "expected"),
+    [("a.#", "a", True), ("a.*", "a", False), ("#.c", "a.b.c", True), ("x.#.c", "a.c", False)],
+)
+def test_patterns_match_like_a_topic_exchange(pattern, name, expected):
+    assert matches_pattern(pattern, name) is expected
+
+
+@pytest.mark.parametrize(
+    ("name", "source", "problem"),
+    [
+        ("loan.*", Source(), "cannot subscribe to the pattern loan.*"),
+        ("loan*", Source(), "takes only a type with exactly that name"),
+        ("loan.paid", Source(queue="loans"), "ignores Source(queue=...)"),
+    ],
+)
+async def test_a_name_that_would_receive_nothing_is_reported(simple, name, source, problem):
+    consumer = bare_consumer(simple, source=source)
+    consumer.on(name)(lambda _: None)
+
+    await simple.consume(consumer, until=until(simple, events.Subscribed, 1))
+
+    assert problem in warnings(simple)[0]
+
+
+def test_wrong_rules_and_sources_are_refused():
+    for declare in (
+        lambda: ids.body("$.id"),
+        lambda: ids.joined("id"),
+        lambda: Source(topics="orders"),
+        lambda: Source(queue=""),
+        lambda: Source(start="end"),
+    ):
+        with pytest.raises(SettingsError):
+            declare()
