@@ -149,7 +149,12 @@ def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
     assert alone.json["problems"] == [
         "consumer billing: 1 dead (postroom dead list --from billing)",
         "3 messages are stored for consumer billing, which is not running",
-        "consumer billing: messages wait, because no handler takes shop.refunded",
+        (
+            "consumer billing: messages wait, because no handler takes shop.refunded (deploy its "
+            'handler; if the type is unwanted, set errors={UnknownType: "ignore"}, or delete the '
+            "stored messages that block their keys: postroom discard --from billing --type "
+            "shop.refunded)"
+        ),
     ]
     assert (alone.json["outbox"]["unsent"], alone.json["outbox"]["dead"]) == (0, 0)
     billing = beside["consumers"]["billing"]

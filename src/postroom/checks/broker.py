@@ -97,6 +97,14 @@ def missing_queues(
     if not (isinstance(broker, Builder) and isinstance(broker, Keeper)):
         return
     for group in sorted({*consumers} - {queue.group for queue in queues}):
+        if queue_name := _foreign_queue(broker, group):
+            yield Finding(
+                about=f"group {group}",
+                problem=f"its queue {queue_name!r} does not exist, so it receives no messages",
+                fix="have its owner create it, or correct the consumer's Source",
+                consumer=group.partition("@")[0],
+            )
+            continue
         yield Finding(
             about=f"group {group}",
             problem="it has no queue in the broker, so it receives no messages",
@@ -104,6 +112,14 @@ def missing_queues(
             command=("topology", CONSUMER_PATH, "--apply"),
             consumer=group.partition("@")[0],
         )
+
+
+def _foreign_queue(broker: Builder, group: str) -> str | None:
+    try:
+        parts = broker.topology({group: ()})
+    except ValueError:  # `topology` explains an invalid name
+        return None
+    return next((part.name for part in parts if part.foreign and part.kind == "queue"), None)
 
 
 async def old_letters(

@@ -15,8 +15,10 @@ from pamqp.base import Frame
 from postroom.broker import Delivery
 from postroom.brokers.rabbitmq import RabbitmqBroker, frames
 from postroom.brokers.rabbitmq.channel import Channel, GetOk, RawMessage
+from postroom.brokers.rabbitmq.client import consume
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
 from postroom.brokers.rabbitmq.publisher import Outgoing, Publisher
+from postroom.brokers.rabbitmq.sampling import _Arrivals
 from postroom.brokers.rabbitmq.topology import QueueType
 from postroom.brokers.rabbitmq.url import parse
 from postroom.errors import BrokerError
@@ -192,3 +194,27 @@ async def receive(box: AsyncIterator[Delivery]) -> Delivery:
     """Return the next delivery, or fail if none comes."""
     async with asyncio.timeout(15):
         return await anext(box)
+
+
+class OldConsumer:
+    """An ordinary consumer of another program."""
+
+    def __init__(self, channel: Channel) -> None:
+        self.deliveries = channel.listener = _Arrivals()
+        self._channel = channel
+
+    async def handle(self) -> bytes:
+        """Acknowledge the next message, and return its body."""
+        content = await self.deliveries.get()
+        ack = frames.tagged_method(frames.ACK, self._channel.number, content.tag, b"\0")
+        self._channel.write(ack)
+        return content.body
+
+
+@asynccontextmanager
+async def old_consumer(url: str, queue: str, *, prefetch: int) -> AsyncIterator[OldConsumer]:
+    """Subscribe; what is unacknowledged at the end is requeued."""
+    async with raw(url) as channel:
+        consumer = OldConsumer(channel)
+        await consume(channel, queue, prefetch)
+        yield consumer

@@ -36,7 +36,7 @@ class RabbitmqSuite(BrokerSuite):
     async def sever(self, broker: Broker) -> None:
         """Lose the connection of its consumers."""
         assert isinstance(broker, RabbitmqBroker)
-        connection = await broker._consuming().connection()
+        connection = await broker._connect()
         connection.abort("cut by the test")
 
 

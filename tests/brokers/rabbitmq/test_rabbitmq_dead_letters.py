@@ -218,7 +218,7 @@ async def test_a_reader_leaves_only_after_the_queue_has_its_acknowledgements(bro
 async def test_a_quorum_queue_counts_an_unacknowledged_get_as_a_consumer(dead, broker):
     """The reader relies on this to know when it may leave."""
     await bury(broker, 1)
-    channel = await (await broker._consuming().connection()).channel()
+    channel = await (await broker._connect()).channel()
 
     await channel.begin(commands.Basic.Get(queue=dead))
 

@@ -44,7 +44,7 @@ class Hooks:
         )
 
     async def sever(self, broker):
-        (await broker._consuming().connection()).abort("cut by the test")
+        (await broker._connect()).abort("cut by the test")
 
 
 @pytest.mark.soak_cases("4-3")
@@ -224,7 +224,7 @@ async def test_a_member_that_is_cut_off_stops_claiming(connect, monkeypatch, suc
             successor = await stack.enter_async_context(subscribe(second))
             await until(lambda: (owned(cut_off), owned(successor)) == ({0}, {1}))
 
-        (await first._consuming().connection()).abort("cut by the test")
+        (await first._connect()).abort("cut by the test")
 
         if successor_joins == "after":
             successor = await stack.enter_async_context(subscribe(second))

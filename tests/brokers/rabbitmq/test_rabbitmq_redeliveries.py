@@ -58,7 +58,7 @@ async def requeue_unrecorded(url, queue, prefetch):
 
 
 async def disconnect(broker):
-    (await broker._consuming().connection()).abort("cut by the test")
+    (await broker._connect()).abort("cut by the test")
 
 
 async def test_standbys_keep_the_order_after_lost_connections(client):
@@ -95,7 +95,7 @@ async def test_a_wider_window_keeps_the_limit_and_the_position_of_a_release(brok
 
 
 async def test_the_window_shrinks_if_nothing_was_requeued(broker, caplog):
-    await broker._prefetch_record("billing", 0).raise_to(await broker._consuming().connection(), 10)
+    await broker._prefetch_record("billing", 0).raise_to(await broker._connect(), 10)
     await requeue(broker, 3)
 
     async with subscribe(broker, 3) as deliveries:
@@ -130,7 +130,7 @@ async def test_an_unrecorded_prefetch_is_sorted_or_reported(
 
 
 async def test_the_record_holds_the_largest_number_until_its_group_is_dropped(broker):
-    connection = await broker._consuming().connection()
+    connection = await broker._connect()
     record = broker._prefetch_record("billing", 0)
 
     for prefetch in (80, 1000, 48):

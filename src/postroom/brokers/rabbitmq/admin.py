@@ -15,7 +15,7 @@ from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.partitions import partition_of
 from postroom.brokers.rabbitmq import mapping
 from postroom.brokers.rabbitmq.channel import ChannelLost
-from postroom.brokers.rabbitmq.client import PublishingClient, call_all, passive
+from postroom.brokers.rabbitmq.client import PublishingClient, call_all, exists, passive
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.dead_letters import DeadLetterBrowser, FetchedLetter
 from postroom.brokers.rabbitmq.layouts import Layouts
@@ -60,8 +60,11 @@ class Admin:
     async def status(self, group: str) -> QueueStatus | None:
         """Return the counts of a group's queues, or None if they do not exist."""
         connection = await self._connect()
-        dead = await passive(connection, self._names.dead(group))
         names = self._names
+        dead = []
+        # Newer servers refuse the lookup to a user who may only read a foreign queue.
+        if names.has_retry_queues(group) or await exists(connection, "queue", names.dead(group)):
+            dead = await passive(connection, names.dead(group))
         members = await passive(connection, names.member_count(group))
         if dead and not members:
             names = await self._layouts.current(group) or names
@@ -84,6 +87,10 @@ class Admin:
 
     async def dead_letters(self, group: str, limit: int) -> list[DeadLetter]:
         """Return the dead letters of a group, the oldest first."""
+        if not self._names.has_retry_queues(group):
+            status = await self.status(group)
+            if status is None or not status.dead:
+                return []  # without declaring a lock
         async with self._browse(group) as browser:
             return [held.letter for held in (await browser.read())[:limit]]
 
@@ -130,10 +137,14 @@ class Admin:
     async def drop(self, group: str, topics: Sequence[str] | None) -> int:
         """Delete the queues of a group, or the bindings and dead letters of these topics."""
         connection = await self._connect()
-        layouts = [self._names, *await self._layouts.others(group)]
+        layouts = []
+        if not self._names.has_foreign_queue(group):
+            layouts = [self._names, *await self._layouts.others(group)]
         if topics is not None:
+            bindings = [each for each in self._names.bindings(group, topics) if each.key in topics]
             await call_all(
-                connection, *(unbinding(names, group, one) for names in layouts for one in topics)
+                connection,
+                *(unbinding(names, group, each) for names in layouts for each in bindings),
             )
             async with self._browse(group) as browser:
                 held = await browser.read()

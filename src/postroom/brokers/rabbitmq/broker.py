@@ -1,13 +1,21 @@
 """Implement the broker contract and queue administration for RabbitMQ."""
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from functools import cache, partial
 
 from postroom._internal.clock import check_span
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.broker import (
+    BrokerFeatures,
+    DeadLetter,
+    Delivery,
+    QueueStatus,
+    Sample,
+    Source,
+    TopologyPart,
+)
 from postroom.brokers.client import (
     CLOSED,
     ForkDetector,
@@ -20,18 +28,24 @@ from postroom.brokers.client import (
     respond_within,
 )
 from postroom.brokers.partitions import Move, check_partitions
-from postroom.brokers.rabbitmq import admin
-from postroom.brokers.rabbitmq.bindings import Bindings, Management
+from postroom.brokers.rabbitmq import admin, sampling
+from postroom.brokers.rabbitmq.bindings import Bindings
 from postroom.brokers.rabbitmq.client import (
+    ASK_OWNER,
     Client,
     Options,
     PublishingClient,
     apply,
+    call_all,
     exchange_exists,
+    foreign_missing,
     require_exchange,
 )
 from postroom.brokers.rabbitmq.connection import Connection
+from postroom.brokers.rabbitmq.foreign_queue import ForeignSubscription
+from postroom.brokers.rabbitmq.inspection import Inspector
 from postroom.brokers.rabbitmq.layouts import Layouts
+from postroom.brokers.rabbitmq.management import Management
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.membership import Unseen
 from postroom.brokers.rabbitmq.partitioned import PartitionedSubscription
@@ -44,6 +58,7 @@ from postroom.brokers.rabbitmq.topology import (
     QueueType,
     declarations,
     discard_route,
+    lookup,
 )
 from postroom.brokers.rabbitmq.url import parse
 from postroom.brokers.tls import Tls
@@ -144,19 +159,18 @@ class RabbitmqBroker:
         self._unseen: dict[str, Unseen] = {}
         self._prefetch_record = cache(partial(PrefetchRecord, self._names))
         self._encoder = Encoder(exchange, max_message_bytes)
-        self._layouts = Layouts(self._names, lambda: self._consuming().connection())
+        self._layouts = Layouts(self._names, self._connect)
         self._admin = admin.Admin(
             self._names,
             self._layouts,
-            connect=lambda: self._consuming().connection(),
+            connect=self._connect,
             copy=self._copy,
             publishing=self._publishing,
         )
-        self._bindings = Bindings(
-            self._names,
-            lambda: self._consuming().connection(),
-            Management(str(management), self._options) if management else None,
-        )
+        api = Management(str(management), self._options) if management else None
+        self._bindings = Bindings(self._names, self._connect, api)
+        self._inspector = Inspector(self._names, self._connect, api, self._bindings)
+        self._has_published = False
         self._prepared: Connection | None = None
 
     def __repr__(self) -> str:
@@ -178,6 +192,7 @@ class RabbitmqBroker:
             dead_letters=True,
             reports_unroutable=True,
             max_message_bytes=self._limit,
+            topic_patterns=True,
         )
 
     async def open(self) -> None:
@@ -205,7 +220,10 @@ class RabbitmqBroker:
                 await client.close()
 
     async def ping(self) -> None:
-        """Check that the exchange exists and accepts messages. Raises BrokerUnavailable."""
+        """Check that the exchange, if it is needed, accepts messages. Raises BrokerUnavailable."""
+        if not self._needs_exchange:
+            await self.ping_passively()
+            return
         client = self._publishing()
         async with respond_within(self.place, self._options.failover_seconds * 2):
             await self._prepare(client)
@@ -214,8 +232,10 @@ class RabbitmqBroker:
     async def ping_passively(self) -> None:
         """Check the login, and that the exchange exists unless `declare` would create it."""
         async with respond_within(self.place, self._options.failover_seconds * 2):
-            connection = await self._consuming().connection()
-            if not self._declare:
+            connection = await self._connect()
+            if not self._needs_exchange:
+                await call_all(connection)  # an open connection alone proves no answer
+            elif not self._declare:
                 await require_exchange(connection, self._names.exchange)
 
     async def publish(
@@ -224,6 +244,7 @@ class RabbitmqBroker:
         """Publish the messages, wait for their confirms and return one result for each."""
         if not messages:
             return []
+        self._has_published = True
         until = publish_deadline(timeout)
         try:
             client = self._publishing()
@@ -238,6 +259,45 @@ class RabbitmqBroker:
         outgoing = [each for each in packed if isinstance(each, Outgoing)]
         answers = iter(await channel.publish(outgoing, until=until) if outgoing else ())
         return [each if isinstance(each, BrokerError) else next(answers) for each in packed]
+
+    def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:
+        """Let a group read an existing queue or existing exchanges. Raises SettingsError."""
+        source.require_only("RabbitMQ", "queue", "exchanges")
+        if "" in source.exchanges:
+            raise SettingsError("the default exchange cannot be bound; use Source(queue=...)")
+        try:
+            lookup("queue", source.queue or "")
+            for exchange in source.exchanges:
+                lookup("exchange", exchange)
+        except ValueError as error:
+            raise SettingsError(f"the Source of {group} has an unusable name: {error}") from error
+        if source.queue is not None:
+            if self._names.partitions is not None:
+                raise SettingsError(
+                    f"the existing queue {source.queue!r} cannot be partitioned: give {group} a "
+                    "broker whose URL has no `partitions`"
+                )
+            for other, theirs in self._names.sources.items():
+                if other != group and theirs.queue == source.queue:
+                    raise SettingsError(
+                        f"{other} and {group} both read the queue {source.queue!r}, so each would "
+                        "miss messages: give one of them Source(exchanges=...) instead"
+                    )
+        self._names.sources[group] = source
+        self._names.broker_retries[group] = broker_retries
+
+    def sampling_risk(self, group: str) -> str | None:
+        """Return how `sample` could disturb a running consumer."""
+        return (
+            f"RabbitMQ cannot browse {self._names.destination(group)!r}, so messages are taken and "
+            "requeued: a consumer may get them out of order, they are marked as redelivered, and "
+            "a quorum queue counts that against its delivery limit"
+        )
+
+    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
+        """Take the first ready messages of the group's queue, and requeue them."""
+        del topics
+        return await sampling.sample(await self._connect(), self._names, group, limit)
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
@@ -256,13 +316,37 @@ class RabbitmqBroker:
         """Return why the group may miss some topics. With `repair`, bind them if permitted."""
         if (mismatch := await self._layouts.mismatch(group)) is not None:
             return [mismatch]
-        if repair:
+        if repair and self._names.has_retry_queues(group):
             await self._restore_discard_route()
-        return await self._bindings.check(group, topics, repair=repair)
+        # Before binding, so that an exchange which appears meanwhile is not left unbound.
+        missing = await self._inspector.missing_exchanges(group)
+        problems = await self._bindings.check(group, topics, repair=repair)
+        if missing and repair:
+            raise foreign_missing("exchange", missing[0])
+        if missing:
+            return [
+                Problem(problem=f"the exchange {name!r} does not exist", fix=ASK_OWNER)
+                for name in missing
+            ]
+        return [*problems, *await self._inspector.weaknesses(group, topics)]
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the exchanges, queues and bindings that these groups and their topics need."""
         return [each.part for each in declarations(self._names, groups) if not each.temporary]
+
+    async def inspect_topology(
+        self, groups: Mapping[str, Sequence[str]], *, other_topics: Collection[str] = ()
+    ) -> Sequence[TopologyPart]:
+        """Return the parts of `topology` with their state, and the unused bindings."""
+        return await self._inspector.parts(groups, other_topics)
+
+    async def remove_unused(
+        self, groups: Mapping[str, Sequence[str]], *, other_topics: Collection[str] = ()
+    ) -> None:
+        """Remove the bindings that `inspect_topology` reports as unused."""
+        for group, topics in groups.items():
+            unused = await self._bindings.unused(group, topics, other_topics)
+            await self._bindings.remove(group, unused)
 
     async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
         """Return the existing groups that `apply_topology` would move to our `partitions`."""
@@ -292,11 +376,14 @@ class RabbitmqBroker:
         and None otherwise.
         """
         found = []
-        delayed = None if await self._admin.has_delayed() else 0
+        retrying = set(filter(self._names.has_retry_queues, self._groups))
+        only_foreign = bool(self._groups) and not retrying
+        has_delayed = not only_foreign and await self._admin.has_delayed()
         for group in sorted(self._groups):
             if (status := await self._admin.status(group)) is not None:
                 # Count last, so that messages delivered during the query are included.
                 out = sum(one.unacknowledged for one in self._subscriptions if one.group == group)
+                delayed = None if has_delayed and group in retrying else 0
                 found.append(replace(status, out=out, delayed=delayed))
         return found
 
@@ -331,7 +418,8 @@ class RabbitmqBroker:
 
         Returns the number of deleted messages. Messages that wait for a retry are lost with the
         queue and are not counted. With `topics`, queued messages remain, because AMQP cannot pick
-        messages out of a queue that has a single active consumer.
+        messages out of a queue that has a single active consumer. A queue that the group's source
+        names is left as it is.
         """
         if topics is None:
             self._groups.discard(group)
@@ -349,14 +437,14 @@ class RabbitmqBroker:
 
     async def _restore_discard_route(self) -> None:
         """Declare the route, if permitted: an older topology or a restarted server lacks it."""
-        connection = await self._consuming().connection()
+        connection = await self._connect()
         wanted = list(discard_route(self._names, connection.version))
         if wanted and await exchange_exists(connection, self._names.delayed):
             with suppress(BrokerUnavailable, SettingsError):
                 await apply(connection, wanted)
 
     async def _apply(self, groups: Mapping[str, Sequence[str]], *, move: bool) -> None:
-        connection = await self._consuming().connection()
+        connection = await self._connect()
         wanted = declarations(self._names, groups, version=connection.version)
         moves = {group: old for group in groups if (old := await self._layouts.others(group))}
         for group, old in moves.items():
@@ -377,10 +465,11 @@ class RabbitmqBroker:
     async def _subscribe(
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        connection = await self._consuming().connection()
+        connection = await self._connect()
         await self.prepare_group(topics, group=group)
+        kind = ForeignSubscription if self._names.has_foreign_queue(group) else Subscription
         subscription = (
-            Subscription(self._names, group, self._copy, self._prefetch_record(group, 0))
+            kind(self._names, group, self._copy, self._prefetch_record(group, 0))
             if self._names.partitions is None
             else PartitionedSubscription(
                 self._names,
@@ -434,8 +523,13 @@ class RabbitmqBroker:
     def _publishing(self) -> PublishingClient:
         return opened(self._publishing_client)
 
-    def _consuming(self) -> Client:
-        return opened(self._consuming_client)
+    async def _connect(self) -> Connection:
+        return await opened(self._consuming_client).connection()
+
+    @property
+    def _needs_exchange(self) -> bool:
+        """False for a service that only consumes from the queues and exchanges of others."""
+        return self._has_published or self._names.needs_exchange(self._names.sources)
 
 
 def _mismatch(found: Problem) -> TopologyMissing:

@@ -58,6 +58,11 @@ class Closed:
         return int(found[1]) if found else None
 
     @property
+    def is_in_use(self) -> bool:
+        """Whether exclusive consumers conflict; a missing permission has the same reply code."""
+        return self.reason.endswith("in exclusive use")
+
+    @property
     def error_reply(self) -> str | None:
         """The broker's error text, if a published message caused the close."""
         if self.code in {_NO_CODE, *_NOT_MESSAGE_CODES}:

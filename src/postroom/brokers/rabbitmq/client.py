@@ -16,12 +16,19 @@ from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
 from postroom.brokers.rabbitmq.publisher import Publisher
-from postroom.brokers.rabbitmq.topology import DELIVERY_LIMIT, Declaration, without_delivery_limit
+from postroom.brokers.rabbitmq.topology import (
+    DELIVERY_LIMIT,
+    Declaration,
+    Names,
+    lookup,
+    without_delivery_limit,
+)
 from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 
 MISSING, REFUSED, DIFFERENT = 404, 403, 406
+ASK_OWNER = "have its owner create it, or correct the consumer's Source or the URL's virtual host"
 MAX_PREFETCH = 65_535
 _FAILOVER_SECONDS = 30.0
 """How long after a lost connection or a timeout a quorum queue may still lack a leader."""
@@ -45,6 +52,10 @@ class Options:
     def failover_seconds(self) -> float:
         """How long it may take to try every node."""
         return self.connect_timeout.total_seconds() * len(self.url.servers)
+
+
+class QueueInUse(BrokerUnavailable):
+    """A consumer was refused, because it or another one is exclusive."""
 
 
 class Client(Reconnecting[Connection]):
@@ -155,7 +166,14 @@ class PublishingClient(Client):
 
 async def apply(connection: Connection, wanted: Sequence[Declaration]) -> None:
     """Create what is missing. Raises SettingsError if an object exists with different settings."""
-    pending = list(wanted)
+    pending = []
+    for declaration in wanted:
+        part = declaration.part
+        if part.foreign:
+            if await exists(connection, part.kind, part.name) is False:
+                raise foreign_missing(part.kind, part.name)
+        elif not (declaration.if_missing and await exists(connection, part.kind, part.name)):
+            pending.append(declaration)
     while not await _declare(connection, pending):
         pass
 
@@ -195,10 +213,10 @@ async def _declare(connection: Connection, wanted: list[Declaration]) -> bool:
 def _not_declared(what: Declaration, closed: Closed) -> BrokerUnavailable | SettingsError:
     name = f"{what.part.kind} {what.part.name!r}"
     if closed.code == DIFFERENT:
-        return SettingsError(
-            f"{name} exists with different settings: {closed.reason}; delete it or change the "
-            "URL options"
-        )
+        fix = "change the URL options"
+        if what.part.kind == "queue" and not what.part.common:
+            fix += ", or use the queue as it is with Source(queue=...)"
+        return SettingsError(f"{name} exists with different settings: {closed.reason}; {fix}")
     return BrokerUnavailable(f"{name} cannot be created: {closed.reason}")
 
 
@@ -233,8 +251,13 @@ async def require_exchange(connection: Connection, exchange: str) -> None:
 
 async def exchange_exists(connection: Connection, exchange: str) -> bool:
     """Return whether the exchange exists, as far as this user may know."""
+    return bool(await exists(connection, "exchange", exchange))
+
+
+async def exists(connection: Connection, kind: str, name: str) -> bool | None:
+    """Return whether a queue or an exchange exists; None if this user may not know."""
     try:
-        declare = commands.Exchange.Declare(exchange=exchange, passive=True)
+        declare = lookup(kind, name)
     except ValueError:  # not a valid name, so Postroom has not created it
         return False
     try:
@@ -242,8 +265,20 @@ async def exchange_exists(connection: Connection, exchange: str) -> bool:
     except ChannelLost as lost:
         if lost.closed.code not in {MISSING, REFUSED}:
             raise
-        return False
+        return False if lost.closed.code == MISSING else None
     return True
+
+
+def foreign_missing(kind: str, name: str) -> TopologyMissing:
+    """Return the error for a missing queue or exchange that Postroom does not create."""
+    return TopologyMissing(f"the {kind} {name!r} does not exist: {ASK_OWNER}")
+
+
+def queue_missing(names: Names, group: str) -> TopologyMissing:
+    """Return the error for a group whose queue does not exist."""
+    if not names.exchanges(group):
+        return foreign_missing("queue", names.queue(group))
+    return TopologyMissing(f"the queue {names.queue(group)!r} does not exist; {APPLY}")
 
 
 async def call_all(connection: Connection, *methods: Frame) -> list[Frame]:
@@ -255,13 +290,15 @@ async def call_all(connection: Connection, *methods: Frame) -> list[Frame]:
         await channel.close()
 
 
-async def consume(channel: Channel, queue: str, prefetch: int) -> None:
+async def consume(channel: Channel, queue: str, prefetch: int, *, exclusive: bool = False) -> None:
     """Set the prefetch limit and start consuming. Raises BrokerUnavailable."""
     try:
         await channel.call(
             commands.Basic.Qos(prefetch_count=min(prefetch, MAX_PREFETCH)), commands.Basic.QosOk
         )
-        await channel.call(commands.Basic.Consume(queue=queue), commands.Basic.ConsumeOk)
+        await channel.call(
+            commands.Basic.Consume(queue=queue, exclusive=exclusive), commands.Basic.ConsumeOk
+        )
     except ChannelLost as lost:
         raise translate(lost.closed, f"the queue {queue!r}") from lost
 
@@ -271,6 +308,8 @@ def translate(closed: Closed, what: str) -> BrokerUnavailable:
     match closed.code:
         case 404:
             return TopologyMissing(f"{what} does not exist ({closed.reason}); {APPLY}")
+        case 403 if closed.is_in_use:
+            return QueueInUse(f"{what} has another consumer: {closed.reason}")
         case 403:
             return BrokerUnavailable(f"no permission for {what}: {closed.reason}")
         case _:

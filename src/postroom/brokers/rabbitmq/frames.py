@@ -43,6 +43,8 @@ _PROPERTIES = dict(
 
 Table = dict[bytes, bytes]
 """Field names and their encoded values, including the type tag."""
+NO_PROPERTIES = b"\0\x3c" + bytes(12)
+"""A content header without properties."""
 VOID = b"V"
 _MAX_DEPTH = 64
 """Tables and arrays that are nested deeper are read as an ellipsis."""

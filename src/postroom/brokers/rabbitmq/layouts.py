@@ -99,7 +99,8 @@ class Layouts:
         """Remove the old layouts. Raises SettingsError if messages have reached them meanwhile."""
         connection = await self._connect()
         for names in old:
-            await call_all(connection, *(unbinding(names, group, topic) for topic in topics))
+            bindings = names.bindings(group, topics)
+            await call_all(connection, *(unbinding(names, group, each) for each in bindings))
         await self.require_finished(group, old)
         for names in old:
             await self.delete(group, names)
@@ -131,6 +132,8 @@ class Layouts:
 
     async def _search(self, group: str) -> list[Names]:
         """Return the unexpected layouts of which any part exists. AMQP cannot list queues."""
+        if self._names.has_foreign_queue(group):
+            return []
         connection = await self._connect()
         counts: list[int | None] = [None]
         if await exchange_exists(connection, self._names.members(group)):

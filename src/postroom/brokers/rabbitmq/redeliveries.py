@@ -20,7 +20,7 @@ from postroom.brokers.rabbitmq.bindings import declare_marker
 from postroom.brokers.rabbitmq.channel import ChannelLost
 from postroom.brokers.rabbitmq.client import MAX_PREFETCH, REFUSED, exchange_exists
 from postroom.brokers.rabbitmq.connection import Connection
-from postroom.brokers.rabbitmq.topology import Names, route
+from postroom.brokers.rabbitmq.topology import Binding, Names, route
 from postroom.message import Message
 
 _log = logging.getLogger(__name__)
@@ -63,7 +63,9 @@ class PrefetchRecord:
         markers = [self._marker(prefetch & -bit) for bit in _BITS if prefetch & bit]
         if await self._write(connection, [declare_marker(marker) for marker in markers]):
             # Optional: the bindings only make RabbitMQ delete the markers with the group.
-            bindings = [route(self._names, self._group, marker, "").method for marker in markers]
+            bindings = [
+                route(self._names, self._group, Binding(marker, "")).method for marker in markers
+            ]
             with suppress(ChannelLost):
                 await _send(connection, bindings)
 

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from itertools import count
 from typing import Any, Self
@@ -62,6 +63,9 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self.partition = partition
         self.queues = names.queue(group, partition), names.dead(group)
         self.publish_copy = publish_copy
+        self.is_foreign = names.has_foreign_queue(group)
+        """Whether the queue may lack a dead-letter exchange, so that a reject drops a message."""
+        self.has_retry_queues = names.has_retry_queues(group)
         self._channel: Channel | None = None
         self._acks: AckBuffer | None = None
         self._prefetch = 0
@@ -91,13 +95,26 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
             self._spawn(self._sorting, self._restore_order(connection, channel))
 
     async def _consume(self, connection: Connection, window: int) -> Channel:
-        self._window = window
         if self._unsorted:
             await self._record.raise_to(connection, window)
+        return await self._open(connection, window)
+
+    async def _open(
+        self, connection: Connection, window: int, *, exclusive: bool = False
+    ) -> Channel:
+        self._window = window
         channel = self._channel = await connection.channel(self)
         self._acks = AckBuffer(channel)
-        await consume(channel, self.queues[0], window)
+        await consume(channel, self.queues[0], window, exclusive=exclusive)
         return channel
+
+    async def _requeue_all(self, channel: Channel) -> None:
+        """Close the channel without ending the subscription."""
+        channel.listener = None
+        self._ready.clear()
+        self._arrival.clear()
+        self._only_redeliveries = True
+        await channel.close()
 
     async def _restore_order(self, connection: Connection, channel: Channel) -> None:
         """Once this consumer is active, receive all requeued messages and sort them."""
@@ -116,13 +133,11 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
                 recorded,
             )
             # A consumer's prefetch cannot change, and `basic.cancel` would let a standby overtake.
-            channel.listener = None
-            self._ready.clear()
-            self._arrival.clear()
-            await channel.close()
+            await self._requeue_all(channel)
             channel = await self._consume(connection, recorded)
         if not self.ended:
             await self._record.lower_to(connection, self._window)
+            self._order_check = OrderCheck(self.queues[0])
             self._sort()
 
     async def _receive_redeliveries(self, channel: Channel) -> bool:
@@ -144,10 +159,10 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
 
     def _sort(self) -> None:
         self._ready.sort(key=lambda delivery: -delivery.requeues(self._version))
-        self._order_check = OrderCheck(self.queues[0])
         for position, delivery in enumerate(self._ready):
             delivery.position = position
-            self._order_check.add(delivery.message, delivery.requeues(self._version))
+            if self._order_check is not None:
+                self._order_check.add(delivery.message, delivery.requeues(self._version))
         self._unsorted = False
         self._changed.set()
 
@@ -211,15 +226,18 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     # Channel callbacks
 
     def arrived(self, content: RawMessage) -> None:
-        """Buffer a delivery. A malformed one is rejected, which dead-letters it unchanged."""
+        """Buffer a delivery. Postroom's own queue dead-letters a malformed one unchanged."""
         if self.ended:
             return
         self.acks.received(content.tag)
         try:
             delivery = RabbitmqDelivery(self, content)
         except frames.Malformed:
-            self.acks.reject(content.tag)
-            return
+            if not self.is_foreign:
+                self.acks.reject(content.tag)
+                return
+            _log.warning("ignoring the malformed properties of a message in %s", self.queues[0])
+            delivery = RabbitmqDelivery(self, replace(content, header=frames.NO_PROPERTIES))
         if not content.redelivered:
             self._only_redeliveries = False
         elif self._only_redeliveries and self._order_check is not None:
@@ -310,6 +328,8 @@ class RabbitmqDelivery:
         """Return a coroutine that dead-letters or delays it if expired or not due, else None."""
         if self.message.expires_at is None and mapping.DUE_AT not in self.properties.headers:
             return None
+        if not self._subscription.has_retry_queues:
+            return None  # the consumer stores an expired message as dead
         now = store_now()
         if self.message.expires_at is not None and self.message.expires_at <= now:
             self.deliver()
@@ -339,13 +359,16 @@ class RabbitmqDelivery:
         await self._dead_letter(reason, self._failed + 1)
 
     async def _delay(self, delay: timedelta, failed: int, reason: str | None) -> None:
+        source = self._subscription
+        if not source.has_retry_queues:
+            # The delay queues of other groups would accept the copy, and then drop it.
+            raise BrokerUnavailable(self._kept(f"create the durable queue {source.queues[1]!r}"))
         due = None
         if delay > MAX_DELAY:
             due, delay = to_micros(store_now() + delay), MAX_DELAY
         headers = mapping.extras(
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
-        source = self._subscription
         exchange, key = delay_route(source.names, source.group, delay, source.partition)
         await self._replace(exchange, key, headers, reason)
 
@@ -368,6 +391,9 @@ class RabbitmqDelivery:
         try:
             await self._subscription.publish_copy(exchange, key, copy)
         except OversizedError as error:
+            if self._subscription.is_foreign:
+                self.deliver()
+                raise BrokerUnavailable(self._kept(f"its copy is too large: {error}")) from error
             # The message fits only without our headers, so let RabbitMQ dead-letter it unchanged.
             self._subscription.acks.reject(self.tag)
             _log.warning(
@@ -384,6 +410,12 @@ class RabbitmqDelivery:
         # At once, because a crash before the acknowledgement would duplicate the copy.
         self._subscription.acks.ack(self.tag)
         self._subscription.acks.flush()
+
+    def _kept(self, detail: str) -> str:
+        queue = self._subscription.queues[0]
+        return (
+            f"message {self.message.id!r} cannot be dead-lettered, and stays in {queue!r}; {detail}"
+        )
 
     def _end(self) -> None:
         if not self._open or self._subscription.ended:

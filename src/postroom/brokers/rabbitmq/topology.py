@@ -14,20 +14,22 @@ A partitioned group has a headers exchange, its router, in place of the queue. T
 partition's queue by the lane header, and its alternate exchange sends other messages to the first.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from hashlib import sha256
 from typing import Literal
 
 from pamqp import commands
 from pamqp.base import Frame
+from pamqp.common import FieldTable
 
-from postroom.broker import TopologyPart
+from postroom.broker import Source, TopologyPart
 from postroom.brokers.rabbitmq.mapping import LANE
 from postroom.lane import LANES
 
 QueueType = Literal["classic", "quorum"]
+_Arguments = tuple[tuple[str, str | int], ...]
 
 LEVELS = 16
 UNIT = timedelta(milliseconds=100)
@@ -38,6 +40,21 @@ DELIVERY_LIMIT = "x-delivery-limit"
 MIN_VERSION = {"classic": (3, 8), "quorum": (3, 10)}
 """Single active consumer needs 3.8, and at-least-once dead-lettering needs 3.10."""
 _MAX_QUEUE_NAME = 255
+_DEFAULT_SOURCE = Source()
+
+
+@dataclass(frozen=True, slots=True)
+class Binding:
+    """What a group receives from an exchange."""
+
+    exchange: str
+    key: str
+    arguments: _Arguments = ()
+    """Those of a headers exchange, sorted."""
+
+    def __str__(self) -> str:
+        """Return the arguments, or else the routing key."""
+        return ", ".join(f"{name}={value}" for name, value in self.arguments) or self.key
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,11 +65,52 @@ class Names:
     queue_type: QueueType
     single_active: bool
     partitions: int | None = None
+    sources: dict[str, Source] = field(default_factory=dict, compare=False)
+    """By group; shared with the copies for other numbers of partitions."""
+    broker_retries: dict[str, bool] = field(default_factory=dict, compare=False)
+
+    @property
+    def prefix(self) -> str:
+        """The start of Postroom's names; RabbitMQ reserves those that start with `amq.`."""
+        return f"postroom.{self.exchange}" if self.exchange.startswith("amq.") else self.exchange
+
+    def source(self, group: str) -> Source:
+        """Return what a group reads."""
+        return self.sources.get(group, _DEFAULT_SOURCE)
+
+    def has_foreign_queue(self, group: str) -> bool:
+        """Return whether the group's source names its queue."""
+        return self.source(group).queue is not None
+
+    def has_retry_queues(self, group: str) -> bool:
+        """Return whether the group has a dead-letter queue, and a route from the delay queues."""
+        return not self.has_foreign_queue(group) or self.broker_retries[group]
+
+    def exchanges(self, group: str) -> list[str]:
+        """Return the exchanges to which Postroom binds a group."""
+        default = [] if self.has_foreign_queue(group) else [self.exchange]
+        return list(self.source(group).exchanges) or default
+
+    def needs_exchange(self, groups: Collection[str]) -> bool:
+        """Return False if there are groups, and none of them receives from Postroom's exchange."""
+        return not groups or any(self.exchange in self.exchanges(group) for group in groups)
+
+    def bindings(self, group: str, topics: Sequence[str]) -> list[Binding]:
+        """Return the bindings by which a group receives these topics."""
+        given = self.source(group).exchanges
+        bindings: list[Binding] = []
+        for exchange in self.exchanges(group):
+            keys = (given[exchange] or [""]) if given and isinstance(given, Mapping) else topics
+            if isinstance(keys, Mapping):
+                bindings.append(Binding(exchange, "", tuple(sorted(keys.items()))))
+            else:
+                bindings += (Binding(exchange, key) for key in keys)
+        return bindings
 
     def queue(self, group: str, partition: int = 0) -> str:
         """Return the name of a group's queue, or of one partition's."""
         if self.partitions is None:
-            return f"{self.exchange}.{group}"
+            return self.source(group).queue or f"{self.prefix}.{group}"
         return f"{self.router(group)}.{partition}"
 
     def partition_queues(self, group: str) -> list[str]:
@@ -61,7 +119,7 @@ class Names:
 
     def router(self, group: str) -> str:
         """Return the name of the exchange that selects the partition."""
-        return f"{self.exchange}.{group}.p{self.partitions}"
+        return f"{self.prefix}.{group}.p{self.partitions}"
 
     def fallback(self, group: str) -> str:
         """Return the name of the router's alternate exchange."""
@@ -77,7 +135,7 @@ class Names:
 
     def members(self, group: str) -> str:
         """Return the name of the exchange on which a partitioned group's members announce."""
-        return f"{self.exchange}.{group}.members"
+        return f"{self.prefix}.{group}.members"
 
     def member(self, group: str, member: str) -> str:
         """Return the name of the temporary queue from which a member reads announcements."""
@@ -85,16 +143,16 @@ class Names:
 
     def moving(self, group: str) -> str:
         """Return the name of the marker exchange that exists while a group moves."""
-        return f"{self.exchange}.{group}.moving"
+        return f"{self.prefix}.{group}.moving"
 
     @property
     def partitioned(self) -> str:
         """The marker exchange that exists while any group has partitions; relays of 0.2 read it."""
-        return f"{self.exchange}.partitioned"
+        return f"{self.prefix}.partitioned"
 
     def dead(self, group: str) -> str:
         """Return the name of a group's dead-letter queue."""
-        return f"{self.exchange}.{group}.dead"
+        return f"{self.prefix}.{group}.dead"
 
     def dead_lock(self, group: str) -> str:
         """Return the name of the exclusive queue that a reader of the dead letters holds."""
@@ -118,11 +176,16 @@ class Names:
 
         The name is deterministic, so concurrent runs and a rerun after a crash share the gate.
         """
-        return f"{self.exchange}.gate.{_digest(repr(sorted(routes)))}"
+        return f"{self.prefix}.gate.{_digest(repr(sorted(routes)))}"
 
-    def marker(self, group: str, topic: str | None) -> str:
+    def marker(self, group: str, binding: Binding | None) -> str:
         """Return the name of the marker exchange of a binding, or of a group; see `bindings`."""
-        return f"postroom.{group[:64]}.bound.{_digest(repr((self.exchange, group, topic)))}"
+        identity: tuple[object, ...] = (self.exchange, group, None)
+        if binding is not None:
+            identity = (self.exchange, group, binding.key, *binding.arguments)
+            if binding.exchange != self.exchange:
+                identity += (binding.exchange,)
+        return f"postroom.{group[:64]}.bound.{_digest(repr(identity))}"
 
     def applying_marker(self, group: str) -> str:
         """Return the name of the marker that exists while a group is bound together with others."""
@@ -173,6 +236,10 @@ class Declaration:
     """Whether it is temporary: needed only while the other parts are created."""
     last: bool = False
     """Whether it lets consumers subscribe, and so must wait until a group has moved."""
+    if_missing: bool = False
+    """Whether an existing part of this name is used, whatever its settings are."""
+    binding: tuple[str, Binding] | None = None
+    """The group and its binding, if that depends on the group's topics."""
 
 
 def declarations(
@@ -182,32 +249,56 @@ def declarations(
 
     Raises ValueError for names that RabbitMQ does not accept.
     """
-    found = [_exchange(names.exchange, "direct")]
-    if groups:
-        found += map(_common, _cascade(names, version))
-        found += map(_common, discard_route(names, version))
+    exchanges = dict.fromkeys(name for group in groups for name in names.exchanges(group))
+    wanted = [_foreign("exchange", name) for name in exchanges if name != names.exchange]
+    if names.needs_exchange(groups):
+        wanted.append(replace(_exchange(names.exchange, "direct"), if_missing=True))
+    if any(map(names.has_retry_queues, groups)):
+        wanted += map(_common, _cascade(names, version))
+        wanted += map(_common, discard_route(names, version))
     for group in groups:
-        found += _group(names, group, version)
-    routes = [(group, topic) for group, topics in groups.items() for topic in topics]
-    if len(groups) > 1:
-        found += _gate(names, routes)
-    return [*found, *(route(names, group, names.exchange, topic) for group, topic in routes)]
+        declare = _foreign_group if names.has_foreign_queue(group) else _group
+        wanted += declare(names, group, version)
+    routes = [(group, each) for group in groups for each in names.bindings(group, groups[group])]
+    gated = [(group, each.key) for group, each in routes if each.exchange == names.exchange]
+    if len(groups) > 1 and gated:
+        wanted += _gate(names, gated)
+    return [*wanted, *(route(names, group, binding) for group, binding in routes)]
 
 
-def route(names: Names, group: str, exchange: str, topic: str) -> Declaration:
-    """Return the binding by which a group receives a topic from an exchange."""
+def route(names: Names, group: str, binding: Binding) -> Declaration:
+    """Return the declaration of a group's binding."""
     bind = _binding if names.partitions is None else _bridge
-    if len(topic.encode()) > 255:  # noqa: PLR2004 - one byte holds the length
-        raise ValueError(f"the topic {topic[:40]!r}... has more than 255 bytes")
-    return bind(names.destination(group), exchange, topic)
+    if len(binding.key.encode()) > 255:  # noqa: PLR2004 - one byte holds the length
+        raise ValueError(f"the topic {binding.key[:40]!r}... has more than 255 bytes")
+    declaration = bind(names.destination(group), binding.exchange, binding.key, binding.arguments)
+    part = replace(declaration.part, detail=str(binding))
+    return replace(declaration, part=part, binding=(group, binding))
 
 
-def unbinding(names: Names, group: str, topic: str) -> Frame:
-    """Return the method that stops a group from receiving a topic."""
+def unbinding(names: Names, group: str, binding: Binding) -> Frame:
+    """Return the method that removes a group's binding."""
     to = names.destination(group)
+    arguments: FieldTable = dict(binding.arguments)
     if names.partitions is None:
-        return commands.Queue.Unbind(queue=to, exchange=names.exchange, routing_key=topic)
-    return commands.Exchange.Unbind(destination=to, source=names.exchange, routing_key=topic)
+        return commands.Queue.Unbind(
+            queue=to, exchange=binding.exchange, routing_key=binding.key, arguments=arguments
+        )
+    return commands.Exchange.Unbind(
+        destination=to, source=binding.exchange, routing_key=binding.key, arguments=arguments
+    )
+
+
+def retry_route(names: Names, queue: str) -> Declaration:
+    """Return the binding by which delayed copies return to a queue."""
+    return _binding(queue, names.delayed, f"{'*.' * LEVELS}{delay_suffix(queue)}")
+
+
+def lookup(kind: str, name: str) -> Frame:
+    """Return the passive declaration of a queue or an exchange. Raises ValueError."""
+    if kind == "queue":
+        return commands.Queue.Declare(queue=name, passive=True)
+    return commands.Exchange.Declare(exchange=name, passive=True)
 
 
 def without_delivery_limit(declaration: Declaration) -> Declaration | None:
@@ -227,7 +318,7 @@ def _gate(names: Names, routes: Sequence[tuple[str, str]]) -> Iterator[Declarati
     gate = names.gate([(names.destination(group), topic) for group, topic in routes])
     yield _temporary(_exchange(gate, "direct", durable=False))
     for group, topic in routes:
-        yield _temporary(route(names, group, gate, topic))
+        yield _temporary(route(names, group, Binding(gate, topic)))
     for topic in dict.fromkeys(topic for _, topic in routes):
         yield _temporary(_bridge(gate, names.exchange, topic))
 
@@ -238,6 +329,23 @@ def _temporary(declaration: Declaration) -> Declaration:
 
 def _common(declaration: Declaration) -> Declaration:
     return replace(declaration, part=replace(declaration.part, common=True))
+
+
+def _foreign(kind: str, name: str) -> Declaration:
+    part = TopologyPart(kind=kind, name=name, detail="used as it is", foreign=True)
+    return Declaration(part=part, method=lookup(kind, name))
+
+
+def _foreign_group(names: Names, group: str, version: tuple[int, int]) -> Iterator[Declaration]:
+    queue = names.queue(group)
+    if names.exchanges(group):
+        created = _queue(queue, names.queue_type, version, single_active=names.single_active)
+        yield replace(created, if_missing=True)
+    else:
+        yield _foreign("queue", queue)
+    if names.has_retry_queues(group):
+        yield _queue(names.dead(group), names.queue_type, version)
+        yield retry_route(names, queue)
 
 
 def _group(names: Names, group: str, version: tuple[int, int]) -> Iterator[Declaration]:
@@ -255,7 +363,7 @@ def _group(names: Names, group: str, version: tuple[int, int]) -> Iterator[Decla
             dead_letters=("", dead),
             single_active=names.single_active,
         )
-        yield _common(_binding(queue, names.delayed, f"{'*.' * LEVELS}{delay_suffix(queue)}"))
+        yield _common(retry_route(names, queue))
     if names.partitions is not None:
         yield from _router(names, group, names.partitions)
         yield replace(_queue(names.member_count(group), names.queue_type, version), last=True)
@@ -374,19 +482,28 @@ def _queue(
     )
 
 
-def _binding(queue: str, exchange: str, routing_key: str) -> Declaration:
+def _binding(
+    queue: str, exchange: str, routing_key: str, arguments: _Arguments = ()
+) -> Declaration:
     return Declaration(
         part=TopologyPart(kind="binding", name=f"{exchange} -> {queue}", detail=routing_key),
-        method=commands.Queue.Bind(queue=queue, exchange=exchange, routing_key=routing_key),
+        method=commands.Queue.Bind(
+            queue=queue, exchange=exchange, routing_key=routing_key, arguments=dict(arguments)
+        ),
     )
 
 
-def _bridge(destination: str, source: str, routing_key: str) -> Declaration:
+def _bridge(
+    destination: str, source: str, routing_key: str, arguments: _Arguments = ()
+) -> Declaration:
     return Declaration(
         part=TopologyPart(
             kind="binding", name=f"{source} -> exchange {destination}", detail=routing_key
         ),
         method=commands.Exchange.Bind(
-            destination=destination, source=source, routing_key=routing_key
+            destination=destination,
+            source=source,
+            routing_key=routing_key,
+            arguments=dict(arguments),
         ),
     )

@@ -305,8 +305,8 @@ class Checker:
         yield store_checks.hard_link(about, broker)
         yield store_checks.low_disk(about, broker)
         yield broker_checks.size_limit(name, broker, settings.limits)
-        await ping(broker, probe=self._probe, passive=self._passive)
         introduce_topics(broker, consumers)
+        await ping(broker, probe=self._probe, passive=self._passive)
         if isinstance(broker, TopicsIntroduced):
             broker.know_topics(await self._published_topics(name), group=None)
         yield await broker_checks.server_size_limit(name, broker, settings.limits)

@@ -1,9 +1,11 @@
 """The health rules. Every interface shows what `find_problems` yields, and has no rule itself."""
 
+import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from postroom._internal import shell
 from postroom._internal.clock import span
 from postroom._internal.external import ReplicationStatus
 from postroom.app import Postroom
@@ -14,6 +16,7 @@ from postroom.broker import (
     Keeper,
     QueueStatus,
     TopicsIntroduced,
+    TopologyPruner,
 )
 from postroom.checks.broker import missing_queues
 from postroom.checks.finding import CONSUMER_PATH
@@ -44,6 +47,7 @@ from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
 
+_NO_HANDLER = re.compile(r"no handler takes ([^\s;]+)(?:;|$)")
 _PAUSE_DELAY = timedelta(minutes=1)
 """The time in which a paused consumer should have left its broker."""
 
@@ -230,7 +234,12 @@ def _consumer_problems(
         yield _problem(ProblemCode.NO_WORKER, "", f"{are} stored for {about}, which is not running")
     if not inbox.operator_pause:
         for error in inbox.errors:
-            yield _because(ProblemCode.HANDLER_FAILING, about, "messages wait", error, route)
+            finding = _because(ProblemCode.HANDLER_FAILING, about, "messages wait", error, route)
+            if unhandled := _NO_HANDLER.match(error):
+                type_name = shell.quote(unhandled[1])
+                discard = "discard", "--from", inbox.name, "--type", type_name, *option
+                finding = replace(finding, fix=_unhandled_fix(inbox.name, sources), command=discard)
+            yield finding
         if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
             problem = f"the oldest stored message has waited for {span(age)}"
             yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem)
@@ -238,6 +247,26 @@ def _consumer_problems(
         reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
         yield _because(ProblemCode.CONSUMER_PAUSED, about, "paused", reason)
     yield from hung_attempts(inbox, now, limits.max_queue_age, ("--from", inbox.name, *option))
+
+
+def _unhandled_fix(name: str, sources: Sources) -> str:
+    """Say how to stop a type from arriving; a command for its stored messages follows."""
+    brokers = sources.postroom.brokers
+    is_bound = any(isinstance(broker, TopologyPruner) for broker in brokers.values())
+    for consumer in sources.consumers:
+        if consumer.name == name:
+            can_prune = isinstance(brokers.get(consumer.broker or ""), TopologyPruner)
+            is_bound = can_prune and consumer.source.queue is None
+    stop = 'set errors={UnknownType: "ignore"}, or'
+    if is_bound:
+        stop = (
+            f"remove its binding with `postroom topology {CONSUMER_PATH} --prune` or, on a shared "
+            'topic, set errors={UnknownType: "ignore"}; then'
+        )
+    return (
+        f"deploy its handler; if the type is unwanted, {stop} delete the stored messages that "
+        "block their keys"
+    )
 
 
 def _queue_problems(

@@ -1,0 +1,92 @@
+"""Read the first messages of a queue, and requeue them."""
+
+import asyncio
+from contextlib import suppress
+
+from pamqp import commands
+
+from postroom._internal.tasks import timeout_after
+from postroom.broker import Sample
+from postroom.brokers.rabbitmq import frames, mapping
+from postroom.brokers.rabbitmq.channel import ChannelLost, Closed, GetOk, RawMessage
+from postroom.brokers.rabbitmq.client import (
+    MAX_PREFETCH,
+    QueueInUse,
+    call_all,
+    consume,
+    passive,
+    queue_missing,
+)
+from postroom.brokers.rabbitmq.connection import Connection
+from postroom.brokers.rabbitmq.topology import Names
+from postroom.errors import BrokerUnavailable
+
+_IDLE_SECONDS = 2.0
+
+
+class _Arrivals(asyncio.Queue[RawMessage]):
+    """A channel listener that only collects deliveries."""
+
+    def arrived(self, content: RawMessage) -> None:
+        self.put_nowait(content)
+
+    def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
+        pass
+
+    def cancelled(self) -> None:
+        pass
+
+    def channel_closed(self, how: Closed) -> None:
+        pass
+
+
+async def sample(connection: Connection, names: Names, group: str, limit: int) -> list[Sample]:
+    """Return up to `limit` ready messages of a group. Raises BrokerUnavailable."""
+    queues = names.partition_queues(group)
+    counts = await passive(connection, *queues)
+    if not counts:
+        raise queue_missing(names, group)
+    contents: list[RawMessage] = []
+    for queue, status in zip(queues, counts, strict=False):
+        count = min(limit - len(contents), status.message_count or 0, MAX_PREFETCH)
+        if count > 0:
+            consumed = await _consume(connection, queue, count)
+            contents += consumed or await _get(connection, queue, count)
+    return [_sample_of(content, names.queues(group)) for content in contents]
+
+
+async def _consume(connection: Connection, queue: str, count: int) -> list[RawMessage]:
+    """A quorum queue requeues one consumer's messages in order, but not those of `basic.get`."""
+    arrivals = _Arrivals()
+    contents: list[RawMessage] = []
+    channel = await connection.channel(arrivals)
+    try:
+        with suppress(QueueInUse, TimeoutError):
+            await consume(channel, queue, count)
+            while len(contents) < count:
+                async with timeout_after(_IDLE_SECONDS):
+                    contents.append(await arrivals.get())
+    finally:
+        await channel.close()
+    return contents
+
+
+async def _get(connection: Connection, queue: str, count: int) -> list[RawMessage]:
+    """A classic queue allows this beside an exclusive or a single active consumer."""
+    try:
+        answers = await call_all(connection, *[commands.Basic.Get(queue=queue)] * count)
+    except ChannelLost as lost:
+        raise BrokerUnavailable(
+            f"the queue {queue!r} cannot be sampled while its consumer runs: {lost.closed.reason}"
+        ) from lost
+    return [answer.content for answer in answers if isinstance(answer, GetOk)]
+
+
+def _sample_of(content: RawMessage, queues: tuple[str, ...]) -> Sample:
+    try:
+        _, properties = frames.read_header(content.header)
+        message = mapping.message_of(properties, content.routing_key, content.body, queues)
+    except frames.Malformed:
+        _, properties = frames.read_header(frames.NO_PROPERTIES)
+        message = mapping.message_of(properties, content.routing_key, content.body)
+    return Sample(message=message)
