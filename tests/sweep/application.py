@@ -19,6 +19,7 @@ from postroom.route import Route
 from postroom.store import inbox_route
 from tests.sweep.checker import LEASE, MAX_ATTEMPTS, NOTICE, PATIENCE, RETRY_AFTER
 from tests.sweep.faults import process
+from tests.sweep.foreign import foreign_options
 from tests.sweep.history import CONSUMER_OPTIONS
 from tests.sweep.journal import Run
 from tests.sweep.lanes import lane_for
@@ -139,6 +140,8 @@ def _consumer(world, plan, routes, declare):
     if not may_time_out(world, plan.handler["transaction"] or plan.is_mixed):
         options["timeout"] = None
         options.pop("time_limit", None)
+    if plan.name in world.plan.foreign:
+        options |= foreign_options(plan)
     consumer = declare(
         plan.name,
         broker=None if world.plan.routes[plan.route] == "local" else "default",

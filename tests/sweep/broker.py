@@ -20,6 +20,7 @@ from postroom.errors import (
     RefusedForNow,
 )
 from tests.sweep.faults import process
+from tests.sweep.foreign import as_foreign
 from tests.sweep.journal import Publish
 from tests.sweep.lanes import lane_for
 from tests.sweep.loop import ProcessLock
@@ -109,7 +110,13 @@ class FaultyBroker(MemoryBroker):
                 subject=delivery.message.id,
                 lasting_effect=False,
             )
-            yield _Delivery(delivery, self._call, partial(self._on_ack, subscription.group.name))
+            group = subscription.group.name
+            faulty = _Delivery(delivery, self._call, partial(self._on_ack, group))
+            faulty.message = self._as_received(group, delivery.message)
+            yield faulty
+
+    def _as_received(self, _group, message):
+        return message
 
     def _on_receipt(self, group, message):
         pass
@@ -150,6 +157,10 @@ class SimulatedBroker(FaultyBroker):
     async def _on_ack(self, group, message):
         tenant, _ = self._put_of(message)
         await tenant.note_acknowledged(group.partition("@")[0], message)
+
+    def _as_received(self, group, message):
+        is_foreign = group.partition("@")[0] in self._world.plan.foreign
+        return as_foreign(message) if is_foreign else message
 
     def _put_of(self, message):
         tenant = next(t for t in self._world.tenants.values() if message.id in t.journal.puts)
@@ -205,11 +216,11 @@ class _Delivery:
 
     async def _reply(self, name, *args):
         if name == "ack":
-            await self._on_ack(self.message)
+            await self._on_ack(self._delivery.message)
         work = partial(getattr(self._delivery, name), *args)
         errors = _ERRORS | (_REFUSED if name == "reject" else _LOST)
         try:
-            await self._call(f"broker.{name}", work, errors, subject=self.message.id)
+            await self._call(f"broker.{name}", work, errors, subject=self._delivery.message.id)
         except DeliveryLost:
             await asyncio.sleep(0.5)
             with suppress(DeliveryLost):

@@ -8,6 +8,7 @@ import random
 from dataclasses import replace
 
 from tests.sweep.debounces import with_debounces
+from tests.sweep.foreign import with_foreign_producers
 from tests.sweep.long_calls import with_long_calls
 from tests.sweep.plan import TASKS, ConsumerPlan, Plan, Step, TaskPlan, Trigger
 from tests.sweep.races import choose_races
@@ -151,6 +152,7 @@ def generate(seed):
     steps += choose_races(random.Random(f"races {seed}"), plan)
     plan, steps = with_stuck_ticks(random.Random(f"stuck ticks {seed}"), plan, steps)
     plan, steps = with_long_calls(random.Random(f"long calls {seed}"), plan, steps)
+    plan = with_foreign_producers(random.Random(f"foreign {seed}"), plan)
     return plan, with_debounces(random.Random(f"debounces {seed}"), plan, steps)
 
 

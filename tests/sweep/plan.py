@@ -57,6 +57,8 @@ class Plan:
     """Whether the broker skips the rest of a key after it has refused a message."""
     route_on_dead: str = "continue"
     publish_attempts: int = 99
+    foreign: tuple = ()
+    """The consumers whose deliveries have no id, type, key or version in their own fields."""
 
 
 class Trigger(NamedTuple):

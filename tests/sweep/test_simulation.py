@@ -13,7 +13,7 @@ import pytest
 
 from postroom.consumer import Consumer
 from postroom.operations import Operations
-from tests.sweep import application, checker, commands, history, journal, stuck_ticks
+from tests.sweep import application, checker, commands, foreign, history, journal, stuck_ticks
 from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
@@ -43,7 +43,6 @@ NOT_VARIED = {
     "store": "is the database",
     "tenant": "is set by TenantConsumer",
     "handlers": "is set by TenantConsumer",
-    "ids": "needs the messages of another system",
     "idle_poll": "applies only to a shared pool",
     "limits": "is set by the application",
     "observers": "is set by the application",
@@ -154,6 +153,7 @@ def test_every_option_is_simulated():
     options |= {*Consumer.on.__kwdefaults__, *Consumer.on_batch.__kwdefaults__}
     source = inspect.getsource(application._consumer) + inspect.getsource(application._register)
     given = set(re.findall(r"(\w+)=", source))
+    given |= foreign.foreign_options(history.generate(1)[0].consumers[0]).keys()
 
     assert options - {*history.CONSUMER_OPTIONS, *history.HANDLER_OPTIONS, *given} == set(
         NOT_VARIED
@@ -182,6 +182,7 @@ def test_the_fixed_seeds_use_every_feature():
     tasks = [plan.tasks for plan in plans if plan.tasks]
 
     assert any(plan.unique and plan.sensitive and plan.tasks for plan in plans)
+    assert any(plan.foreign and plan.tasks for plan in plans)
     assert any(plan.hook_behaviour for plan in tasks)
     assert {plan.missed for plan in tasks if plan.ticks} == {"latest", "all", "skip"}
 
