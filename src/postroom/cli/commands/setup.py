@@ -33,7 +33,7 @@ from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.doctor import fix_for
 from postroom.outboxes.member import location_of
-from postroom.route import DEFAULT_BROKER
+from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
 from postroom.store import Store
 
@@ -234,7 +234,12 @@ async def _ping(
     context: typer.Context, postroom: AnyApp, report: Callable[[str], None]
 ) -> dict[str, object]:
     urls = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
-    is_needed = is_broker_needed(postroom, chosen_consumers(context, ()))
+    consumers = chosen_consumers(context, ())
+    is_needed = is_broker_needed(postroom, consumers)
+    for consumer in consumers:
+        if isinstance(consumer, Consumer):
+            routed = consumer.within(Routes(postroom.settings.routes))
+            routed.introduce_to(postroom.brokers.get(consumer.broker or ""))
     missing = []
     for name, broker in postroom.brokers.items() if is_needed else ():
         try:
