@@ -6,7 +6,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -103,7 +103,7 @@ async def drain(
                 await _fill_inbox(url, connection, count, work.keys)
         await connection.execute("analyze")
         with _worker(url, contestant, work, log) as process:
-            samples = await _sample(connection, process, count, log)
+            samples = await sample_progress(connection, process, count, log)
         if repeats := await connection.fetchval("select count(*) - count(distinct n) from effect"):
             raise RunFailed(f"{repeats} effects were repeated")
     return samples
@@ -160,8 +160,9 @@ def environment(url: str, contestant: str, work: Work) -> dict[str, str]:
     }
 
 
-@contextmanager
-def _worker(url: str, contestant: str, work: Work, log: Path) -> Iterator[psutil.Popen]:
+def _worker(
+    url: str, contestant: str, work: Work, log: Path
+) -> AbstractContextManager[psutil.Popen]:
     env = environment(url, contestant, work)
     consume = ["postroom", "consume", "bench.workers.app:consumer"]
     if contestant == "postroom-task":
@@ -176,6 +177,14 @@ def _worker(url: str, contestant: str, work: Work, log: Path) -> Iterator[psutil
         log.with_name("postroom.toml").write_text(_CONFIG)
     if work.client == "django":
         env["DJANGO_SETTINGS_MODULE"] = "bench.workers.django_settings"
+    return python_process(arguments, env, log)
+
+
+@contextmanager
+def python_process(
+    arguments: Sequence[str], env: dict[str, str], log: Path
+) -> Iterator[psutil.Popen]:
+    """Run a module during the block, and kill it afterwards."""
     command = [sys.executable, "-m", *arguments]
     with (
         log.open("w") as output,
@@ -190,7 +199,10 @@ def _worker(url: str, contestant: str, work: Work, log: Path) -> Iterator[psutil
                 process.kill()
 
 
-async def _sample(connection: Any, process: psutil.Popen, count: int, log: Path) -> list[Sample]:
+async def sample_progress(
+    connection: Any, process: psutil.Popen, count: int, log: Path
+) -> list[Sample]:
+    """Sample the worker until it has nearly finished. Raises RunFailed if it exits or stalls."""
     samples: list[Sample] = []
     progressed_at = time.perf_counter()
     while True:

@@ -17,7 +17,7 @@ from statistics import median
 
 from bench.postgresql.server import described, server
 from bench.report import Measure, Result, compared
-from bench.workers import call_counts
+from bench.workers import call_counts, foreign
 from bench.workers.drain import Run, RunFailed, Work, drain, summarize
 
 _POSTROOM = ("postroom", "postroom-batch")
@@ -33,7 +33,7 @@ RACES = {
     "django": (Work(client="django"), _SYNC),
     "task": (Work(client="sqlalchemy"), ("postroom-task", "hand-written", "procrastinate")),
 }
-NAMES = (*RACES, "backlog", "call-count")
+NAMES = (*RACES, "backlog", "call-count", "foreign")
 _RATIOS = (
     ("quick", "postroom", "hand-written", 0.9),
     ("quick", "postroom-own-begin", "hand-written", None),
@@ -70,6 +70,8 @@ def opened(
         measurements = {name: partial(race, name, url, options) for name in RACES}
         measurements["backlog"] = partial(_backlog, url, options)
         measurements["call-count"] = partial(call_counts.measure, url, options.messages or 1_600)
+        sizes = options.messages or 6_000, options.rounds or 6
+        measurements["foreign"] = partial(foreign.measure, url, *sizes)
         yield f"{peers}, {asyncio.run(described(url, origin))}", measurements
 
 

@@ -16,7 +16,9 @@ from postroom import (
     IgnoreStale,
     Message,
     ParkGaps,
+    Postroom,
     Query,
+    Settings,
     Source,
     State,
     events,
@@ -29,10 +31,12 @@ from postroom.consumer import Result
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.errors import SettingsError, UnknownType
+from postroom.operations import Operations, Selection
 from postroom.route import matches_pattern
 from postroom.testing.delivering import deliver
 from postroom.testing.handler_check import check_handler_async
-from tests.consumer.conftest import SHORT
+from tests.consumer.conftest import SHORT, numbers
+from tests.consumer.postgresql import SERVERS, postgresql_billing
 
 MODES = ["direct", "store-first", "broker"]
 DEAD = Query(states=[State.DEAD])
@@ -182,6 +186,41 @@ async def test_a_replay_after_the_fix_takes_effect_once_and_in_order(simple, mod
     )
 
     assert simple.effects() == [("a", step) for step in range(1, 8)]
+
+
+@pytest.mark.parametrize("server", SERVERS[:1])
+async def test_two_workers_identify_several_pages_of_replayed_messages_in_order(server):
+    async with postgresql_billing("async asyncpg", server) as billing:
+        sent = []
+        for number in range(70):
+            body = json.dumps({"who": "ab"[number % 2], "customer": "any", "number": number})
+            kind = "shop.order-placed"
+            sent += [Message(id="", type=kind, topic=kind, payload=body.encode())] * 2
+        await billing.publish(*sent)
+        await billing.consume(billing.consumer(mode="store-first"), until=billing.done(len(sent)))
+        await Desk(billing.store).replay(DEAD)
+        rules = {"ids": ids.body("number"), "key_from": ids.body("who"), "lease": 1.5}
+
+        await billing.consume(
+            *(billing.consumer(mode="direct", **rules) for _ in range(2)),
+            until=lambda: billing.count(events.Committed) >= 70 and not billing.stored(),
+        )
+
+        by_key = sorted(numbers(billing.effects(), "any"), key=lambda number: number % 2)
+        assert by_key == [*range(0, 70, 2), *range(1, 70, 2)]
+
+
+@pytest.mark.parametrize("mode", ["direct", "broker"])
+async def test_an_operator_finds_a_dead_letter_by_its_id_type_and_key(simple, mode):
+    consumer = consumer_of(simple, mode=mode, **RULES)
+    await simple.publish(*(foreign("created", order, 1, total="?") for order in "ab"))
+    await simple.consume(consumer, until=until(simple, events.DeadLettered, 2))
+    operations = Operations(Postroom(Settings(), store=simple.store, broker=simple.broker))
+
+    selection = Selection(consumer="billing", ids=["a-1"], type="created", key="a")
+    listed = await operations.dead_letters(selection, consumers=[consumer])
+
+    assert [dead.message.id for dead in listed.messages] == ["a-1"]
 
 
 async def test_a_replay_without_the_fix_of_its_type_dies_again(simple):

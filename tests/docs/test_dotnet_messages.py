@@ -31,12 +31,16 @@ SENT = [
         b'{"OrderId": "cap"}',
     ),
 ]
+EXCHANGES = {
+    "Shop:OrderPlaced": "fanout",
+    "Shop:OrderPaid": "fanout",
+    "cap.default.router": "topic",
+}
 
 
 async def send_twice(url, queue):
-    await do(url, commands.Queue.Bind(queue=queue, exchange="amq.fanout"))
-    for key, fields, headers, body in SENT * 2:
-        await put(url, "amq.fanout", key, body, fields=fields, headers=headers)
+    for exchange, (key, fields, headers, body) in list(zip(EXCHANGES, SENT, strict=True)) * 2:
+        await put(url, exchange, key, body, fields=fields, headers=headers)
     while await count(url, queue) < len(SENT) * 2:
         await asyncio.sleep(0.01)
 
@@ -44,10 +48,14 @@ async def send_twice(url, queue):
 @pytest.mark.soak_cases("store-first")
 @pytest.mark.parametrize("mode", ["direct", "store-first"])
 def test_each_takes_effect_once(shop, rabbitmq, mode):
-    (program,) = (one.text for one in blocks("docs/guides/foreign-messages.md") if one.title)
+    (program,) = (
+        one.text for one in blocks("docs/guides/foreign-messages.md") if one.title == "dotnet.py"
+    )
     name = f"dotnet_{uuid4().hex}"
     program = program.replace('"billing",', f'"{name}", mode="{mode}",')
     (shop.path / f"{name}.py").write_text(program)
+    for exchange, kind in EXCHANGES.items():
+        asyncio.run(do(rabbitmq, commands.Exchange.Declare(exchange=exchange, exchange_type=kind)))
     assert shop.cli("topology", f"--app={name}:app", "--apply", POSTROOM_BROKER=rabbitmq).code == 0
     asyncio.run(send_twice(rabbitmq, f"postroom.{name}"))
 

@@ -27,7 +27,7 @@ from postroom.operations.lists import DeadListing, Listing, Lists
 from postroom.operations.notices import Notice
 from postroom.operations.reconcile.candidates import MissingMessage
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
-from postroom.operations.rehearsal import Rehearsal, RehearsedType
+from postroom.operations.rehearsal import Rehearsal, RehearsedMessage, RehearsedType
 from postroom.operations.row_pages import BlockedKey
 from postroom.operations.running import RunningMessage
 from postroom.operations.search import Search, SearchResult
@@ -76,6 +76,7 @@ __all__ = [
     "PruneResult",
     "Reconciliation",
     "Rehearsal",
+    "RehearsedMessage",
     "RehearsedType",
     "Repair",
     "ReplayControl",
