@@ -125,7 +125,7 @@ class Service:
         while handled < count:
             assert all(worker.poll() is None for worker in self._workers), self.log()[-5000:]
             assert time.monotonic() < deadline, f"{handled} of {count}\n{self.log()[-5000:]}"
-            time.sleep(0.1)
+            time.sleep(0.25)
             [(current,)] = self._database.execute("select count(distinct event_id) from ledger")
             if current > handled:
                 handled, deadline = current, time.monotonic() + _STALL_TIMEOUT

@@ -205,9 +205,14 @@ def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unorder
     if any(getattr(driver, "name", None) == MEMORY for driver in drivers):
         reason = f"workers cannot share a {MEMORY}: store or broker: each would have its own"
         raise InvalidUsage(reason, fix="use sqlite:///FILE, or leave out --workers")
-    for sample in () if unordered else samples:
+    for sample in samples:
         broker = host.brokers.get(sample.broker or "")
-        if broker is not None and not broker.features.ordered_by_key:
+        if option := getattr(broker, "_process_identity", None):
+            raise InvalidUsage(
+                f"workers with the same {option} would remove each other from their group",
+                fix="remove it, or leave out --workers and give each process its own value",
+            )
+        if broker is not None and not unordered and not broker.features.ordered_by_key:
             fix = _ORDER_FIXES.get(broker.name, "leave out --workers")
             raise InvalidUsage(
                 f"several workers would reorder the messages of consumer {sample.name!r}: "

@@ -1,19 +1,38 @@
 """Implement the broker contract for Kafka."""
 
 import asyncio
+import logging
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple
 from urllib.parse import parse_qsl
+
+from confluent_kafka import KafkaException
 
 from postroom._internal.clock import check_span, span, to_micros
 from postroom._internal.external import Published
 from postroom._internal.store_clock import store_now
 from postroom._internal.tasks import timeout_after
-from postroom.broker import APPLY, BrokerFeatures, Delivery, QueueStatus, TopologyPart
+from postroom.broker import (
+    APPLY,
+    BrokerFeatures,
+    Delivery,
+    QueueStatus,
+    Sample,
+    Source,
+    TopologyPart,
+)
 from postroom.brokers.client import (
     CLOSED,
     NOT_OPEN,
@@ -25,21 +44,28 @@ from postroom.brokers.client import (
 from postroom.brokers.kafka import topology
 from postroom.brokers.kafka.config import Security, checked, client_config, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
+from postroom.brokers.kafka.errors import describe, error_of
 from postroom.brokers.kafka.lag import read_backlog, read_lag
 from postroom.brokers.kafka.mapping import Record, dead_letter
+from postroom.brokers.kafka.offsets import PartitionId
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.publisher import Deadline, Publisher
-from postroom.brokers.kafka.scan import is_truncated, scan
+from postroom.brokers.kafka.scan import is_truncated, read_samples, scan
+from postroom.brokers.kafka.start import StartPlan, commit_before_joining, plan_start
 from postroom.brokers.kafka.subscription import Subscription
-from postroom.brokers.kafka.topics import Topic, TopicAdmin
+from postroom.brokers.kafka.topics import Topic, TopicAdmin, is_missing
 from postroom.brokers.kafka.url import parse
 from postroom.brokers.security import check_security
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
 
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+
+_log = logging.getLogger("postroom.kafka")
 _CHECK_INTERVAL = 5.0
-"""Seconds between checks whether a subscription's topics were recreated."""
+"""Seconds between checks whether a subscription's topics were created or deleted."""
 
 
 class KafkaBroker:
@@ -132,6 +158,12 @@ class KafkaBroker:
         self._subscriptions: set[Subscription] = set()
         self._declared: set[str] = set()
         """Topics that the option `declare` has created or found."""
+        self._first_ids: dict[tuple[str, str], str | None] = {}
+        """By group and topic: its id at the first subscription, or None if it was missing."""
+        self._process_identity = (
+            "group.instance.id" if self._config.get("group.instance.id") else None
+        )
+        """The option that no two consuming processes may share; `--workers` refuses it."""
 
     def __repr__(self) -> str:
         """Return the servers, without credentials."""
@@ -204,32 +236,44 @@ class KafkaBroker:
                     await self._declare_topics({message.topic for message in messages})
         return await publisher.publish(messages, deadline)
 
+    def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:
+        """Use the source's topics, group and start position. Raises SettingsError."""
+        self._names.set_source(group, source, broker_retries=broker_retries)
+
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Consume these topics. A new group starts at the oldest record."""
+        """Consume those of the topics that can be read; `check_subscription` reports the others."""
         check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
     async def check_subscription(
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
-        """Report topics that are missing or lack read permission.
+        """Report topics that are missing or forbidden, and a takeover that may repeat history.
 
-        There is nothing to repair, because `subscribe` names its topics and fails on such a topic.
+        There is nothing to repair, because `subscribe` names its topics.
         """
-        if repair or self._declare:
-            return []
-        found = await self._admin().describe_topics(topics, self._timeout, to_read=True)
-        return [
-            Problem(
-                problem=f"the group {group!r} cannot subscribe: "
-                + answer.reason.removesuffix(f"; {APPLY}"),
-                fix=APPLY if APPLY in answer.reason else f"grant read access to the topic {name}",
-            )
-            for name, answer in found.items()
-            if isinstance(answer, BrokerError)
-        ]
+        readable, errors = await self._describe(topics)
+        if repair and not readable and not self._declare:
+            return []  # `subscribe` fails with the reason
+        problems = [topology.unreadable(self._names, group, *item) for item in errors.items()]
+        problems += await self._check_dead_letter_topic(group)
+        problems += await self._check_takeover(group, readable)
+        return [problem for problem in problems if not (self._declare and problem.fix == APPLY)]
+
+    def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - no group is joined
+        """Return None, because a sample disturbs no consumer."""
+        return None
+
+    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
+        """Return the newest records of these topics. Raises BrokerUnavailable."""
+        check_positive(limit=limit)
+        readable, errors = await self._describe(topics)
+        if errors:
+            raise BrokerUnavailable(self._explain(group, errors))
+        config = self._consumer_config(group, prefetch=limit)
+        return await _in_thread(read_samples, config, readable, limit, self._timeout)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the topics that these groups need, including their dead-letter topics."""
@@ -237,13 +281,37 @@ class KafkaBroker:
             self._names, groups, partitions=self._partitions, replication=self._replication
         )
 
-    async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """Create the missing topics.
+    async def inspect_topology(
+        self,
+        groups: Mapping[str, Sequence[str]],
+        *,
+        other_topics: Collection[str] = (),  # noqa: ARG002 - Kafka has no bindings
+    ) -> Sequence[TopologyPart]:
+        """Return the topics with their state, which is unknown without read permission."""
+        planned = self.topology(groups)
+        readable, errors = await self._describe([part.name for part in planned])
+        parts = []
+        for part in planned:
+            if topic := readable.get(part.name):
+                parts.append(replace(part, state="found", detail=f"{topic.partitions} partitions"))
+            else:
+                parts.append(
+                    replace(part, state="missing") if is_missing(errors[part.name]) else part
+                )
+        return parts
 
-        Raises SettingsError if a topic's partition count differs from the option `partitions`, and
-        leaves the topic unchanged.
+    async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
+        """Create the missing topics, except those that a source names.
+
+        Raises SettingsError if one of those is missing, or if the partition count of another
+        differs from the option `partitions`. No topic is changed.
         """
         await self._create_topics(groups, ())
+        foreign = topology.foreign_topics(self._names, groups)
+        _, errors = await self._describe(foreign)
+        for name, error in errors.items():
+            if is_missing(error):
+                raise SettingsError(self._explain(foreign[name], {name: error}))
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
         """Return the longest retention of these topics, or None if unlimited or unknown."""
@@ -297,23 +365,110 @@ class KafkaBroker:
         if not (partitions := await self._readable(topics)):
             return None
         config = self._consumer_config(group, prefetch=1)
-        return await asyncio.to_thread(read_lag, config, partitions, self._timeout)
+        starts = await self._expected_start(group, topics)
+        return await asyncio.to_thread(read_lag, config, partitions, starts, self._timeout)
 
     async def _backlog(self, group: str, topics: Sequence[str]) -> Sequence[QueueStatus]:
         config, dead = self._consumer_config(group, prefetch=1), self._names.dead(group)
         partitions = await self._readable([*topics, dead]) if topics else None
-        return await asyncio.to_thread(read_backlog, config, group, partitions, dead, self._timeout)
+        starts = await self._expected_start(group, topics)
+        return await asyncio.to_thread(
+            read_backlog, config, group, partitions, dead, starts=starts, timeout=self._timeout
+        )
 
     async def _readable(self, names: Sequence[str]) -> dict[str, int]:
         """Return the number of partitions of each topic that exists and may be read."""
-        topics = await self._admin().describe_topics(names, self._timeout, to_read=True)
-        return {
-            name: topic.partitions for name, topic in topics.items() if isinstance(topic, Topic)
-        }
+        readable, _ = await self._describe(names)
+        return {name: topic.partitions for name, topic in readable.items()}
+
+    async def _describe(
+        self, names: Iterable[str]
+    ) -> tuple[dict[str, Topic], dict[str, BrokerError]]:
+        """Return the topics that can be read, and the errors of the others."""
+        answers = await self._admin().describe_topics(names, self._timeout, to_read=True)
+        readable = {name: topic for name, topic in answers.items() if isinstance(topic, Topic)}
+        errors = {name: error for name, error in answers.items() if isinstance(error, BrokerError)}
+        return readable, errors
+
+    def _explain(self, group: str, errors: Mapping[str, BrokerError]) -> str:
+        problem = topology.unreadable(self._names, group, *next(iter(errors.items())))
+        return f"{problem.problem}; {problem.fix}"
+
+    async def _check_dead_letter_topic(self, group: str) -> list[Problem]:
+        if not self._names.writes_dead_letters.get(group):
+            return []
+        name = self._names.dead(group)
+        answer = (await self._admin().describe_topics([name], self._timeout))[name]
+        if isinstance(answer, Topic):
+            return []
+        reason = answer.reason.removesuffix(f"; {APPLY}")
+        problem = f"{reason}, so a dead letter of the group {group!r} would block its partition"
+        fix = APPLY if is_missing(answer) else 'grant write access, or use mode="direct"'
+        return [Problem(problem=problem, fix=fix, advisory=True)]
+
+    async def _check_takeover(self, group: str, topics: Mapping[str, Topic]) -> list[Problem]:
+        source = self._names.sources.of(group)
+        if source == Source() or source.start != "earliest":
+            return []
+        plan = await self._plan_start(group, topics)
+        if not plan.unread or not (plan.is_takeover or source.group):
+            return []
+        problem = (
+            f"the group {self._names.group(group)!r} has no offset for {len(plan.offsets)} of its "
+            f"partitions, so all of their {plan.unread} records are handled"
+        )
+        fix = 'check that name; if its old consumer skipped them, set Source(start="latest")'
+        return [Problem(problem=problem, fix=fix, advisory=True)]
+
+    async def _plan_start(self, group: str, topics: Mapping[str, Topic]) -> StartPlan:
+        starts = dict.fromkeys(topics.values(), self._names.sources.of(group).start)
+        for name, topic in topics.items():
+            if self._first_ids.get((group, name), topic.id) != topic.id:
+                starts[topic] = "earliest"  # it was created after the start
+        config = self._consumer_config(group, prefetch=1)
+        return await _in_thread(plan_start, config, starts, self._timeout)
+
+    async def _expected_start(self, group: str, topics: Sequence[str]) -> Mapping[PartitionId, int]:
+        """Return where a new group will start, because the history that it skips is no backlog."""
+        if self._names.sources.of(group).start == "earliest":
+            return {}
+        readable, _ = await self._describe(topics)
+        try:
+            return (await self._plan_start(group, readable)).offsets
+        except BrokerUnavailable as error:
+            if "AUTHORIZATION" not in error.reason:
+                raise
+            return {}
+
+    async def _apply_start(
+        self, group: str, topics: Mapping[str, Topic]
+    ) -> Mapping[PartitionId, int]:
+        """Commit the start position of new topics; return it if only a member can commit it."""
+        if (start := self._names.sources.of(group).start) == "earliest":
+            return {}
+        plan = await self._plan_start(group, topics)
+        if not plan.offsets:
+            return {}
+        if plan.skipped:
+            _log.warning(
+                "the group %r has no offsets for partitions of %s, so start=%s skips %d records",
+                self._names.group(group),
+                ", ".join(sorted({topic for topic, _ in plan.offsets})),
+                start,
+                plan.skipped,
+            )
+        config = self._consumer_config(group, prefetch=1)
+        ids = {name: topic.id for name, topic in topics.items()}
+        committed = await _in_thread(
+            commit_before_joining, config, plan.offsets, ids, self._timeout
+        )
+        return {} if committed else plan.offsets
 
     async def _declare_topics(self, topics: set[str]) -> None:
         if missing := topics - self._declared:
-            await self._create_topics({}, missing)
+            await self._create_topics(
+                {}, (name for name in missing if not self._names.sources.is_foreign(name))
+            )
             self._declared |= missing
 
     async def _create_topics(
@@ -322,6 +477,7 @@ class KafkaBroker:
         await topology.create(
             self._admin(),
             topology.required_topics(self._names, groups, topics),
+            foreign=topology.foreign_topics(self._names, groups),
             partitions=self._partitions,
             replication=self._replication,
             timeout=self._timeout,
@@ -333,10 +489,20 @@ class KafkaBroker:
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         if self._declare:
             await self._create_topics({group: topics}, ())
-        ids = await self._ids(topics)
+        readable, errors = await self._describe(topics)
+        for name in topics:
+            if name in readable:
+                self._first_ids.setdefault((group, name), readable[name].id)
+            elif is_missing(errors[name]):
+                self._first_ids.setdefault((group, name), None)
+        if errors and not readable:
+            raise BrokerUnavailable(self._explain(group, errors))
+        starts = await self._apply_start(group, readable)
+        self._admin()  # raises if the broker was closed meanwhile
         subscription = Subscription(
             self._consumer_config(group, prefetch),
-            ids,
+            readable,
+            starts=starts,
             prefetch=prefetch,
             session_timeout=self._session_timeout,
             write_dead_letter=lambda partition, record, reason: self._write_dead_letter(
@@ -345,7 +511,7 @@ class KafkaBroker:
             probe=self.ping,
         )
         self._subscriptions.add(subscription)
-        watching = asyncio.create_task(self._watch(subscription, ids))
+        watching = asyncio.create_task(self._watch(subscription, topics))
         try:
             await subscription.join()
             yield subscription
@@ -355,37 +521,23 @@ class KafkaBroker:
             await subscription.leave()
             await asyncio.wait((watching,))
 
-    async def _ids(self, topics: Sequence[str]) -> dict[str, str]:
-        """Return the ids of these topics.
+    async def _watch(self, subscription: Subscription, names: Sequence[str]) -> None:
+        """End the subscription when its topics change, so that the consumer subscribes again.
 
-        Raises BrokerUnavailable if one is missing or unreadable. Subscribing does not create
-        topics.
-        """
-        ids = {}
-        found = await self._admin().describe_topics(topics, self._timeout, to_read=True)
-        for name, answer in found.items():
-            if isinstance(answer, BrokerError):
-                raise BrokerUnavailable(answer.reason)
-            ids[name] = answer.id
-        return ids
-
-    async def _watch(self, subscription: Subscription, ids: Mapping[str, str]) -> None:
-        """Fail the subscription if one of its topics is recreated, which invalidates its offsets.
-
-        The client would continue at the old offset if the new topic already has that many records.
+        In a recreated topic that has enough records, the client would continue at the old offset.
         """
         while True:
             await asyncio.sleep(_CHECK_INTERVAL)
             try:
-                found = await self._admin().describe_topics(ids, self._timeout, to_read=True)
+                readable, _ = await self._describe(names)
             except BrokerUnavailable:
                 continue  # the subscription detects outages itself
             except Exception as error:  # noqa: BLE001 - it would be lost with this task
                 subscription.fail(f"checking the subscription's topics failed: {error!r}")
                 return
-            for name, topic in found.items():
-                if isinstance(topic, Topic) and topic.id not in {ids[name], ""}:
-                    subscription.fail(f"the topic {name} was deleted and recreated")
+            for name in names:
+                if change := _change(subscription.topics.get(name), readable.get(name)):
+                    subscription.fail(f"the topic {name} {change}")
                     return
 
     def _consumer_config(self, group: str, prefetch: int) -> dict[str, Any]:
@@ -413,6 +565,8 @@ class KafkaBroker:
     ) -> None:
         """Write a dead letter. Raises BrokerUnavailable if it was not confirmed."""
         writer = opened(self._dead_letters)
+        if not self._names.writes_dead_letters.get(group, True):
+            await self._create_dead_letter_topic(group)
         copy = dead_letter(
             Record(partition.topic, record.key, record.value, record.headers),
             topic=self._names.dead(group),
@@ -426,5 +580,33 @@ class KafkaBroker:
         if result is not None:
             raise BrokerUnavailable(f"the dead letter was not stored: {result.reason}")
 
+    async def _create_dead_letter_topic(self, group: str) -> None:
+        """Create it late: `store-first` needs it only for a row that the database refuses."""
+        name = self._names.dead(group)
+        if is_missing((await self._admin().describe_topics([name], self._timeout))[name]):
+            await topology.create(
+                self._admin(),
+                {name: topology.DEAD_LETTER_SETTINGS},
+                foreign=(),
+                partitions=None,
+                replication=self._replication,
+                timeout=self._timeout,
+            )
+
     def _admin(self) -> TopicAdmin:
         return opened(self._topics)
+
+
+def _change(before: Topic | None, after: Topic | None) -> str | None:
+    if before is None:
+        return None if after is None else "has become available"
+    if after is None:
+        return "was deleted, or may no longer be read"
+    return None if after.id in {before.id, ""} else "was deleted and recreated"
+
+
+async def _in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
+    try:
+        return await asyncio.to_thread(function, *arguments)
+    except KafkaException as error:
+        raise BrokerUnavailable(describe(error_of(error))) from error

@@ -36,7 +36,15 @@ _INTERNAL = "the driver depends on its own value"
 _FIXED: Mapping[str, tuple[str, ...]] = {
     "acks": ("a message counts as sent only when all in-sync replicas have it", "all", "-1"),
     "allow.auto.create.topics": ("use the option declare", "false"),
-    "auto.offset.reset": ("a new group would skip messages", "earliest", "smallest", "beginning"),
+    "auto.offset.reset": (
+        (
+            "it would skip messages in any partition without an offset; give the consumer "
+            'source=Source(start="latest"), which applies only once'
+        ),
+        "earliest",
+        "smallest",
+        "beginning",
+    ),
     "bootstrap.servers": ("list the servers in the URL",),
     "default.topic.config": ("pass its properties one by one",),
     "delivery.report.only.error": (_INTERNAL,),
@@ -47,7 +55,7 @@ _FIXED: Mapping[str, tuple[str, ...]] = {
     "enable.idempotence": (_ORDER, "true"),
     "enable.partition.eof": (_INTERNAL, "false"),
     "error_cb": (_INTERNAL,),
-    "group.id": ("the group is the consumer's name, after the option group_prefix",),
+    "group.id": ("the group is the consumer's name, or its source=Source(group=...)",),
     "group.protocol": (_INTERNAL, "classic"),
     "isolation.level": ("aborted messages would be delivered", "read_committed"),
     "max.poll.interval.ms": ("use the option session_timeout",),

@@ -35,6 +35,11 @@ _REFUSALS = frozenset(
     }
 )
 """Errors that mean the records were refused and none of them was stored."""
+_TAKEOVER_STEPS = (
+    "the group has members that do not use the assignment strategy cooperative-sticky, so they "
+    "cannot share it with Postroom. Leave this worker running, and stop all of the old consumers "
+    "cleanly; it then joins, and continues at their committed offsets"
+)
 
 
 class ConnectionState:
@@ -82,6 +87,8 @@ def is_refusal(error: KafkaError) -> bool:
 
 def describe(error: KafkaError) -> str:
     """Return the error as text, with credentials redacted."""
+    if error.code() == KafkaError.INCONSISTENT_GROUP_PROTOCOL:
+        return f"{error.name()}: {_TAKEOVER_STEPS}"
     return f"{error.name()}: {_text(error)}"
 
 

@@ -10,12 +10,12 @@ from contextlib import contextmanager
 from datetime import datetime
 from typing import Any
 
-from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
+from confluent_kafka import Consumer, KafkaException, TopicPartition
 
 from postroom._internal.clock import nearest_moment
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.brokers.kafka.errors import describe, error_of
-from postroom.brokers.kafka.offsets import PartitionId, committed_offsets, offsets_at
+from postroom.brokers.kafka.offsets import PartitionId, committed_offsets, retained_offsets
 from postroom.errors import BrokerUnavailable
 
 _PEEK_TIMEOUT = 1.5
@@ -28,14 +28,18 @@ _PEEKING = {
 
 
 def read_lag(
-    config: Mapping[str, Any], partitions: Mapping[str, int], timeout: float
+    config: Mapping[str, Any],
+    partitions: Mapping[str, int],
+    starts: Mapping[PartitionId, int],
+    timeout: float,
 ) -> int | None:
     """Return the records after the group's committed offsets; None if it may not read them.
 
-    `partitions` maps topics to their number of partitions. It blocks, so run it in a thread.
+    `partitions` maps topics to their number of partitions, and `starts` has the offsets that a
+    new group will commit. It blocks, so run it in a thread.
     """
     with _reading(config, timeout) as reader:
-        return sum(map(len, reader.unread(reader.committed(partitions)).values()))
+        return sum(map(len, reader.unread({**reader.committed(partitions), **starts}).values()))
     return None  # `_reading` suppresses a denied read
 
 
@@ -44,12 +48,15 @@ def read_backlog(
     group: str,
     partitions: Mapping[str, int] | None,
     dead_topic: str,
+    *,
+    starts: Mapping[PartitionId, int],
     timeout: float,
 ) -> list[QueueStatus]:
     """Like `read_lag`, by topic; without `partitions`, for the topics with a committed offset."""
     queues = []
     with _reading({**config, **_PEEKING}, timeout) as reader:
         committed = reader.committed(reader.all_topics() if partitions is None else partitions)
+        committed.update(starts)
         topics = {topic for (topic, _), offset in committed.items() if partitions or offset >= 0}
         wanted = {*topics, dead_topic} if topics else set()
         unread = reader.unread({key: committed[key] for key in committed if key[0] in wanted})
@@ -92,10 +99,11 @@ class _Reader:
 
     def unread(self, committed: Mapping[PartitionId, int]) -> dict[PartitionId, range]:
         """Return the offsets after the committed ones."""
-        # As timestamps, these two constants ask for the first and the next offset.
-        first = offsets_at(self._consumer, committed, OFFSET_BEGINNING, self._left)
-        end = offsets_at(self._consumer, committed, OFFSET_END, self._left)
-        return {key: range(max(committed[key], first[key]), end[key]) for key in end}
+        retained = retained_offsets(self._consumer, committed, self._left)
+        return {
+            key: range(max(committed[key], offsets.start), offsets.stop)
+            for key, offsets in retained.items()
+        }
 
     def first_times(
         self, unread: Mapping[PartitionId, range]

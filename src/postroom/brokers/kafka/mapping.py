@@ -174,6 +174,11 @@ def message_of(
 _SPECVERSION = _EVENTS.sent(SPECVERSION)
 
 
+def native_id_of(topic: str, partition: int, offset: int, timestamp: int) -> str:
+    """Return a record's position, with its timestamp in case the topic is recreated."""
+    return f"{topic}/{partition}/{offset}@{timestamp}"
+
+
 def headers_of(read: Callable[[], Any]) -> Headers:
     """Return the headers from `read`, or an empty list if the client cannot decode them."""
     try:

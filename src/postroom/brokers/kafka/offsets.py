@@ -5,9 +5,16 @@ The functions block, and raise KafkaException.
 """
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    OFFSET_END,
+    Consumer,
+    KafkaError,
+    KafkaException,
+    TopicPartition,
+)
 
 from postroom.brokers.kafka.errors import error_of
 
@@ -34,6 +41,13 @@ def committed_offsets(
     consumer: Consumer, keys: Iterable[PartitionId], timeout: float
 ) -> dict[PartitionId, int]:
     """Return the committed offsets of the consumer's group; negative where it has none."""
+    return _offsets_of(commits_of(consumer, keys, timeout))
+
+
+def commits_of(
+    consumer: Consumer, keys: Iterable[PartitionId], timeout: float
+) -> list[TopicPartition]:
+    """Like `committed_offsets`, but with their metadata."""
     partitions = [TopicPartition(*key) for key in keys]
     return _look_up(consumer.committed, partitions, timeout)
 
@@ -43,18 +57,29 @@ def offsets_at(
 ) -> dict[PartitionId, int]:
     """Return each partition's first offset at or after that time; negative where it has none."""
     partitions = [TopicPartition(*key, timestamp_ms) for key in keys]
-    return _look_up(consumer.offsets_for_times, partitions, timeout)
+    return _offsets_of(_look_up(consumer.offsets_for_times, partitions, timeout))
+
+
+def retained_offsets(
+    consumer: Consumer, keys: Collection[PartitionId], timeout: float
+) -> dict[PartitionId, range]:
+    """Return the offsets that each partition still has."""
+    deadline = time.monotonic() + timeout
+    # As timestamps, these two constants ask for the first and the next offset.
+    first = offsets_at(consumer, keys, OFFSET_BEGINNING, timeout)
+    end = offsets_at(consumer, keys, OFFSET_END, max(deadline - time.monotonic(), _RETRY_DELAY))
+    return {key: range(first[key], end[key]) for key in keys}
 
 
 def _look_up(
     request: _Request, partitions: list[TopicPartition], timeout: float
-) -> dict[PartitionId, int]:
+) -> list[TopicPartition]:
     if not partitions:
-        return {}
+        return []
     deadline = time.monotonic() + timeout
     while True:
         try:
-            return _offsets_of(request(partitions, timeout))
+            return _checked(request(partitions, timeout))
         except KafkaException as error:
             timeout = deadline - time.monotonic() - _RETRY_DELAY
             if timeout <= 0 or error_of(error).code() not in _ELECTION_ERRORS:
@@ -62,8 +87,12 @@ def _look_up(
         time.sleep(_RETRY_DELAY)
 
 
-def _offsets_of(replies: list[TopicPartition]) -> dict[PartitionId, int]:
+def _checked(replies: list[TopicPartition]) -> list[TopicPartition]:
     for reply in replies:
         if reply.error is not None:
             raise KafkaException(reply.error)
+    return replies
+
+
+def _offsets_of(replies: list[TopicPartition]) -> dict[PartitionId, int]:
     return {(reply.topic, reply.partition): reply.offset for reply in replies}

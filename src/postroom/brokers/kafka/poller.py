@@ -32,6 +32,7 @@ from postroom.brokers.kafka.partition import (
     is_stale_commit,
     parse_reserve,
 )
+from postroom.brokers.kafka.start import commit_start
 
 _TICK = 0.05
 _COMMIT_INTERVAL = 0.1
@@ -84,10 +85,12 @@ class Poller:
         *,
         prefetch: int,
         session_timeout: float,
+        starts: Mapping[PartitionKey, int],
     ) -> None:
         """Prepare to consume `topics`, a mapping of names to topic ids.
 
-        After `session_timeout` seconds without a poll, the group removes this consumer.
+        After `session_timeout` seconds without a poll, the group removes this consumer. `starts`
+        are the first offsets of a group, if they could not be committed before joining.
         """
         self.lock = threading.Condition()
         """Guards the partitions; notified when a delivery ends."""
@@ -97,6 +100,7 @@ class Poller:
         self._state = ConnectionState()
         self._config = {**config, "error_cb": self._on_error, "on_commit": self._on_commit}
         self._topics = topics
+        self._starts = starts
         self._events = events
         self._prefetch = prefetch
         self._ahead = max(2 * prefetch, 200)
@@ -263,6 +267,9 @@ class Poller:
 
     def _on_assign(self, consumer: Consumer, given: list[TopicPartition]) -> None:
         try:
+            if given and self._starts:
+                commit_start(consumer, self._starts, self._topics, _COMMIT_TIMEOUT)
+                self._starts = {}
             known = consumer.committed(given, timeout=_COMMIT_TIMEOUT) if given else []
         except KafkaException as error:
             # Do not raise: the client turns an exception from this callback into an object that is

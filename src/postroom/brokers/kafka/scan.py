@@ -1,8 +1,10 @@
-"""Read the seqs and ids of a topic's records, without joining a group."""
+"""Read a topic's records without joining a group."""
 
 import asyncio
+import heapq
 import time
-from collections.abc import AsyncGenerator, Generator, Mapping
+from collections import defaultdict, deque
+from collections.abc import AsyncGenerator, Generator, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
@@ -11,14 +13,15 @@ from confluent_kafka import OFFSET_END, Consumer, KafkaException, TopicPartition
 from confluent_kafka import Message as KafkaRecord
 
 from postroom._internal.external import Published
+from postroom.broker import Sample
 from postroom.brokers.kafka.errors import describe, error_of
-from postroom.brokers.kafka.mapping import ID, headers_of
-from postroom.brokers.kafka.offsets import offsets_at
+from postroom.brokers.kafka.mapping import ID, headers_of, message_of, native_id_of
+from postroom.brokers.kafka.offsets import PartitionId, offsets_at, retained_offsets
 from postroom.brokers.kafka.topics import Topic
 from postroom.chain import OUTBOX
 from postroom.errors import BrokerUnavailable
 
-_BATCH = 2000
+_BATCH, _BATCH_BYTES = 2000, 16_777_216
 _POLL_TIMEOUT = 0.05
 _STALL_TIMEOUT = 30.0
 """Seconds without a record after which an unfinished scan fails."""
@@ -52,10 +55,58 @@ def is_truncated(config: Mapping[str, Any], topic: Topic, since_ms: int, timeout
     return any(0 < recent[key].start <= retained[key].start for key in recent.keys() & retained)
 
 
+def read_samples(
+    config: Mapping[str, Any], topics: Mapping[str, Topic], limit: int, timeout: float
+) -> list[Sample]:
+    """Return the newest records of these topics, oldest first. Raises KafkaException."""
+    with closing(Consumer(dict(config))) as consumer:
+        keys = [key for topic in topics.values() for key in topic.keys]
+        retained = retained_offsets(consumer, keys, timeout)
+    # A transaction marker may follow each record.
+    ranges = {key: offsets[-2 * limit :] for key, offsets in retained.items()}
+    by_partition = defaultdict(list)
+    for record in read_records(config, ranges):
+        by_partition[_partition_of(record)].append(record)
+    merged = heapq.merge(*by_partition.values(), key=lambda record: record.timestamp()[1])
+    return [_sample(record, topics) for record in deque(merged, maxlen=limit)]
+
+
+def read_records(
+    config: Mapping[str, Any], ranges: Mapping[PartitionId, range]
+) -> Iterator[KafkaRecord]:
+    """Yield the records at these offsets. It blocks, and raises KafkaException."""
+    if unread := {key: offsets for key, offsets in ranges.items() if offsets}:
+        for batch in _record_batches(config, unread):
+            yield from (
+                record for record in batch if record.offset() in ranges[_partition_of(record)]
+            )
+
+
+def _sample(record: KafkaRecord, topics: Mapping[str, Topic]) -> Sample:
+    topic, partition = _partition_of(record)
+    return Sample(
+        message=message_of(topic, record.key(), record.value(), headers_of(record.headers)),
+        native_id=native_id_of(topic, partition, record.offset() or 0, record.timestamp()[1]),
+        is_partitioned=topics[topic].partitions > 1,
+    )
+
+
+def _partition_of(record: KafkaRecord) -> PartitionId:
+    return record.topic() or "", record.partition() or 0
+
+
 def _batches(
     config: Mapping[str, Any], topic: Topic, since_ms: int, timeout: float
 ) -> Generator[list[Published]]:
     unread = _offset_ranges(config, topic, since_ms, timeout)
+    with closing(_record_batches(config, unread)) as batches:
+        for batch in batches:
+            yield [published for record in batch if (published := _published(record))]
+
+
+def _record_batches(
+    config: Mapping[str, Any], unread: dict[PartitionId, range]
+) -> Generator[list[KafkaRecord]]:
     with closing(Consumer({**config, **_SCANNING})) as consumer:
         consumer.assign([TopicPartition(*key, offsets.start) for key, offsets in unread.items()])
         deadline = time.monotonic() + _STALL_TIMEOUT
@@ -73,29 +124,29 @@ def _offset_ranges(
 ) -> dict[tuple[str, int], range]:
     # With read_committed, another producer's open transaction would hide the records after it.
     with closing(Consumer({**config, "isolation.level": "read_uncommitted"})) as consumer:
-        keys = [(topic.name, number) for number in range(topic.partitions)]
-        starts = offsets_at(consumer, keys, since_ms, timeout)
-        ends = offsets_at(consumer, keys, OFFSET_END, timeout)
+        starts = offsets_at(consumer, topic.keys, since_ms, timeout)
+        ends = offsets_at(consumer, topic.keys, OFFSET_END, timeout)
     return {key: range(start, ends[key]) for key, start in starts.items() if 0 <= start < ends[key]}
 
 
 def _read_batch(
     consumer: Consumer, unread: dict[tuple[str, int], range]
-) -> tuple[list[Published], bool]:
+) -> tuple[list[KafkaRecord], bool]:
     """Return the next records, and whether any partition advanced; remove finished partitions."""
-    batch, advanced = [], False
+    batch, advanced, size = [], False, 0
     for _ in range(_BATCH):
-        if not unread or (record := consumer.poll(_POLL_TIMEOUT)) is None:
+        if not unread or size > _BATCH_BYTES or (record := consumer.poll(_POLL_TIMEOUT)) is None:
             break
         error = record.error()
         # The client looks up its group, although it does not need one.
         if error and error.name() not in {"_PARTITION_EOF", "GROUP_AUTHORIZATION_FAILED"}:
             raise KafkaException(error)
-        if (key := (record.topic() or "", record.partition() or 0)) not in unread:
+        if (key := _partition_of(record)) not in unread:
             continue
         advanced = True
-        if not error and (published := _published(record)):
-            batch.append(published)
+        if not error:
+            batch.append(record)
+            size += len(record)
         next_offset = (record.offset() or 0) + (0 if error else 1)
         if next_offset >= unread[key].stop:
             del unread[key]

@@ -8,8 +8,10 @@ from typing import Any
 
 from postroom._internal.clock import LONGEST
 from postroom._internal.tasks import timeout_after
+from postroom.brokers.kafka.mapping import native_id_of
 from postroom.brokers.kafka.partition import Partition, Received
-from postroom.brokers.kafka.poller import Poller
+from postroom.brokers.kafka.poller import PartitionKey, Poller
+from postroom.brokers.kafka.topics import Topic
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable
 from postroom.message import Message
 
@@ -29,18 +31,20 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
     def __init__(
         self,
         config: Mapping[str, Any],
-        topics: Mapping[str, str],
+        topics: Mapping[str, Topic],
         *,
+        starts: Mapping[PartitionKey, int],
         prefetch: int,
         session_timeout: float,
         write_dead_letter: DeadLetterCallback,
         probe: Probe,
     ) -> None:
-        """Prepare to consume `topics`, a mapping of names to topic ids.
+        """Prepare to consume `topics`; `starts` are first offsets that are not yet committed.
 
         `probe` checks that a broker is reachable. Both callbacks raise BrokerUnavailable.
         """
         self.write_dead_letter = write_dead_letter
+        self.topics = topics
         self._probe = probe
         self._prefetch = prefetch
         self._loop = asyncio.get_running_loop()
@@ -51,8 +55,9 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         self._closed = False
         self._failure: str | None = None
         self._probing: asyncio.Task[None] | None = None
+        ids = {name: topic.id for name, topic in topics.items()}
         self.poller = Poller(
-            config, topics, self, prefetch=prefetch, session_timeout=session_timeout
+            config, ids, self, starts=starts, prefetch=prefetch, session_timeout=session_timeout
         )
 
     async def join(self) -> None:
@@ -144,6 +149,14 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         with self.poller.lock:
             self._check(delivery)
 
+    def is_revoked(self, partition: Partition) -> bool:
+        """Return whether the partition has gone or is going to another consumer."""
+        if self.poller.evicted and not partition.lost:
+            # The answer must not change with the next poll, or later records would overtake.
+            partition.revoking = True
+            self.failed("the consumer did not poll within its session timeout")
+        return partition.lost or partition.revoking
+
     def _check(self, delivery: "KafkaDelivery") -> None:
         held = delivery in self._in_flight and delivery.partition.has(delivery.record)
         if self._closed or not held or self.poller.evicted:
@@ -207,7 +220,18 @@ class KafkaDelivery:
     def native_id(self) -> str | None:
         """The topic, partition and offset, plus the timestamp in case the topic is recreated."""
         partition, record = self.partition, self.record
-        return f"{partition.topic}/{partition.number}/{record.offset}@{record.timestamp}"
+        return native_id_of(partition.topic, partition.number, record.offset, record.timestamp)
+
+    @property
+    def is_partitioned(self) -> bool:
+        """Whether its topic has several partitions, some of which may be new."""
+        partition = self.partition
+        return partition.number > 0 or self._subscription.topics[partition.topic].partitions > 1
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether its partition has gone or is going to another consumer."""
+        return self._subscription.is_revoked(self.partition)
 
     @property
     def broker_position(self) -> str:

@@ -51,6 +51,11 @@ class Topic:
     """The maximum batch size in bytes, or None if it was not or could not be read."""
     until: float
 
+    @property
+    def keys(self) -> list[tuple[str, int]]:
+        """Its name with each partition number."""
+        return [(self.name, number) for number in range(self.partitions)]
+
 
 class _Client:
     """An admin client and the state of its connections."""
@@ -351,6 +356,11 @@ class TopicAdmin:
         else:
             client.failed()
         return error
+
+
+def is_missing(answer: Topic | BrokerError) -> bool:
+    """Return whether `describe_topics` found that the topic does not exist."""
+    return isinstance(answer, BrokerError) and APPLY in answer.reason
 
 
 def _missing(name: str, error: KafkaError) -> str:
