@@ -1,14 +1,16 @@
 """Implement the broker contract for Azure Service Bus."""
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
+from itertools import chain, islice, zip_longest
 
 from azure.servicebus import ServiceBusMessage
 
 from postroom._internal.tasks import for_each
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, Sample, TopologyPart
+from postroom.broker import Source as ConsumerSource
 from postroom.brokers.client import (
     CLOSED,
     ForkDetector,
@@ -23,15 +25,23 @@ from postroom.brokers.servicebus import dead_letters
 from postroom.brokers.servicebus.catalog import Catalog, Known
 from postroom.brokers.servicebus.client import Namespace, Options
 from postroom.brokers.servicebus.credentials import as_secret
-from postroom.brokers.servicebus.diagnostics import Diagnostics
+from postroom.brokers.servicebus.diagnostics import Diagnostics, without_sessions
 from postroom.brokers.servicebus.layouts import Layouts
 from postroom.brokers.servicebus.management import Management
 from postroom.brokers.servicebus.mapping import encode
 from postroom.brokers.servicebus.names import Names, Source, check_entity
 from postroom.brokers.servicebus.publisher import Outgoing, Publisher
 from postroom.brokers.servicebus.redelivery import RedeliveryDetector
+from postroom.brokers.servicebus.sampling import SESSION_RISK, read_samples
 from postroom.brokers.servicebus.subscription import Subscription
-from postroom.brokers.servicebus.topology import Builder, EntityOptions, Planned, parts, plan
+from postroom.brokers.servicebus.topology import (
+    Builder,
+    EntityOptions,
+    Planned,
+    inspect,
+    parts,
+    plan,
+)
 from postroom.brokers.servicebus.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
@@ -208,21 +218,53 @@ class ServiceBusBroker:
         outgoing = [Outgoing(one.topic, one.key, self._encode(one)) for one in messages]
         return await publisher.publish(outgoing, until)
 
+    def set_source(self, group: str, source: ConsumerSource, *, broker_retries: bool) -> None:
+        """Use the source's queue, or its topics and subscription. Raises SettingsError."""
+        del broker_retries  # every queue and subscription has a dead-letter queue
+        self._names.set_source(group, source)
+
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
         """Consume with peek-lock from the group's subscriptions and queues."""
         check_positive(prefetch=prefetch)
-        try:
-            sources = self._names.sources(topics, group)
-        except ValueError as error:
-            raise SettingsError(str(error)) from error
+        sources = self._sources(topics, group)
         self._known.add(topics, group)
         return self._subscribe(sources, prefetch)
+
+    def sampling_risk(self, group: str) -> str | None:  # noqa: ARG002 - the same for all
+        """Return how a sample disturbs a consumer, which it does only with sessions."""
+        return SESSION_RISK if self._max_sessions else None
+
+    async def sample(self, topics: Sequence[str], *, group: str, limit: int) -> Sequence[Sample]:
+        """Peek at the group's queues and subscriptions, and take from each in turn."""
+        check_positive(limit=limit)
+        namespace = opened(self._namespace)
+        by_source = await for_each(
+            self._sources(topics, group),
+            lambda source: read_samples(namespace, source, limit, self._max_sessions),
+        )
+        in_turn = chain.from_iterable(zip_longest(*by_source))
+        return list(islice(filter(None, in_turn), limit))
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the groups' entities, and those of the option `queues`. Raises ValueError."""
         return list(parts(plan(self._names, groups, self._names.queues), self._entities))
+
+    async def inspect_topology(
+        self,
+        groups: Mapping[str, Sequence[str]],
+        *,
+        other_topics: Collection[str] = (),  # noqa: ARG002 - a dropped topic is no longer read
+    ) -> Sequence[TopologyPart]:
+        """Return the entities with their state, which is unknown without the right Manage."""
+        management = opened(self._management)
+        with suppress(ListingUnavailable):
+            by_entity = await for_each(
+                self._plan(groups), lambda target: inspect(management, target, self._entities)
+            )
+            return list(chain.from_iterable(by_entity))
+        return self.topology(groups)
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create missing entities, and move existing ones to the option `partitions`.
@@ -230,7 +272,15 @@ class ServiceBusBroker:
         Raises SettingsError if one contradicts another option, or cannot be moved.
         """
         planned = self._plan(groups)
-        await Builder(opened(self._management), self._entities, strict=True).apply(planned)
+        try:
+            await Builder(opened(self._management), self._entities, strict=True).apply(planned)
+        except ListingUnavailable:
+            if not all(part.foreign for part in parts(planned, self._entities)):
+                raise
+            # Nothing has to be created, and the right Listen is enough to find what is missing.
+            for source in chain.from_iterable(target.sources for target in planned):
+                async with opened(self._namespace).dead_letter_queue(source):
+                    pass
         self._known.add_groups(groups)
         self._known.add((one.name for one in planned), None)
         for target in planned:
@@ -288,17 +338,22 @@ class ServiceBusBroker:
     async def check_subscription(
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
-        """Check the group's queues and subscriptions; without the right Manage, find nothing."""
+        """Check the group's queues and subscriptions; their settings need the right Manage."""
         try:
             sources = self._names.sources(topics, group)
         except ValueError as error:
             return [] if repair else [Problem(problem=str(error), fix="rename it")]
         self._known.add(topics, group)
+        problems = [
+            without_sessions(source)
+            for source in sources
+            if source.has_foreign_topic and not self._max_sessions
+        ]
         if repair:
-            return await self._diagnostics().before_subscribing(group, sources)
+            return problems + await self._diagnostics().before_subscribing(group, sources)
         with suppress(ListingUnavailable):
-            return await self._diagnostics().check_group(sources)
-        return []
+            problems += await self._diagnostics().check_group(sources)
+        return problems
 
     async def diagnose(self) -> Sequence[Problem]:
         """Check the tier and Postroom's entities; without the right Manage, find nothing."""
@@ -318,6 +373,12 @@ class ServiceBusBroker:
             return await self._diagnostics().message_limit()
         return None
 
+    def _sources(self, topics: Sequence[str], group: str) -> list[Source]:
+        try:
+            return self._names.sources(topics, group)
+        except ValueError as error:
+            raise SettingsError(str(error)) from error
+
     def _plan(self, groups: Mapping[str, Sequence[str]]) -> list[Planned]:
         try:
             return plan(self._names, groups, self._names.queues)
@@ -332,8 +393,9 @@ class ServiceBusBroker:
     async def _subscribe(
         self, sources: Sequence[Source], prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        if self._declare and sources:
-            planned = plan(self._names, {sources[0].group: [one.topic for one in sources]})
+        own = [source.topic for source in sources if not source.is_foreign]
+        if self._declare and own:
+            planned = plan(self._names, {sources[0].group: own})
             await Builder(opened(self._management), self._entities, strict=False).apply(planned)
         subscription = Subscription(
             opened(self._namespace),

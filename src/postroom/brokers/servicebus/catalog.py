@@ -35,7 +35,7 @@ class Known:
 
     def add(self, topics: Iterable[str], group: str | None) -> None:
         """Add topics, and the group that consumes them. Invalid names cannot exist."""
-        for topic in topics:
+        for topic in topics if group is None else self.names.topics(topics, group):
             with suppress(ValueError):
                 self.topics[topic.lower()] = check_entity(topic)
                 if group is not None:
@@ -87,7 +87,7 @@ class _Scan:
 
 
 class Catalog:
-    """Lists the queues of the option `queues`, and subscriptions that are marked or known."""
+    """Lists the named queues, and subscriptions that are marked or known."""
 
     def __init__(self, management: Management, known: Known) -> None:
         """Does no I/O."""
@@ -98,7 +98,7 @@ class Catalog:
     async def backlogs(self) -> list[SourceCounts]:
         """Return all queues and subscriptions of Postroom, by group and topic."""
         found = await for_each(await self.topics(), self._subscriptions)
-        found += await for_each(self._known.names.queues, self._queue)
+        found += await for_each(self._known.names.all_queues, self._queue)
         unique = {one.source: one for some in found for one in some}
         return sorted(unique.values(), key=lambda one: (one.source.group, one.source.topic))
 
@@ -130,6 +130,11 @@ class Catalog:
                     fix="name the topics whose subscription is to be deleted",
                 )
             sources = [one.source for one in found]
+        if foreign := [source for source in sources if source.is_foreign]:
+            raise InvalidOperation(
+                f"Postroom did not create the {foreign[0]}, and does not delete it",
+                fix="stop the consumer, and leave the rest to its owner",
+            )
         return sum(await for_each((one for one in sources if not one.is_queue), self._delete))
 
     async def _delete(self, source: Source) -> int:

@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 
-from postroom._internal.clock import to_micros
 from postroom.brokers.servicebus.buffer import Locked
+from postroom.brokers.servicebus.mapping import native_id_of
 from postroom.brokers.servicebus.receiver import Receiver, lost
 
 
@@ -28,10 +28,18 @@ class ServiceBusDelivery:
 
     @property
     def native_id(self) -> str:
-        """The entity, sequence number and enqueue time; a recreated entity reuses numbers."""
-        raw = self._locked.raw
-        at = to_micros(raw.enqueued_time_utc) if raw.enqueued_time_utc else 0
-        return f"{self.message.topic}:{raw.sequence_number}:{at}"
+        """The entity, sequence number and enqueue time."""
+        return native_id_of(self._locked.raw, self.message.topic)
+
+    @property
+    def is_partitioned(self) -> bool:
+        """Whether its queue or subscription uses sessions."""
+        return self._receiver.has_session
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether its lock, or that of its session, was lost."""
+        return not self._receiver.holds(self._locked)
 
     @property
     def broker_position(self) -> str:

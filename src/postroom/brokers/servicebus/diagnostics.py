@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -11,7 +12,7 @@ from postroom.brokers.partitions import MOVE, mismatch
 from postroom.brokers.servicebus.catalog import Catalog, Known
 from postroom.brokers.servicebus.management import BASIC, Entity, Management
 from postroom.brokers.servicebus.mapping import GROUP
-from postroom.brokers.servicebus.names import Source
+from postroom.brokers.servicebus.names import ASK_OWNER, Source
 from postroom.brokers.servicebus.topology import (
     MAX_DELIVERIES,
     Builder,
@@ -27,7 +28,7 @@ from postroom.brokers.servicebus.topology import (
     wrong_sessions,
 )
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerUnavailable, ListingUnavailable, SettingsError
+from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable, SettingsError
 
 _CREATE = "create it: postroom topology MODULE:CONSUMER --apply"
 _QUICK = 3.0
@@ -64,7 +65,12 @@ class Diagnostics:
                 builder = Builder(self._management, self._options, strict=False)
                 await builder.apply(plan(self._known.names, {group: missing}))
             # `subscribe` reports or creates what is missing.
-            return [one for it, some in found if it is not None for one in some if not one.advisory]
+            return [
+                problem
+                for source, (settings, problems) in zip(sources, found, strict=True)
+                for problem in problems
+                if settings is not None and (source.has_foreign_topic or not problem.advisory)
+            ]
         return []
 
     async def check_group(self, sources: Sequence[Source]) -> list[Problem]:
@@ -81,6 +87,8 @@ class Diagnostics:
             topics = [name for name in names if not self._known.names.is_queue(name)]
             found += filter(None, [beyond_basic(topics, self._options)])
             names = [name for name in names if name not in topics]
+        foreign = {source.topic for source in self._known.sources() if source.has_foreign_topic}
+        names = [name for name in names if name not in foreign]
         for some in await for_each(names, self._check_entity):
             found += some
         unnamed = [
@@ -91,9 +99,19 @@ class Diagnostics:
         return list(dict.fromkeys(found + await self.check_group(unnamed)))
 
     async def require_delivery(self, source: Source) -> None:
-        """Raise BrokerUnavailable if the topic would accept a replayed copy and then drop it."""
+        """Raise BrokerUnavailable if the topic would accept a replayed copy and then drop it.
+
+        Raises InvalidOperation if others own the topic.
+        """
         if source.is_queue:
             return
+        if source.has_foreign_topic:
+            raise InvalidOperation(
+                f"a replay would publish to the topic {source.topic}, which others own, and its "
+                "other subscribers would get the message again",
+                fix="handle it by other means, then discard it; the modes direct and store-first "
+                "keep dead letters in the inbox, from which they can be replayed",
+            )
         with suppress(ListingUnavailable):
             if (settings := await self._management.subscription(source)) is None:
                 return
@@ -135,11 +153,18 @@ class Diagnostics:
 
     async def _inspect(self, source: Source) -> tuple[Any, list[Problem]]:
         """Return the settings of a queue or subscription, None if it is missing, and problems."""
-        missing = [Problem(problem=f"there is no {source}", fix=_CREATE)]
+        missing = [
+            Problem(
+                problem=f"there is no {source}", fix=ASK_OWNER if source.is_foreign else _CREATE
+            )
+        ]
+        foreign = source.has_foreign_topic
         entity = await self._management.entity(source.topic, is_queue=source.is_queue)
+        if entity is None and foreign and not source.is_queue:
+            missing = [Problem(problem=f"there is no topic {source.topic}", fix=ASK_OWNER)]
         if entity is None:
             return None, missing
-        if mixed_up := wrong_kind(source.topic, entity, is_queue=source.is_queue):
+        if mixed_up := wrong_kind(source.topic, entity, is_queue=source.is_queue, foreign=foreign):
             return None, [mixed_up]
         if source.is_queue:
             settings, found = entity.settings, list(self._competing(source, entity.settings))
@@ -152,7 +177,7 @@ class Diagnostics:
         found += _losses(source, settings, _lifetime(entity.settings, settings))
         found += self._redeliveries(source, settings)
         current, wanted = partitions_of(entity.settings), self._options.partitions
-        if self._options.sessions and current != wanted:
+        if self._options.sessions and current != wanted and not foreign:
             found.append(
                 Problem(problem=mismatch(source.topic, current, wanted), fix=MOVE, advisory=True)
             )
@@ -266,6 +291,16 @@ class Diagnostics:
         ]
 
 
+def without_sessions(source: Source) -> Problem:
+    """Return the limit of a foreign source that is read without sessions."""
+    return Problem(
+        problem=f"{source} is read without sessions, so a key's messages can be reordered between "
+        "processes, and after a crash or a lost lock",
+        fix="if their order matters, set the consumer's version_from, or ask for sessions",
+        advisory=True,
+    )
+
+
 def _matching(rules: Iterable[Any]) -> list[str | None]:
     """Return the expressions of the rules that can match a message."""
     return [text for text in map(expression_of, rules) if text not in {"1=0", "1>1", "false"}]
@@ -285,7 +320,7 @@ def _filters(source: Source, rules: Sequence[Any]) -> Iterator[Problem]:
     complete = {"1=1", "true", "".join(rule_for(source.subscription).split()).lower()}
     if nothing := _no_messages(source, rules):
         yield nothing
-    elif complete.isdisjoint(_matching(rules)):
+    elif complete.isdisjoint(_matching(rules)) and not source.is_foreign:
         yield Problem(
             problem=f"{source} has filters ({', '.join(one.name for one in rules)}) that may drop "
             "messages, including replayed dead letters",
@@ -314,7 +349,8 @@ def _auto_delete(what: object, settings: Any) -> Iterator[Problem]:
 
 
 def _losses(source: Source, settings: Any, lifetime: timedelta) -> Iterator[Problem]:
-    yield from _auto_delete(source, settings)
+    for problem in _auto_delete(source, settings):
+        yield replace(problem, advisory=source.is_foreign)
     if settings.forward_to:
         yield Problem(
             problem=f"{source} forwards its messages to {settings.forward_to}, so no consumer can "
@@ -332,6 +368,7 @@ def _losses(source: Source, settings: Any, lifetime: timedelta) -> Iterator[Prob
         yield Problem(
             problem=f"{source} silently deletes a message that waits for {span(lifetime)}",
             fix="turn on its DeadLetteringOnMessageExpiration, or remove the time to live",
+            advisory=source.is_foreign,
         )
 
 

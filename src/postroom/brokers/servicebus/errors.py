@@ -11,6 +11,7 @@ from azure.servicebus.exceptions import (
 from postroom._internal.credentials import REFUSED
 from postroom._internal.redact import redacted
 from postroom.broker import APPLY
+from postroom.brokers.servicebus.names import ASK_OWNER, Source
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
 THROTTLE_PAUSE = 2.0
@@ -91,7 +92,8 @@ def unavailable(error: BaseException, place: str, entity: object, right: str) ->
     if isinstance(inner := getattr(error, "inner_exception", None), BrokerUnavailable):
         return BrokerUnavailable(inner.reason)  # from the credential
     if is_missing(error):
-        return TopologyMissing(f"{place} has no {entity}: {APPLY}")
+        fix = ASK_OWNER if isinstance(entity, Source) and entity.is_foreign else APPLY
+        return TopologyMissing(f"{place} has no {entity}: {fix}")
     text = text_of(error)
     if isinstance(error, ServiceBusAuthenticationError):
         return BrokerUnavailable(
@@ -108,3 +110,26 @@ def unavailable(error: BaseException, place: str, entity: object, right: str) ->
         )
     state = " is throttling requests" if is_throttled(error) else f", {entity}"
     return BrokerUnavailable(f"{place}{state}: {text}")
+
+
+def cannot_receive(
+    error: BaseException, place: str, source: Source, *, sessions: bool
+) -> BrokerUnavailable:
+    """Explain a receiver's error, which may mean that an option does not fit the entity."""
+    refusal = text_of(error).lower() if is_refusal(error) else ""
+    if "session" in refusal and not sessions:
+        return BrokerUnavailable(f"{source} requires sessions: remove the option sessions=false")
+    if "session" in refusal:
+        alternative = "" if source.is_foreign else ", or create it again with sessions"
+        return BrokerUnavailable(
+            f"{source} does not use sessions: add the option sessions=false, which gives up the "
+            f"order per key{alternative}"
+        )
+    if "topic" in refusal and source.is_queue:
+        fix = (
+            "name it in Source(topics=...)"
+            if source.is_foreign
+            else "remove it from the option queues"
+        )
+        return BrokerUnavailable(f"{source.topic} is a topic: {fix}")
+    return unavailable(error, place, source, "Listen")

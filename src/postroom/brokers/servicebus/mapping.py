@@ -204,6 +204,12 @@ def decode(raw: ServiceBusReceivedMessage, topic: str) -> Message:
     return received(message, typed=CONTENT_TYPE in properties)
 
 
+def native_id_of(raw: ServiceBusReceivedMessage, topic: str) -> str:
+    """Return the entity, sequence number and enqueue time; a recreated entity reuses numbers."""
+    enqueued_at = to_micros(raw.enqueued_time_utc) if raw.enqueued_time_utc else 0
+    return f"{topic}:{raw.sequence_number}:{enqueued_at}"
+
+
 def replayed_for(raw: ServiceBusReceivedMessage) -> str:
     """Return the only subscription that may handle a replayed dead letter; else empty."""
     return _text((raw.application_properties or {}).get(GROUP.encode()))

@@ -100,7 +100,8 @@ class Receiver:
         self._sdk = link.sdk
         self._session = link.sdk.session
         self._owner = owner
-        self.buffer = Buffer(ordered=self._session is not None)
+        self.has_session = self._session is not None
+        self.buffer = Buffer(ordered=self.has_session)
         self._settlements: deque[tuple[Locked, Request, asyncio.Future[None] | None]] = deque()
         self._wakeup = asyncio.Event()
         self._stopping = False

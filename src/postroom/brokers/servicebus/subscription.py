@@ -114,6 +114,8 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
 
     def add_receiver(self, source: Source) -> None:
         """Open another receiver without sessions: each settles one message per round trip."""
+        if source.has_foreign_topic:
+            return  # its producer may set no sessions, and only one receiver keeps the order
         opened = sum(one.source == source for one in self.receivers)
         if opened < _MAX_RECEIVERS and self.at_limit(source) and not self.closed:
             self._start(source)
@@ -246,17 +248,5 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
             del self._opening[asyncio.current_task()]
 
     def _explain(self, error: BaseException, source: Source) -> BrokerUnavailable:
-        if errors.is_refusal(error) and "session" in errors.text_of(error).lower():
-            return BrokerUnavailable(
-                f"{source} does not use sessions: add the option sessions=false, which gives up "
-                "the order per key, or create it again with sessions"
-                if self._max_sessions
-                else f"{source} requires sessions: remove the option sessions=false"
-            )
-        if (
-            errors.is_refusal(error)
-            and source.is_queue
-            and "topic" in errors.text_of(error).lower()
-        ):
-            return BrokerUnavailable(f"{source.topic} is a topic: remove it from the option queues")
-        return errors.unavailable(error, self._namespace.place, source, "Listen")
+        sessions = self._max_sessions > 0
+        return errors.cannot_receive(error, self._namespace.place, source, sessions=sessions)

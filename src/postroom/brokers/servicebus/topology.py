@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any
 
@@ -12,7 +12,7 @@ from postroom.broker import TopologyPart
 from postroom.brokers.partitions import Move, check_partitions, unfinished
 from postroom.brokers.servicebus.management import BASIC, Entity, Management
 from postroom.brokers.servicebus.mapping import GROUP
-from postroom.brokers.servicebus.names import Names, Source
+from postroom.brokers.servicebus.names import ASK_OWNER, Names, Source
 from postroom.diagnostics import Problem
 from postroom.errors import SettingsError
 
@@ -99,6 +99,11 @@ class Planned:
     is_queue: bool
     sources: list[Source]
 
+    @property
+    def is_foreign(self) -> bool:
+        """Whether others own it."""
+        return any(source.has_foreign_topic for source in self.sources)
+
     def __str__(self) -> str:
         """Describe it for errors."""
         return f"{'queue' if self.is_queue else 'topic'} {self.name}"
@@ -110,7 +115,7 @@ def plan(
     """Return the entities of these groups, and these queues. Raises ValueError."""
     found: dict[str, Planned] = {}
     for group, topics in groups.items():
-        for topic in {topic.lower(): topic for topic in topics}.values():
+        for topic in {topic.lower(): topic for topic in names.topics(topics, group)}.values():
             source = names.source(topic, group)
             one = found.setdefault(topic.lower(), Planned(topic, source.is_queue, []))
             for other in one.sources:
@@ -126,7 +131,8 @@ def plan(
                     )
             one.sources.append(source)
     for queue in queues:
-        found.setdefault(queue.lower(), Planned(queue, is_queue=True, sources=[]))
+        if not names.given.is_foreign(queue):
+            found.setdefault(queue.lower(), Planned(queue, is_queue=True, sources=[]))
     return list(found.values())
 
 
@@ -143,23 +149,61 @@ def parts(planned: Sequence[Planned], options: EntityOptions) -> Iterator[Topolo
         f"{MAX_DELIVERIES} deliveries, dead-letters expired messages"
     )
     for one in planned:
-        if one.is_queue:
+        kind = "queue" if one.is_queue else "topic"
+        if one.is_foreign:
+            yield TopologyPart(kind=kind, name=one.name, detail="", foreign=True)
+        elif one.is_queue:
             basic = "" if options.sessions or options.duplicate_window else " (not in tier Basic)"
-            yield TopologyPart(kind="queue", name=one.name, detail=f"{sending}{basic}, {receiving}")
-            continue
-        yield TopologyPart(kind="topic", name=one.name, detail=f"ordered, {sending}")
-        for source in one.sources:
-            path = f"{one.name}/subscriptions/{source.subscription}"
+            yield TopologyPart(kind=kind, name=one.name, detail=f"{sending}{basic}, {receiving}")
+        else:
+            yield TopologyPart(kind=kind, name=one.name, detail=f"ordered, {sending}")
+        for source in () if one.is_queue else one.sources:
+            path = _path(one, source)
+            if source.is_foreign:
+                yield TopologyPart(kind="subscription", name=path, detail="", foreign=True)
+                continue
             yield TopologyPart(kind="subscription", name=path, detail=receiving)
             yield TopologyPart(
                 kind="rule", name=f"{path}/rules/{RULE}", detail=rule_for(source.subscription)
             )
 
 
-def wrong_kind(name: str, entity: Entity, *, is_queue: bool) -> Problem | None:
+def _path(target: Planned, source: Source) -> str:
+    return f"{target.name}/subscriptions/{source.subscription}"
+
+
+async def inspect(
+    management: Management, target: Planned, options: EntityOptions
+) -> list[TopologyPart]:
+    """Return the parts of one queue or topic with their state. Raises BrokerUnavailable."""
+    existing, with_other_rules = set(), set()
+    entity = await management.entity(target.name, is_queue=target.is_queue)
+    if entity is not None and entity.is_queue == target.is_queue:
+        existing.add(target.name)
+        for source in () if target.is_queue else target.sources:
+            if (settings := await management.subscription(source)) is None:
+                continue
+            path = _path(target, source)
+            rules = {rule.name for rule in await management.rules(source)}
+            existing |= {path, *(f"{path}/rules/{name}" for name in rules)}
+            if RULE not in rules and (mark_of(settings) is None or rules != {_DEFAULT_RULE}):
+                with_other_rules.add(f"{path}/rules/{RULE}")  # so it would not be added
+    return [
+        replace(part, state="found" if part.name in existing else "missing")
+        for part in parts([target], options)
+        if part.name not in with_other_rules
+    ]
+
+
+def wrong_kind(
+    name: str, entity: Entity, *, is_queue: bool, foreign: bool = False
+) -> Problem | None:
     """Report a queue that is used as a topic, or the reverse."""
     if entity.is_queue == is_queue:
         return None
+    if foreign:
+        kind, field = ("queue", "queue") if entity.is_queue else ("topic", "topics")
+        return Problem(problem=f"{name} is a {kind}", fix=f"name it in Source({field}=...)")
     if entity.is_queue:
         return Problem(
             problem=f"{name} is a queue, but the option queues does not list it",
@@ -176,10 +220,10 @@ def wrong_sessions(what: object, settings: Any, *, sessions: bool) -> Problem | 
     if bool(settings.requires_session) == sessions:
         return None
     if sessions:
+        alternative = ", or delete it and create it again" if mark_of(settings) else ""
         return Problem(
             problem=f"{what} does not use sessions",
-            fix="add the option sessions=false, which gives up the order per key, or delete it "
-            "and create it again",
+            fix=f"add the option sessions=false, which gives up the order per key{alternative}",
         )
     return Problem(problem=f"{what} requires sessions", fix="remove the option sessions=false")
 
@@ -232,7 +276,11 @@ class Builder:
         return list(dict.fromkeys(moves))
 
     async def _moving(self, planned: Sequence[Planned]) -> list[tuple[Planned, Entity]]:
-        targets = [target for target in planned if target.sources and self._options.sessions]
+        targets = [
+            target
+            for target in planned
+            if target.sources and self._options.sessions and not target.is_foreign
+        ]
         entities = await for_each(
             targets, lambda target: self._management.entity(target.name, is_queue=target.is_queue)
         )
@@ -263,18 +311,22 @@ class Builder:
         await self._management.update(target, entity)
 
     async def _missing(self, one: Planned) -> list[Planned | Source]:
+        missing: list[Planned | Source] = []
         if await self._entity(one) is None:
-            return [one, *one.sources]
-        if one.is_queue:
-            return []
-        found = await for_each(one.sources, self._subscription)
-        return [source for source, it in zip(one.sources, found, strict=True) if it is None]
+            missing += [one, *one.sources]
+        elif not one.is_queue:
+            found = await for_each(one.sources, self._subscription)
+            missing += [source for source, it in zip(one.sources, found, strict=True) if it is None]
+        for part in missing:
+            if part.is_foreign:
+                raise SettingsError(f"there is no {part}: {ASK_OWNER}")
+        return missing
 
     async def _entity(self, one: Planned) -> Entity | None:
         """Return the queue or topic if it exists. Raises SettingsError if it is unsuitable."""
         entity = await self._management.entity(one.name, is_queue=one.is_queue)
         if entity is not None:
-            _refuse(wrong_kind(one.name, entity, is_queue=one.is_queue))
+            _refuse(wrong_kind(one.name, entity, is_queue=one.is_queue, foreign=one.is_foreign))
             settings = entity.settings
             window = settings.duplicate_detection_history_time_window
             detects = settings.requires_duplicate_detection
@@ -290,13 +342,13 @@ class Builder:
             self._check_receiving(source, settings)
         return settings
 
-    def _check_receiving(self, what: object, settings: Any) -> None:
+    def _check_receiving(self, what: Planned | Source, settings: Any) -> None:
         _refuse(wrong_sessions(what, settings, sessions=self._options.sessions))
         self._compare(what, "lock_duration", settings.lock_duration)
 
-    def _compare(self, what: object, option: str, found: timedelta | None) -> None:
+    def _compare(self, what: Planned | Source, option: str, found: timedelta | None) -> None:
         given = getattr(self._options, option)
-        if self._strict and given not in {None, found}:
+        if self._strict and not what.is_foreign and given not in {None, found}:
             value = "none" if found is None or is_unlimited(found) else span(found)
             raise SettingsError(
                 f"the option {option} is {span(given)}, but the existing {what} has {value}: "
@@ -309,7 +361,8 @@ class Builder:
         if not one.is_queue:
             # The topic drops messages until it has its subscriptions, so the rules come last.
             await for_each((s for s in one.sources if s in missing), self._create_subscription)
-            await for_each(one.sources, self._finish_rules)
+            own = [source for source in one.sources if not source.is_foreign]
+            await for_each(own, self._finish_rules)
 
     async def _create_entity(self, one: Planned) -> None:
         settings: dict[str, Any] = {"default_message_time_to_live": self._options.time_to_live}
