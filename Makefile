@@ -155,11 +155,13 @@ soak-lab:
 
 soak-tests:
 	@.ci/debezium
+	@.ci/spring-amqp
 	@$(SOAK_TESTS) -m "soak and not lab and not background"
 
 # pytest exits with 5 if it selects no test.
 soak-matching:
 	@.ci/debezium
+	@.ci/spring-amqp
 	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
 	$(SOAK_EXCLUSIVE) -k "$(ONLY)"; codes=$$codes$$?; \
 	$(SOAK_TESTS) -m "soak and not lab" -k "$(ONLY)"; \

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
 from typing import Any
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 from uuid import uuid4
 
@@ -18,7 +19,6 @@ from postroom.brokers.rabbitmq.channel import Channel, GetOk, RawMessage
 from postroom.brokers.rabbitmq.client import consume
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
 from postroom.brokers.rabbitmq.publisher import Outgoing, Publisher
-from postroom.brokers.rabbitmq.sampling import _Arrivals
 from postroom.brokers.rabbitmq.topology import QueueType
 from postroom.brokers.rabbitmq.url import parse
 from postroom.errors import BrokerError
@@ -200,7 +200,8 @@ class OldConsumer:
     """An ordinary consumer of another program."""
 
     def __init__(self, channel: Channel) -> None:
-        self.deliveries = channel.listener = _Arrivals()
+        self.deliveries = asyncio.Queue[RawMessage]()
+        channel.listener = Mock(arrived=self.deliveries.put_nowait)
         self._channel = channel
 
     async def handle(self) -> bytes:

@@ -39,7 +39,7 @@ class Management:
         path = ["queues", to, "bindings"]
         if names.partitions is not None:
             path = ["exchanges", to, "bindings", "destination"]
-        return await asyncio.to_thread(self._get, _bindings, *path)
+        return await asyncio.to_thread(lambda: self._get(_bindings, *path))
 
     async def settings(self, kind: str, name: str) -> dict[str, Any]:
         """Return the description of a queue or an exchange. Raises BrokerUnavailable."""
