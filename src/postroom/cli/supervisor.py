@@ -205,6 +205,8 @@ def require_shareable(host: AnyApp, consumers: Sequence[AnyConsumer], *, unorder
     if any(getattr(driver, "name", None) == MEMORY for driver in drivers):
         reason = f"workers cannot share a {MEMORY}: store or broker: each would have its own"
         raise InvalidUsage(reason, fix="use sqlite:///FILE, or leave out --workers")
+    for sample in samples:  # a source can decide whether the broker keeps the order
+        sample.introduce_to(host.brokers.get(sample.broker or ""))
     for sample in samples:
         broker = host.brokers.get(sample.broker or "")
         if option := getattr(broker, "_process_identity", None):

@@ -6,8 +6,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from postroom import Source
+from postroom import Postroom, Source
 from postroom.brokers.redis import RedisBroker
+from postroom.cli.exit_codes import InvalidUsage
+from postroom.cli.supervisor import require_shareable
 from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError, TopologyMissing
 from tests.brokers.redis.fixtures import TOPIC, ask, billing, message, opened, outcome, receive
 
@@ -201,3 +203,13 @@ def test_an_unusable_source_is_refused(source, reason):
 
     with pytest.raises(SettingsError, match=reason):
         broker.set_source("billing", source, broker_retries=False)
+
+
+def test_several_workers_may_read_a_named_stream(tmp_path):
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker=RedisBroker())
+    named = app.consumer("billing", source=Source(stream="orders"))
+
+    require_shareable(app, [named], unordered=False)
+
+    with pytest.raises(InvalidUsage, match="would reorder"):
+        require_shareable(app, [named, app.consumer("audit")], unordered=False)
