@@ -6,7 +6,13 @@ import pytest
 
 from postroom import Source
 from postroom.brokers.nats import NatsBroker
-from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError, TopologyMissing
+from postroom.errors import (
+    BrokerUnavailable,
+    DeliveryLost,
+    InvalidOperation,
+    SettingsError,
+    TopologyMissing,
+)
 from tests.brokers.nats.fixtures import client, kinds, message, outcome, receive
 from tests.brokers.nats.own_server import running
 from tests.support.nats import Sandbox, sandbox
@@ -252,3 +258,20 @@ async def test_the_permissions_of_the_old_consumer_are_enough(client):
         assert [queue.ready for queue in await broker.queues()] == [1]
         async with subscribe(broker) as deliveries:
             assert await acknowledge(deliveries, 1) == b"1"
+
+
+@pytest.mark.parametrize("partitions", [None, 1])
+async def test_an_overdue_delivery_is_revoked_only_with_later_ones(client, jetstream, partitions):
+    broker = client(partitions=partitions)
+    await broker.open()
+    await broker.apply_topology({"billing": [jetstream.topic]})
+    await outcome(broker, *(message(name, topic=jetstream.topic, key="k") for name in "ab"))
+
+    async with subscribe(broker) as deliveries:
+        overdue, later = await receive(deliveries), await receive(deliveries)
+        overdue._extended_at -= 60
+        assert overdue.is_revoked == bool(partitions)
+        with pytest.raises(DeliveryLost):
+            await overdue.release()
+
+        assert later.is_revoked == bool(partitions)

@@ -83,10 +83,9 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
         super().requeue(delivery)
         self._held.add(delivery.metadata.sequence)
 
-    @property
-    def is_revoked(self) -> bool:
+    def has_revoked(self, delivery: NatsDelivery) -> bool:
         """Whether the partition may have another owner."""
-        return self.closed or not self.usable
+        return self.closed or delivery.lost or not self.usable
 
     def refill(self) -> None:
         """Pull more, if `buffer_room` allows it."""

@@ -147,9 +147,8 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
 
     # Delivery callbacks
 
-    @property
-    def is_revoked(self) -> bool:
-        """Whether its messages may have gone to another consumer."""
+    def has_revoked(self, delivery: "NatsDelivery") -> bool:  # noqa: ARG002 - for `Partition`
+        """Whether it has ended. If one overdue delivery were skipped, later ones would pass it."""
         return self.closed
 
     def untrack(self, delivery: "NatsDelivery") -> None:
@@ -320,7 +319,7 @@ class NatsDelivery:
     @property
     def is_revoked(self) -> bool:
         """Whether another consumer may have the message."""
-        return self.lost or self._subscription.is_revoked
+        return self._subscription.has_revoked(self)
 
     @property
     def broker_position(self) -> str:

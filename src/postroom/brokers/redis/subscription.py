@@ -125,8 +125,8 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
 
     @property
     def is_revoked(self) -> bool:
-        """Whether another consumer may have claimed our entries."""
-        return self.closed or self._is_stale()
+        """Whether it has lost all its entries; a late heartbeat may still find that it has not."""
+        return self.closed
 
     def untrack(self, delivery: "RedisDelivery") -> None:
         """Stop counting the delivery as in flight."""
