@@ -91,6 +91,7 @@ def test_a_service_that_may_only_read_is_healthy(tmp_path, database, restricted_
 
     with closing(Service(tmp_path, database=database, broker=broker, source=source)) as service:
         service.run("topology", "--apply")
+        assert event.id in service.run("rehearse")
         service.start_worker()
         service.wait_for(1)
 

@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewPartitions
+from sqlalchemy.ext.asyncio import create_async_engine
 
 import postroom
 from postroom.cli.exit_codes import InvalidUsage
@@ -23,7 +24,8 @@ from tests.brokers.kafka.fixtures import (
     put,
     until,
 )
-from tests.support import waiting
+from tests.support import postgresql, waiting
+from tests.support.servers import needed, postgresql_servers
 
 soak = pytest.mark.soak
 EARLIER = datetime.now(UTC).replace(microsecond=0) - timedelta(hours=1)
@@ -252,16 +254,26 @@ async def test_only_the_deliveries_of_a_moved_partition_are_revoked(reader, log,
     assert revoked == [moved.native_id]
 
 
+@pytest.fixture(params=needed(postgresql_servers()[:1], "PostgreSQL"))
+async def engine(request):
+    with postgresql.database(request.param.url) as url:
+        engine = create_async_engine(url.replace("postgresql:", "postgresql+asyncpg:", 1))
+        yield engine
+        await engine.dispose()
+
+
 @soak
-async def test_the_old_owner_starts_no_record_of_a_moved_partition(kafka_client, log, topic):
+async def test_the_old_owner_starts_no_record_of_a_moved_partition(
+    kafka_client, log, topic, engine
+):
     started = {"old": [], "new": []}
     release = asyncio.Event()
 
     @asynccontextmanager
     async def worker(name):
-        settings = postroom.Settings(store="memory:")
-        async with postroom.Postroom(settings, broker=kafka_client()) as app:
-            consumer = app.consumer("billing", begin=app.store.begin)
+        async with postroom.Postroom.from_engine(engine, broker=kafka_client()) as app:
+            await app.store.migrate()
+            consumer = app.consumer("billing")
 
             @consumer.on("shop.order-placed", topic=topic, inbox=False)
             async def handle(_payload, context):

@@ -26,6 +26,8 @@ _POLL_TIMEOUT = 0.05
 _STALL_TIMEOUT = 30.0
 """Seconds without a record after which an unfinished scan fails."""
 _SCANNING = {"enable.partition.eof": True, "fetch.wait.max.ms": 10, "fetch.queue.backoff.ms": 10}
+_SAMPLE_READS = 5_000
+"""Shared among the partitions of a sample, which bounds its memory if there are many."""
 _SEQ_DIGITS = 18
 """Any number of this length fits the column."""
 
@@ -62,8 +64,10 @@ def read_samples(
     with closing(Consumer(dict(config))) as consumer:
         keys = [key for topic in topics.values() for key in topic.keys]
         retained = retained_offsets(consumer, keys, timeout)
+    partitions = sum(1 for offsets in retained.values() if offsets) or 1
+    depth = min(limit, max(limit, _SAMPLE_READS) // partitions + 1)
     # A transaction marker may follow each record.
-    ranges = {key: offsets[-2 * limit :] for key, offsets in retained.items()}
+    ranges = {key: offsets[-2 * depth :] for key, offsets in retained.items()}
     by_partition = defaultdict(list)
     for record in read_records(config, ranges):
         by_partition[_partition_of(record)].append(record)
