@@ -146,7 +146,10 @@ class Assigned(Protocol):
 
     @property
     def is_revoked(self) -> bool:
-        """Whether its part has gone to another process, so that no handler may start for it."""
+        """Whether its part has gone to another process, so that no handler may start for it.
+
+        The later deliveries of that part must then be revoked too.
+        """
         ...
 
 

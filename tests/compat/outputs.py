@@ -13,6 +13,7 @@ from datetime import UTC, datetime
 from functools import cache
 from http.client import HTTPConnection
 from pathlib import Path
+from socket import socket
 from types import ModuleType
 from typing import get_args, get_origin, get_type_hints
 from unittest.mock import patch
@@ -172,10 +173,11 @@ def run(line):
 
 def operator_commands(folder):
     variables = environment() | {"POSTROOM_BROKERS__AUDIT": "sqlite:///audit.db"}
-    with chdir(folder), patch.dict(os.environ, variables, clear=True):
-        # Without --apply, `topology` does not connect.
-        Path("kafka.toml").write_text('broker = "kafka://localhost"')
-        Path("partitions.toml").write_text('broker = "redis://localhost?partitions=4"')
+    with chdir(folder), patch.dict(os.environ, variables, clear=True), socket() as closed:
+        closed.bind(("127.0.0.1", 0))  # `topology` prints its plan although the broker is down
+        address = f"127.0.0.1:{closed.getsockname()[1]}"
+        Path("kafka.toml").write_text(f'broker = "kafka://{address}"')
+        Path("partitions.toml").write_text(f'broker = "redis://{address}?partitions=4"')
         found = {"init": run("init")}
         asyncio.run(fill())
         found |= {line: run(line) for line in COMMANDS.splitlines()}

@@ -154,3 +154,17 @@ async def _lived(
         one.cancel()
     await asyncio.gather(death, everything, return_exceptions=True)
     return ended
+
+
+async def test_a_redelivered_duplicate_of_a_success_runs_beside_other_messages(life):
+    guard = life()
+    taken = []
+
+    async def note_turn():
+        taken.extend(guard._counted.values())
+        return Result.DUPLICATE
+
+    await attempt_with(guard, "a", done)
+    await attempt_with(guard, "a", note_turn)
+
+    assert taken == [turns.Turn.SHARED]

@@ -188,6 +188,7 @@ async def test_a_replay_after_the_fix_takes_effect_once_and_in_order(simple, mod
     assert simple.effects() == [("a", step) for step in range(1, 8)]
 
 
+@pytest.mark.soak
 @pytest.mark.parametrize("server", SERVERS[:1])
 async def test_two_workers_identify_several_pages_of_replayed_messages_in_order(server):
     async with postgresql_billing("async asyncpg", server) as billing:

@@ -31,6 +31,8 @@ from postroom.message import Message, is_sensitive
 T = TypeVar("T")
 
 JSON = "application/json"
+TEXT_FIELDS = "application/json; values=text"
+"""A JSON object made from fields that can only hold text, so that `"7"` may be an int."""
 _SURROGATE = re.compile(rb"\\u[dD][89a-fA-F]")
 _ESCAPES = re.compile(
     rb"""\\(?:
@@ -72,7 +74,8 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
             )
         if NEAR_NEXT_SECOND in payload:
             payload = without_rounding(payload, cls)
-        return cast("T", reader(kind)(payload))
+        parse = reader(kind, strict=False) if message.content_type == TEXT_FIELDS else reader(kind)
+        return cast("T", parse(payload))
 
     try:
         if has_revisions(kind):

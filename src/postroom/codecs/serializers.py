@@ -43,13 +43,13 @@ def writer(cls: Any) -> Callable[[object], bytes]:
 
 
 @cache
-def reader(cls: Any) -> Callable[[bytes], object]:
+def reader(cls: Any, *, strict: bool = True) -> Callable[[bytes], object]:
     """Return a JSON decoder for the class; it raises one of `JSON_ERRORS`, with the path."""
     if _is_model(cls):
         from postroom.codecs import pydantic_models
 
         return pydantic_models.reader(cls)
-    return msgspec.json.Decoder(cls, dec_hook=_read_part).decode
+    return msgspec.json.Decoder(cls, dec_hook=_read_part, strict=strict).decode
 
 
 def unsupported_class(annotation: Any, *, skip_optional: bool = False) -> type | None:

@@ -1,7 +1,7 @@
 """Consuming a stream and a group that others own."""
 
 import json
-from dataclasses import replace
+from dataclasses import make_dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -10,6 +10,7 @@ from postroom import Postroom, Source
 from postroom.brokers.redis import RedisBroker
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.supervisor import require_shareable
+from postroom.codecs import decode
 from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError, TopologyMissing
 from tests.brokers.redis.fixtures import TOPIC, ask, billing, message, opened, outcome, receive
 
@@ -98,6 +99,7 @@ async def test_foreign_fields_are_headers_and_samples_equal_deliveries(reader, r
 
     assert samples[0].message.payload == b"\xff\0"
     assert json.loads(samples[1].message.payload) == fields
+    assert decode(samples[1].message, make_dataclass("Book", [("id", int)])).id == 7
 
 
 async def test_an_entry_of_a_relay_keeps_its_meaning(reader, prefix):

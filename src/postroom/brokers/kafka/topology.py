@@ -10,7 +10,7 @@ from postroom.broker import APPLY, Source, TopologyPart
 from postroom.brokers.kafka.errors import describe
 from postroom.brokers.kafka.mapping import check_topic
 from postroom.brokers.kafka.topics import TopicAdmin, is_missing
-from postroom.brokers.topic_sources import TopicSources
+from postroom.brokers.sources import TopicSources
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, SettingsError
 

@@ -12,6 +12,7 @@ from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.brokers.redis.protocol import bulk
 from postroom.brokers.sources import DEFAULT_SOURCE
 from postroom.codecs import received
+from postroom.codecs.decoding import TEXT_FIELDS
 from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, Message
 
@@ -130,7 +131,7 @@ def _foreign_message(topic: str, fields: Fields, payload_field: str | None) -> M
     if payload is None:
         texts = {decode_text(name): decode_text(value) for name, value in values.items()}
         payload = json.dumps(texts, ensure_ascii=False).encode()
-        content_type = b"application/json"
+        content_type = TEXT_FIELDS.encode()
     else:
         declared = values.pop(_EVENT_TYPE, None) or values.get(CONTENT_TYPE)
         content_type = declared or b"application/octet-stream"

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
 from postroom import broker
-from postroom.brokers.topic_sources import TopicSources
+from postroom.brokers.sources import TopicSources
 from postroom.errors import SettingsError
 
 ASK_OWNER = "correct the consumer's Source, or ask the owner to create it"

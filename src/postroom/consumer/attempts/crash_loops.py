@@ -63,6 +63,8 @@ class CrashLoopGuard:
 
         One that is evicted is counted again, and therefore tried alone.
         """
+        self._succeeded = BoundedCache[str, None]()
+        """Messages that kept their count, which must not make a duplicate look like a crash."""
 
     async def take_turn(self, attempt: Attempt) -> Failed | Unavailable | None:
         """Wait until the attempt may run; `end_turn` must follow.
@@ -74,6 +76,9 @@ class CrashLoopGuard:
             await self._process_turns.share(attempt)
             return None
         name = attempt.name or attempt.message.id
+        if name in self._succeeded:
+            del self._succeeded[name]
+            self._ended.add(name)
         for turn, most in self._allowed_turns(attempt.after_crash):
             await self._turns.take(attempt, turn, attempt.admission)
             try:
@@ -103,7 +108,10 @@ class CrashLoopGuard:
         """
         turn = self._counted.get(attempt)
         has_inbox_row = attempt.name is None and self._handlers.uses_inbox(attempt.message)
-        if turn is None or (outcome is Result.DONE and has_inbox_row and turn is Turn.SHARED):
+        if turn is None:
+            return
+        if outcome is Result.DONE and has_inbox_row and turn is Turn.SHARED:
+            self._succeeded[attempt.message.id] = None
             return
         is_lease_lost = isinstance(outcome, Failed) and isinstance(outcome.error, LeaseLostError)
         if is_lease_lost and attempt.has_stalled:
@@ -154,6 +162,7 @@ class CrashLoopGuard:
         if outcome is Result.DONE:
             for name in recovered.values():
                 self._started.pop(name, None)
+                self._succeeded[name] = None
         return outcome
 
     async def close(self) -> None:

@@ -93,7 +93,8 @@ class SubscriptionChecks:
         self._observers = observers
         self._reported: set[Problem] = set()
         self._topic_of = BoundedCache[str, str]()
-        self._watching = len(options.topics) > 1 and not _orders_across_topics(broker)
+        has_one_source = options.source.queue or options.source.stream or len(options.topics) <= 1
+        self._watching = not has_one_source and not _orders_across_topics(broker)
 
     async def before_subscribing(self) -> tuple[str, ...]:
         """Add missing topics to the group if permitted; return why some may still be missing."""

@@ -781,6 +781,12 @@ due as materialized (
     for update skip locked
 );
 
+-- name: reidentify
+update postroom_outbox
+set id = :id, type = :type, key = :key, version = :version, headers = :headers, lane = :lane,
+    state = 'waiting', blocks = true, due_at = {now} + {wake}, error = :error
+where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
+
 -- name: set-headers
 update postroom_outbox
 set headers = (cast(:headers as text[]))[array_position(cast(:seq as bigint[]), seq)]
