@@ -11,7 +11,7 @@ from uuid import UUID
 
 from postroom._internal.arguments import check_arguments
 from postroom.broker import Delivery
-from postroom.codecs.decoding import Body
+from postroom.codecs.decoding import TEXT_FIELDS, Body
 from postroom.errors import SettingsError
 from postroom.message import new_id
 
@@ -45,10 +45,13 @@ def header(name: str) -> Ids:
     """Read this header, ignoring case."""
     lower = name.lower()
 
-    def read(delivery: Delivery, _body: Body) -> str | None:
+    def read(delivery: Delivery, parsed: Body) -> str | None:
         headers = delivery.message.headers
         values = (text for other, text in headers.items() if other.lower() == lower)
-        return headers.get(name) or next(values, None)
+        value = headers.get(name) or next(values, None)
+        if value is None and delivery.message.content_type == TEXT_FIELDS:
+            return parsed.text_at(name)  # a sensitive message is stored without these headers
+        return value
 
     return FieldRule(f"ids.header({name!r})", read)
 
@@ -85,8 +88,10 @@ def joined(*rules: Rule) -> Ids:
             value = rule.read(delivery, parsed) if isinstance(rule, FieldRule) else rule(delivery)
             if value is None or value == "":
                 return None
-            # Inboxes hold these ids, so no release may change the format.
-            parts.append(str(value).replace("\\", "\\\\").replace(":", "\\:"))
+            parts.append(str(value))
+        # Inboxes hold these ids, so no release may change the format.
+        if any(":" in part for part in parts):  # escaping would hide a key from `erase`
+            parts.append(".".join(str(len(part)) for part in parts))
         return ":".join(parts)
 
     names = (getattr(rule, "__name__", None) or repr(rule) for rule in rules)

@@ -6,6 +6,7 @@ pub/sub, as in Cosmic Python, is not durable, and has no driver.
 
 import asyncio
 import json
+import sys
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -385,3 +386,9 @@ def test_rehearse_asks_first_and_consumes_nothing(tmp_path, vhost, channel, monk
         ("c", "x", None, None, "no_handler"),
     ]
     assert "4 of 6 would fail" in run("rehearse", "--yes").stdout
+
+    sys.modules[module].billing.errors[UnknownType] = "ignore"
+    only_others = run("rehearse", "--yes", "--ignore", "paid")
+
+    assert only_others.exit_code == 1
+    assert "the whole sample is ignored" in only_others.stdout

@@ -26,11 +26,13 @@ from postroom import (
     message,
 )
 from postroom.broker import Sample
+from postroom.codecs.decoding import TEXT_FIELDS
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Result
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
-from postroom.errors import SettingsError, UnknownType
+from postroom.consumer.receiving.ordering import slot_of
+from postroom.errors import SettingsError, Undecodable, UnknownType
 from postroom.operations import Operations, Selection
 from postroom.route import matches_pattern
 from postroom.testing.delivering import deliver
@@ -41,6 +43,7 @@ from tests.consumer.postgresql import SERVERS, postgresql_billing
 MODES = ["direct", "store-first", "broker"]
 DEAD = Query(states=[State.DEAD])
 RULES = {"ids": ids.body("eventId"), "type_from": ids.header("kind")}
+KEYED = {"key_from": ids.body("orderNumber"), "version_from": ids.body("step")}
 
 
 @message("created", key="order_number", version="step")
@@ -224,6 +227,110 @@ async def test_an_operator_finds_a_dead_letter_by_its_id_type_and_key(simple, mo
     assert [dead.message.id for dead in listed.messages] == ["a-1"]
 
 
+async def test_a_start_identifies_dead_letters_which_then_park_their_keys(simple):
+    await simple.publish(foreign("created", "a", 1))
+    wrong = consumer_of(simple, on_dead="park", type_from=ids.header("knid"))
+    await simple.consume(wrong, until=simple.done(1))
+    await simple.publish(foreign("cancelled", "a", 2))
+    fixed = consumer_of(simple, on_dead="park", **RULES)
+
+    await simple.consume(fixed, until=simple.done(2))
+    assert await Desk(simple.store).replay(Query(ids=["a-1"], key="a", type="created")) == 1
+    await simple.consume(fixed, until=until(simple, events.Committed, 2))
+
+    assert simple.effects() == [("a", 1), ("a", 2)]
+
+
+async def test_messages_without_ids_or_keys_die_in_arrival_order(simple):
+    consumer = bare_consumer(simple, source=Source())
+    consumer.on("orders")(lambda _: None)
+
+    slots = {slot_of(identify(consumer, foreign("created", "a", step))) for step in (1, 2)}
+
+    assert len(slots) == 1
+
+
+async def test_different_dead_letters_that_get_one_id_are_reported_and_kept(simple):
+    await simple.publish(foreign("created", "a", 1), foreign("cancelled", "a", 2))
+    await simple.consume(consumer_of(simple, **RULES | {"ids": ids.own}), until=simple.done(2))
+    wrong = consumer_of(simple, **RULES | {"ids": ids.body("orderNumber")})
+    operations = Operations(Postroom(Settings(), store=simple.store, broker=simple.broker))
+
+    rehearsal = await operations.rehearse(consumers=[wrong])
+    await Desk(simple.store).replay(Query(type="cancelled"))
+    await simple.consume(wrong, until=until(simple, events.DeadLettered, 3))
+
+    assert [row.result for row in rehearsal.types] == ["id_conflict", "ok"]
+    [dead] = await simple.store.find(Query(type="cancelled"), limit=9)
+    assert "the id of a different message" in dead.error
+
+
+async def test_a_forgotten_type_rule_does_not_ignore_the_whole_topic(simple):
+    consumer = consumer_of(simple, ids=RULES["ids"], errors={UnknownType: "ignore"})
+
+    assert await deliver(consumer, foreign("created", "a", 1)) == [Result.DEAD]
+
+
+async def test_ignoring_everything_is_reported_and_leaves_no_id_or_version(simple):
+    consumer = consumer_of(
+        simple, errors={UnknownType: "ignore"}, versions=IgnoreStale(), **RULES | KEYED
+    )
+
+    await deliver(consumer, *(foreign("Created", "a", step) for step in range(20)))
+    await deliver(consumer, foreign("created", "a", 1))
+
+    assert "were all ignored" in warnings(simple)[0]
+    assert simple.effects() == [("a", 1)]
+
+
+async def test_an_ignored_type_without_an_id_leaves_no_gap(simple):
+    options = {"errors": {UnknownType: "ignore"}, "versions": ParkGaps()}
+    sent = foreign("viewed", "a", 1, eventId=None), foreign("created", "a", 2)
+
+    await deliver(consumer_of(simple, **options | RULES | KEYED), *sent)
+
+    assert simple.effects() == [("a", 2)]
+
+
+async def test_rules_that_find_no_key_or_version_are_reported(simple):
+    consumer = bare_consumer(simple, version_from=ids.body("stpe"), **RULES)
+    consumer.on("created", into=dict)(lambda _: None)
+    received = replace(foreign("created", "a", 1), content_type="order_created")
+
+    assert await deliver(consumer, received) == [Result.DONE]
+    assert [text.partition(",")[0] for text in warnings(simple)] == [
+        "created has no version",
+        "created has no key",
+    ]
+
+
+@pytest.mark.parametrize("header", ["kind", "knid"])
+async def test_the_fields_of_a_sensitive_stream_entry_are_hidden(simple, header):
+    @message("reset", sensitive=True)
+    class Reset(msgspec.Struct):
+        token: str
+
+    consumer = bare_consumer(simple, type_from=ids.header(header))
+    consumer.on(Reset)(lambda _: None)
+    fields = {"kind": "reset", "token": "secret"}
+    entry = replace(foreign("", "secret", 1), headers=fields, content_type=TEXT_FIELDS)
+
+    assert "secret" not in repr(identify(consumer, entry).message)
+
+
+async def test_a_tombstone_is_ignored_although_the_rules_read_the_body(simple):
+    consumer = consumer_of(simple, errors={Undecodable: "ignore"}, **RULES)
+    tombstone = Message(id="", type="orders", key="a", payload=b"")
+
+    assert await deliver(consumer, tombstone) == [Result.DONE]
+
+
+async def test_a_version_below_the_first_is_reported(simple):
+    await deliver(consumer_of(simple, versions=ParkGaps(), **RULES), foreign("created", "a", 0))
+
+    assert "has a version below 1" in warnings(simple)[0]
+
+
 async def test_a_replay_without_the_fix_of_its_type_dies_again(simple):
     wrong = RULES | {"type_from": ids.header("knid")}
     await simple.publish(foreign("created", "a", 1))
@@ -327,7 +434,7 @@ async def test_the_handler_check_takes_a_foreign_message(simple):
         (ids.header("absent"), b"", None),
         (ids.topic(-1), b"", "42"),
         (ids.topic(5), b"", None),
-        (ids.joined(ids.topic(0), ids.body("a")), b'{"a": "x:y"}', "order:x\\:y"),
+        (ids.joined(ids.topic(0), ids.body("a")), b'{"a": "x:y"}', "order:x:y:5.3"),
         (ids.joined(ids.topic(0), ids.body("a")), b"{}", None),
         (lambda _: UUID(int=1), b"", "00000000-0000-0000-0000-000000000001"),
     ],

@@ -102,7 +102,7 @@ async def receive(deliveries: AsyncIterator[Delivery], keyed: KeyScheduler) -> N
     """Hand over what arrives, with its key, which the broker has not been told."""
     async for delivery in deliveries:
         message = replace(delivery.message, key=delivery.message.headers.get("key"))
-        keyed.add(IdentifiedDelivery(delivery, message, problem=None, requeued=None))
+        keyed.add(IdentifiedDelivery(delivery, message))
 
 
 @given(
@@ -190,7 +190,7 @@ async def test_nothing_of_a_key_begins_after_an_error() -> None:
         for _ in made:
             delivery = await anext(deliveries)
             message = replace(delivery.message, key="k")
-            keyed.add(IdentifiedDelivery(delivery, message, problem=None, requeued=None))
+            keyed.add(IdentifiedDelivery(delivery, message))
         while not reasons:
             await asyncio.sleep(0)
         await asyncio.sleep(0)

@@ -17,7 +17,7 @@ from postroom.message import Limits, Message
 MAX_DECOMPRESSED = Limits().max_payload_bytes
 CONTENT_ENCODING = "content-encoding"
 CHARSET = re.compile(r';\s*charset="?([\w.:-]+)', re.IGNORECASE)
-_UNSPECIFIC = {"", "json", "text/plain", "application/octet-stream"}
+_UNSPECIFIC = {"text/plain", "application/octet-stream"}
 """Content types that senders or their drivers use for JSON when none was set."""
 _MASSTRANSIT = "application/vnd.masstransit+json"
 _GZIP = b"\x1f\x8b"
@@ -55,7 +55,10 @@ def media_type(content_type: str) -> str:
 def may_be_json(content_type: str) -> bool:
     """Return whether the content type is JSON or unspecific."""
     media = media_type(content_type)
-    return media.endswith(("/json", "+json", "/x-json")) or media in _UNSPECIFIC
+    is_media_type = "/" in media  # some producers put the event's type there
+    return (
+        media.endswith(("/json", "+json", "/x-json")) or media in _UNSPECIFIC or not is_media_type
+    )
 
 
 def charset(name: str) -> str:

@@ -591,7 +591,7 @@ def private_copy(message: Message) -> Message:
 def _no_type(message: Message) -> str:
     if message.topic:
         return f"a message without a type from the topic {message.topic}"
-    return "a message without a type or topic; have the sender set a type or a routing key"
+    return "a message without a type or topic; set `type_from`, or have the sender set a type"
 
 
 def require_types(types: Sequence[object]) -> None:

@@ -150,7 +150,7 @@ class VersionTracker:
             return not (newer and await run(passed(self._consumer, key, version + 1)))
         if isinstance(rule, IgnoreStale):
             return await run(advance(self._consumer, key, version)) == 1
-        # Accept a lower first version, so a producer that counts from 0 loses no messages.
+        # Accept a lower first version, as from a producer that counts from 0, unless it is late.
         first = version if rule.first is None else min(version, rule.first)
         if await run(advance(self._consumer, key, version, gapless_from=first)):
             return True

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from typing import Literal
 
-from postroom.broker import Delivery, Keeper, Sample, Sampler, Source
+from postroom.broker import Keeper, Sample, Sampler, Source
 from postroom.consumer import Consumer
 from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.receiving.identifier import Identifier
@@ -91,6 +91,8 @@ class Rehearser:
         self._types: dict[tuple[str, str | None, Verdict], RehearsedType] = {}
         self._identifiers = {consumer: Identifier(consumer) for consumer in self._receivers}
         self._messages: list[RehearsedMessage] = []
+        self._contents: dict[tuple[str, str], int] = {}
+        """By consumer and id: the hash of the first message's type and payload."""
         self._unnamed: Counter[str] = Counter()
 
     async def run(self, sample: int, confirm: Callable[[str], bool] | None) -> Rehearsal:
@@ -106,6 +108,7 @@ class Rehearser:
         for name, count in self._unnamed.items():
             text = f"{name} has {counted(count, 'stored message')}, but is not among the consumers"
             sources.warn("not_checked", text)
+        self._report_ignoring_all()
         if sample and not self._types:
             text = (
                 "nothing was decoded; check the ignored types, and that this is the producer's "
@@ -124,6 +127,14 @@ class Rehearser:
             incomplete=sources.incomplete,
             messages=self._messages,
         )
+
+    def _report_ignoring_all(self) -> None:
+        """Fail a sample of which nothing reaches a handler, as happens with wrong type names."""
+        working = {row.consumer for row in self._types.values() if row.result != "ignored"}
+        error = "the whole sample is ignored; check `type_from` and the handlers' type names"
+        for key, row in self._types.items():
+            if row.consumer not in working and row.states["sampled"]:
+                self._types[key] = replace(row, result="no_handler", error=error)
 
     async def _read_rows(self, database: Database, sample: int) -> None:
         store, before = database.abilities.searchable, None
@@ -162,7 +173,7 @@ class Rehearser:
         """Return whether the outbox's sample may not show what the consumer receives."""
         if consumer.broker is None or consumer.is_local:
             return False
-        if _has_source(consumer) or Identifier(consumer).has_rules:
+        if Identifier(consumer).has_rules:
             return True
         rows = self._types.values()
         return not any(row.consumer == consumer.name and row.states["sent"] for row in rows)
@@ -196,14 +207,12 @@ class Rehearser:
             self._sources.warn("order", f"{consumer.name}: {problem}; {fix}")
 
         identifier = Identifier(consumer, warn)
-        earlier: dict[str, Message] = {}
         for sample in samples:
             delivery = identifier.of_sample(sample)
             message = delivery.message
             if self._is_left_out(message):
                 continue
-            result, error = self._judge(consumer, delivery, earlier.get(message.id))
-            earlier.setdefault(message.id, message)
+            result, error = self._judge(consumer, message, identity_error(delivery))
             self._count(consumer, message, "sampled", result, error)
             self._messages.append(
                 RehearsedMessage(
@@ -219,18 +228,19 @@ class Rehearser:
             )
 
     def _judge(
-        self, consumer: Consumer, delivery: Delivery, with_same_id: Message | None
+        self, consumer: Consumer, message: Message, error: UnidentifiedError | None
     ) -> tuple[Verdict, str | None]:
-        message = delivery.message
-        if (error := identity_error(delivery)) is not None:
+        if error is not None:
             return ("ignored", None) if error.action == "ignore" else ("unidentified", error.reason)
         result, reason = self._decode(consumer, message, None)
         rule = consumer.errors.get(UnknownType if result == "no_handler" else Undecodable)
         if result != "ok" and rule == "ignore":
             return "ignored", None
-        if with_same_id is None or not consumer.handlers.uses_inbox(message):
+        key, content = (consumer.name, message.id), hash((message.type, message.payload))
+        if key not in self._contents or not consumer.handlers.uses_inbox(message):
+            self._contents[key] = content
             return result, reason
-        if (with_same_id.type, with_same_id.payload) == (message.type, message.payload):
+        if self._contents[key] == content:
             return "duplicate", None
         return "id_conflict", "a different message has this id, so it is dropped; correct `ids`"
 
@@ -254,14 +264,17 @@ class Rehearser:
                 self._add_stored(consumer, row)
 
     def _add_stored(self, consumer: Consumer, row: Entry) -> None:
+        identifier = self._identifiers[consumer]
+        message, error = row.message, None
         try:
-            message = self._identifiers[consumer].of_stored(row.message, needs_id=True)
-        except UnidentifiedError as error:
-            if not self._is_left_out(row.message):
-                result: Verdict = "ignored" if error.action == "ignore" else "unidentified"
-                self._count(consumer, row.message, row.state.value, result, error.reason)
-        else:
-            self._add(consumer, replace(message, id=row.message.id), row.state, row.unreadable)
+            message = identifier.of_stored(message, needs_id=True)
+        except UnidentifiedError as unidentified:
+            error = unidentified
+        if row.unreadable or not (error or identifier.has_rules):
+            self._add(consumer, message, row.state, row.unreadable)
+        elif not self._is_left_out(message):
+            example = replace(message, id=row.message.id)
+            self._count(consumer, example, row.state.value, *self._judge(consumer, message, error))
 
     def _add(
         self, consumer: Consumer | None, message: Message, state: State, damage: str | None = None

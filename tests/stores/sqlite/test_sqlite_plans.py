@@ -49,6 +49,7 @@ PLANS = {
     "row-owners": ["PRIMARY KEY (rowid=?)", "PRIMARY KEY (route=? AND number=?)"],
     "set-waiting": ["PRIMARY KEY (rowid=?)"],
     "reidentify": ["PRIMARY KEY (rowid=?)"],
+    "reidentify-dead": ["PRIMARY KEY (rowid=?)"],
     "set-dead": ["PRIMARY KEY (rowid=?)"],
     "set-sent": ["PRIMARY KEY (rowid=?)"],
     "delete-row": ["PRIMARY KEY (rowid=?)"],

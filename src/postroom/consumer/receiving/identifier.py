@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import TypeVar, cast
 
 from postroom._internal.sensitive_errors import hide_text
-from postroom.broker import Delivery, Sample
+from postroom.broker import Delivery, Sample, Source
 from postroom.codecs import (
     flaw,
 )
@@ -23,15 +23,17 @@ from postroom.consumer.receiving.identity import (
     broker_id_if_repeated,
     fit_to_row,
 )
-from postroom.consumer.receiving.rules import Rules, UnidentifiedError, Warn
+from postroom.consumer.receiving.rules import Rules, UnidentifiedError, Warn, as_sensitive
 from postroom.consumer.result import Action
-from postroom.errors import Undecodable, UnknownType
+from postroom.consumer.versions import ParkGaps
+from postroom.errors import Undecodable
 from postroom.ids import every_delivery, own
 from postroom.message import Message, is_sensitive, new_id, with_identity
 from postroom.retry import RetryAfter
 from postroom.route import task_name
 
 T = TypeVar("T")
+_IGNORED_BEFORE_WARNING = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,7 +54,12 @@ class Identifier:
         self._max_bytes = options.max_payload_bytes
         self._rules = Rules(options, warn)
         self._requeued = RequeuedIds() if options.ids is every_delivery else None
-        self._has_field_rules = any((options.type_from, options.key_from, options.version_from))
+        self._has_field_rules = options.source != Source() or any(
+            (options.type_from, options.key_from, options.version_from)
+        )
+        self._counts_every_version = isinstance(options.versions, ParkGaps)
+        self._ignored_so_far: int | None = 0
+        """None once a delivery was not ignored."""
         self.has_rules = self._has_field_rules or options.ids is not own
         self._expects_keys = options.key_from is not None or options.handlers.declares_keys
         self.is_active = self.has_rules or options.handlers.has_declarations
@@ -72,7 +79,9 @@ class Identifier:
             identified = IdentifiedDelivery(delivery, message)
         if identified.message.key != delivery.message.key:
             self._rules.check_order(delivery, identified.message)
-        elif identified.message.key is None and self._expects_keys:
+        elif identified.message.key is None and (
+            self._expects_keys or self.has_rules or identified.error
+        ):
             self._check_missing_key(identified)
         return identified
 
@@ -81,15 +90,22 @@ class Identifier:
         error = identified.error
         if error.action != "ignore" if error else self._rules.is_key_unknown(message):
             identified.is_key_unknown = True
-            self._rules.warn(
-                "a message cannot be handled and its key is unknown, so later messages of that key "
-                "may pass it",
-                "correct what its error names; until then, `postroom pause` keeps the order",
+            if self._expects_keys:
+                self._rules.warn(
+                    "a message cannot be handled and its key is unknown, so later messages of that "
+                    "key may pass it",
+                    "correct what its error names; until then, `postroom pause` keeps the order",
+                )
+        elif error is None and self._has_field_rules and self._options.concurrency > 1:
+            self._warn_if_handled(
+                message,
+                "has no key, so it is handled concurrently and in no order",
+                "if the order matters, set or correct `key_from`, or declare the key in @message",
             )
-        elif error is None and self._options.key_from and self._handlers.find(message):
-            name = self._handlers.type_of(message)
-            problem = f"`key_from` finds no key in a {name}, which therefore has no order"
-            self._rules.warn(problem, "correct the rule, unless that type needs none")
+
+    def _warn_if_handled(self, message: Message, problem: str, fix: str) -> None:
+        if self._handlers.find(message) is not None:
+            self._rules.warn(f"{self._handlers.type_of(message)} {problem}", fix)
 
     def of_sample(self, sample: Sample) -> Delivery:
         """Identify a message that is not being delivered; the result cannot be acknowledged."""
@@ -125,7 +141,40 @@ class Identifier:
         if errors:
             identified.error = self._explained(errors[0], message)
             identified.has_placeholder_id = message_id is None
+        elif self._options.versions or self._options.version_from:
+            self._check_version(message)
+        is_typed = not (errors and errors[0].lacks_type)
+        if self._has_field_rules and is_typed and self._rules.is_ignored(message):
+            self._ignore(identified)
+        else:
+            self._ignored_so_far = None
         return identified
+
+    def _check_version(self, message: Message) -> None:
+        rule = self._options.versions
+        if message.version is None:
+            if self._options.version_from is not None:
+                self._warn_if_handled(message, "has no version", "correct `version_from`")
+        elif isinstance(rule, ParkGaps) and rule.first is not None and message.version < rule.first:
+            problem = f"has a version below {rule.first}, which is dropped if it arrives late"
+            self._warn_if_handled(message, problem, "set ParkGaps(first=...) to the lowest version")
+
+    def _ignore(self, identified: IdentifiedDelivery) -> None:
+        """Skip it without an inbox row, so that it can be sent again if that was a mistake."""
+        message = identified.message
+        if self._counts_every_version and message.version is not None:
+            identified.error = None  # its attempt records the version
+        else:
+            identified.error = UnidentifiedError("its type is ignored")
+            identified.error.action = "ignore"
+        if self._ignored_so_far is not None:
+            self._ignored_so_far += 1
+            if self._ignored_so_far == _IGNORED_BEFORE_WARNING:
+                self._rules.warn(
+                    f"its first {_IGNORED_BEFORE_WARNING} messages were all ignored, the last of "
+                    f"the type {message.type}",
+                    "check `type_from` and the handlers' type names",
+                )
 
     def _with_fields(
         self, delivery: Delivery, body: Body, errors: list[UnidentifiedError]
@@ -137,6 +186,8 @@ class Identifier:
             name = _collecting(errors, rules.type_of, delivery, body)
             if name is None:
                 errors[0].lacks_type = True
+                if self._handlers.sensitive_types():  # it may be one of them
+                    message = as_sensitive(message)
             key = _collecting(errors, rules.key_of, delivery, body) or message.key
             version = _collecting(errors, rules.version_of, delivery, body)
             message = with_identity(message, name or message.type, key, version)
@@ -154,16 +205,23 @@ class Identifier:
         cause = error.__cause__
         explained = UnidentifiedError(error.reason)
         if cause is not None:
-            if is_sensitive(message) or (error.lacks_type and self._handlers.sensitive_types()):
+            if is_sensitive(message):
                 hide_text(cause)
             explained = UnidentifiedError(f"{error.reason} ({reason_of(cause):.500})")
             explained.__cause__ = cause
         explained.action = self._action(cause, None if error.lacks_type else message)
+        if not message.payload and self._ignores_tombstone(message):
+            explained.action = "ignore"
         return explained
 
+    def _ignores_tombstone(self, message: Message) -> bool:
+        """A rule finds nothing in an empty payload, which no class could decode either."""
+        registration = self._handlers.find(message)
+        is_wanted = registration is not None and registration.into in {None, bytes}
+        return self.has_rules and not is_wanted and self._policy.errors.get(Undecodable) == "ignore"
+
     def _action(self, cause: BaseException | None, typed: Message | None) -> Action:
-        is_unknown = typed is not None and self._handlers.find(typed) is None
-        if is_unknown and self._policy.errors.get(UnknownType) == "ignore":
+        if typed is not None and self._rules.is_ignored(typed):
             return "ignore"
         if isinstance(cause, RetryAfter):
             return "retry"

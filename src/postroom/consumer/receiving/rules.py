@@ -13,7 +13,8 @@ from uuid import UUID
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.codecs import flaw
-from postroom.codecs.decoding import Body
+from postroom.codecs.decoding import TEXT_FIELDS, Body
+from postroom.codecs.foreign import envelope_types
 from postroom.codecs.serializers import wire_name
 from postroom.consumer.handlers import Registration
 from postroom.consumer.options import ConsumerOptions
@@ -31,7 +32,7 @@ _FIELDS = {"ids": "id", "type_from": "type", "key_from": "key", "version_from": 
 
 
 class UnidentifiedError(Undecodable):
-    """A rule has failed, or the message has no id; a rule's exception is the `__cause__`.
+    """A rule has failed, the message has no id, or its type is ignored.
 
     A separate class, so that a rule that ignores undecodable payloads does not also ignore these.
     """
@@ -78,6 +79,11 @@ class Rules:
         rule = self._options.type_from
         message = delivery.message
         if rule is None:
+            if self._has_name_of_source(message) and self.is_ignored(message):
+                raise _error(
+                    "it has no type, so `errors` would ignore all messages of its source; set "
+                    "`type_from` on the consumer"
+                )
             return message.type
         name = _read_text("type_from", rule, delivery, body)
         is_untyped = message.type in {"", message.topic}
@@ -85,6 +91,16 @@ class Rules:
             # Otherwise a misspelled rule would give every type to the topic's only handler.
             raise _error(f"it has no type by {_title(rule)}; correct `type_from` on the consumer")
         return name or message.type
+
+    def _has_name_of_source(self, message: Message) -> bool:
+        source = self._options.source
+        names = "", source.queue, source.stream, *source.topics
+        return message.type == message.topic in names and not envelope_types(message)
+
+    def is_ignored(self, message: Message) -> bool:
+        """Return whether no handler takes the message, and `errors` says to skip such types."""
+        ignores = self._options.errors.get(UnknownType) == "ignore"
+        return ignores and self._handlers.find(message) is None
 
     def key_of(self, delivery: Delivery, body: Body) -> str | None:
         """Return the key, before a class's declaration applies. Raises UnidentifiedError."""
@@ -112,7 +128,7 @@ class Rules:
         if registration is None or declared is None:
             return message
         if declared.sensitive and not is_sensitive(message):
-            message = message.with_headers({**message.headers, SENSITIVE: "true"})
+            message = as_sensitive(message)
         has_rule = self._options.key_from is not None
         is_compared = not has_rule and self._compared.get(declared.name, 0) < _KEY_SAMPLE
         needs_key = declared.key is not None and (message.key is None or is_compared)
@@ -183,6 +199,8 @@ class Rules:
         """Warn if the broker may divide the messages of a key that it does not know."""
         if message.key is None or not getattr(delivery, "is_partitioned", False):
             return
+        if self._options.versions is not None and message.version is not None:
+            return
         broker_key = delivery.message.key
         if broker_key is not None:
             earlier = self._broker_keys.get(message.key, broker_key)
@@ -200,6 +218,12 @@ class Rules:
         if problem not in self._warnings:
             self._warnings[problem] = None
             self._warn(printable(problem), fix)
+
+
+def as_sensitive(message: Message) -> Message:
+    """Return the message with the mark, and without headers that repeat its payload."""
+    headers = {} if message.content_type == TEXT_FIELDS else message.headers
+    return message.with_headers({**headers, SENSITIVE: "true"})
 
 
 def _read(option: str, rule: Rule, delivery: Delivery, body: Body) -> object:

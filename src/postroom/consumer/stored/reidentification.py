@@ -8,7 +8,9 @@ queued under its former identity, because reads would skip it and return its suc
 import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 
+from postroom import events
 from postroom.abilities.workers import running_in
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.identifier import Identifier
@@ -22,7 +24,10 @@ from postroom.store import IDENTIFIED_AGAIN, Query, Reidentifies, Store, inbox_r
 Verdicts = dict[int, Outcome | Unavailable]
 """By seq."""
 _PAGE = 100
-_UNFINISHED = (State.READY, State.WAITING, State.HELD)
+_UNFINISHED = (State.READY, State.WAITING, State.HELD, State.DEAD)
+_DEAD_PAGES = 100
+"""How far a starting consumer with rules looks for a dead letter that they identify."""
+_ID_CONFLICT = "`ids` gives it the id of a different message; correct the rule, or discard it"
 _OLD_DRIVER = "`type_from` gives it another type, which the store's driver cannot save; upgrade it"
 
 
@@ -31,6 +36,7 @@ class Reidentification:
 
     def __init__(self, parts: SharedParts, identifier: Identifier) -> None:
         self._options = parts.options
+        self._emit = parts.observers.emit
         self._versions = parts.versions
         self._identifier = identifier
         self._route = inbox_route(parts.options.name)
@@ -48,20 +54,30 @@ class Reidentification:
         store = self._options.store
         if self._options.mode != "broker" and self._identifier.is_active:
             with suppress(StoreError):  # each row is checked again when it is read
-                if isinstance(store, Store) and await self._is_oldest_outdated(store):
+                if isinstance(store, Store) and await self._has_outdated_rows(store):
                     await self.rewrite_page(store)
                     while self.is_scanning:
                         await self.rewrite_page(store)
 
-    async def _is_oldest_outdated(self, store: Store) -> bool:
+    async def _has_outdated_rows(self, store: Store) -> bool:
         query = Query(route=self._route, states=(State.READY, State.WAITING))
         oldest = await store.find(query, limit=_PAGE)
         # A peer's scan may be under way.
-        return any(entry.error == IDENTIFIED_AGAIN or self._new_message(entry) for entry in oldest)
+        if any(entry.error == IDENTIFIED_AGAIN or self._new_message(entry) for entry in oldest):
+            return True
+        query = replace(query, states=(State.DEAD,))
+        for _ in range(_DEAD_PAGES if self._identifier.has_rules else 1):
+            page = await store.find(query, limit=_PAGE)
+            is_outdated = any(map(self._new_message, page))
+            if is_outdated or len(page) < _PAGE:
+                return is_outdated
+            query = replace(query, after_seq=page[-1].seq)
+        return False
 
     async def check(self, store: Store, entries: Sequence[Entry]) -> Verdicts | None:
         """Return the outcomes of the rows that get no attempt; None if one must be rewritten."""
         verdicts: Verdicts = {}
+        duplicates = []
         for entry in entries if self._options.broker is not None else ():
             try:
                 message = self._identifier.of_stored(entry.message)
@@ -70,12 +86,18 @@ class Reidentification:
                 continue
             if message is entry.message or entry.unreadable or running_in(entry):
                 continue
-            if await self._is_duplicate(store, entry, message):
+            other = await self._with_same_id(store, entry, message)
+            if other is not None and (other.type, other.payload) == (message.type, message.payload):
                 verdicts[entry.seq] = Sent()
+                duplicates.append(message)
+            elif other is not None:
+                verdicts[entry.seq] = Dead(_ID_CONFLICT, blocks=self._options.failures.park)
             elif isinstance(store, Reidentifies):
                 return None
             elif message.type != entry.message.type:
                 verdicts[entry.seq] = Dead(_OLD_DRIVER, blocks=self._options.failures.park)
+        for message in duplicates:
+            self._emit(events.Duplicate(consumer=self._options.name, message=message))
         return verdicts
 
     def _outcome_of(self, entry: Entry, error: UnidentifiedError) -> Outcome | Unavailable:
@@ -99,8 +121,9 @@ class Reidentification:
             page = await store.find(query, limit=_PAGE)
             for entry in page:
                 message = self._new_message(entry)
-                if message is not None and not await self._is_duplicate(store, entry, message):
-                    await store.reidentify(entry, message)
+                if message is not None and not await self._with_same_id(store, entry, message):
+                    parks = self._options.failures.park and message.key != entry.message.key
+                    await store.reidentify(replace(entry, blocks=entry.blocks or parks), message)
             self._rewritten_to = page[-1].seq if len(page) == _PAGE else 0
         self._versions.wake()  # the rows are due
 
@@ -108,13 +131,13 @@ class Reidentification:
         if entry.unreadable or running_in(entry):
             return None
         try:
-            message = self._identifier.of_stored(entry.message)
+            message = self._identifier.of_stored(entry.message, needs_id=entry.state is State.DEAD)
         except UnidentifiedError:  # `check` gives it its outcome
             return None
         return None if message is entry.message else message
 
-    async def _is_duplicate(self, store: Store, entry: Entry, message: Message) -> bool:
+    async def _with_same_id(self, store: Store, entry: Entry, message: Message) -> Message | None:
         if message.id == entry.message.id:
-            return False
+            return None
         others = await store.find(Query(route=self._route, ids=[message.id]), limit=1)
-        return any(other.seq != entry.seq for other in others)
+        return next((other.message for other in others if other.seq != entry.seq), None)

@@ -143,17 +143,21 @@ class Tables:
         self.outbox[entry.seq] = entry
 
     def reidentify(self, entry: Entry, message: Message, now: datetime) -> bool:
-        """Give an unfinished row this message, as a blocking retry that is due."""
+        """Give the row this message; unless it is dead, as a blocking retry that is due."""
         row = self.outbox.get(entry.seq)
         if row is None or (row.message.id, row.lane) != (entry.message.id, entry.lane):
             return False
-        if row.state not in {State.READY, State.WAITING, State.HELD}:
+        is_dead = entry.state is State.DEAD
+        if row.state not in ({State.DEAD} if is_dead else {State.READY, State.WAITING, State.HELD}):
             return False
         if message.id != row.message.id and (row.route, message.id) in self.ids:
             raise StoreUnavailable(f"another row has the id {message.id}")
         self.ids.remove((row.route, row.message.id))
         self.ids.add((row.route, message.id))
-        row = replace(row, state=State.WAITING, blocks=True, due_at=now, error=IDENTIFIED_AGAIN)
+        if is_dead:
+            row = replace(row, blocks=entry.blocks)
+        else:
+            row = replace(row, state=State.WAITING, blocks=True, due_at=now, error=IDENTIFIED_AGAIN)
         self.change(replace(row, message=message, lane=lane_of(message.key, message.id)))
         return True
 

@@ -781,6 +781,13 @@ set id = :id, type = :type, [key] = :key, version = :version, headers = :headers
 from postroom_outbox as entry with ({seek-seq}, rowlock)
 where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
 
+-- name: reidentify-dead
+update entry
+set id = :id, type = :type, [key] = :key, version = :version, headers = :headers, lane = :lane,
+    blocks = :blocks
+from postroom_outbox as entry with ({seek-seq}, rowlock)
+where seq = :seq and id = :old_id and lane = :old_lane and state = 'dead';
+
 -- name: set-waiting
 update entry set {as-waiting} from {chosen-to-change};
 

@@ -727,6 +727,12 @@ set id = :id, type = :type, `key` = :key, version = :version, headers = :headers
     state = 'waiting', blocks = 1, due_at = {now}, error = :error
 where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
 
+-- name: reidentify-dead
+update postroom_outbox force index (by_seq)
+set id = :id, type = :type, `key` = :key, version = :version, headers = :headers, lane = :lane,
+    blocks = :blocks
+where seq = :seq and id = :old_id and lane = :old_lane and state = 'dead';
+
 -- name: set-waiting
 update postroom_outbox force index (by_seq) set {as-waiting} where seq in :seqs;
 

@@ -246,6 +246,12 @@ set id = :id, type = :type, key = :key, version = :version, headers = :headers, 
     state = 'waiting', blocks = true, due_at = {now}, error = :error
 where seq = :seq and id = :old_id and lane = :old_lane and state in ('ready', 'waiting', 'held');
 
+-- name: reidentify-dead
+update postroom_outbox
+set id = :id, type = :type, key = :key, version = :version, headers = :headers, lane = :lane,
+    blocks = :blocks
+where seq = :seq and id = :old_id and lane = :old_lane and state = 'dead';
+
 -- name: set-waiting
 update postroom_outbox as entry set {as-waiting} where {where-seqs};
 

@@ -587,6 +587,8 @@ class SqlStore(SqlWriter):
                 await tx.change_many("lock-lanes", lanes)
             if "note-orphaned" in tx.sql:  # its former key may have held rows
                 await tx.change_many("note-orphaned", lanes)
+            if entry.state is State.DEAD:
+                return bool(await tx.change("reidentify-dead", blocks=entry.blocks, **values))
             return bool(await tx.change("reidentify", error=IDENTIFIED_AGAIN, **values))
 
         return await self._dialect.write(write)

@@ -58,7 +58,11 @@ class StoredMessageTests(StoreHooks):
         assert await store.reidentify(before, identified)
 
         assert not await store.reidentify(before, identified)
-        assert not await store.reidentify(await stage.row("dead"), message("other"))
+        dead = await stage.row("dead")
+        assert not await store.reidentify(replace(dead, state=State.READY), message("parked", "p"))
+        assert await store.reidentify(replace(dead, blocks=True), message("parked", "p"))
+        parked = await stage.row("parked")
+        assert (parked.state, parked.blocks, parked.error) == (State.DEAD, True, DEAD.error)
         after = await stage.row("é'1")
         assert (after.message, after.seq, after.lane) == (
             identified,
