@@ -105,13 +105,17 @@ _draft = draft_of(Message)
 
 
 def with_identity(
-    original: Message, name: str, key: str | None, version: int | None, message_id: str = ""
+    original: Message,
+    name: str,
+    key: str | None,
+    version: int | None,
+    message_id: str | None = None,
 ) -> Message:
     """Return the message with this type, key, version and, if given, id; faster than `replace`."""
     message = _draft()
     message.type = name
     message.payload = original.payload
-    message.id = message_id or original.id
+    message.id = original.id if message_id is None else message_id
     message.content_type = original.content_type
     message.key = key
     message.version = version
