@@ -6,9 +6,7 @@ from typing import TypeVar, cast
 
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Delivery, Sample, Source
-from postroom.codecs import (
-    flaw,
-)
+from postroom.codecs import flaw
 from postroom.codecs.decoding import Body
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import SERVICE_ID, sender_id
@@ -54,13 +52,14 @@ class Identifier:
         self._max_bytes = options.max_payload_bytes
         self._rules = Rules(options, warn)
         self._requeued = RequeuedIds() if options.ids is every_delivery else None
-        self._has_field_rules = options.source != Source() or any(
+        self._reads_foreign_format = options.source != Source() or any(
             (options.type_from, options.key_from, options.version_from)
         )
+        """Whether it has a source, or a rule other than `ids`."""
         self._counts_every_version = isinstance(options.versions, ParkGaps)
         self._ignored_so_far: int | None = 0
         """None once a delivery was not ignored."""
-        self.has_rules = self._has_field_rules or options.ids is not own
+        self.has_rules = self._reads_foreign_format or options.ids is not own
         self._expects_keys = options.key_from is not None or options.handlers.declares_keys
         self.is_active = self.has_rules or options.handlers.has_declarations
         """Whether a rule or a class can add anything to a message's own fields."""
@@ -88,15 +87,18 @@ class Identifier:
     def _check_missing_key(self, identified: IdentifiedDelivery) -> None:
         message = identified.message
         error = identified.error
-        if error.action != "ignore" if error else self._rules.is_key_unknown(message):
-            identified.is_key_unknown = True
+        if error is None:
+            identified.is_key_unknown = self._rules.is_key_unknown(message)
+        else:
+            identified.is_key_unknown = error.action != "ignore"
+        if identified.is_key_unknown:
             if self._expects_keys:
                 self._rules.warn(
                     "a message cannot be handled and its key is unknown, so later messages of that "
                     "key may pass it",
                     "correct what its error names; until then, `postroom pause` keeps the order",
                 )
-        elif error is None and self._has_field_rules and self._options.concurrency > 1:
+        elif error is None and self._reads_foreign_format and self._options.concurrency > 1:
             self._warn_if_handled(
                 message,
                 "has no key, so it is handled concurrently and in no order",
@@ -132,7 +134,7 @@ class Identifier:
         # Only the default rule: the inbox holds the ids that a configured one has given so far.
         if not has_own_id and self._options.ids is own and not flaw(message):
             senders_id = sender_id(message)
-        message_id = senders_id or _collecting(errors, self._id_of, delivery, body)
+        message_id = senders_id or _try_rule(errors, self._id_of, delivery, body)
         # A dead letter still needs an id to be stored under.
         message = fit_to_row(message, message_id or delivery.native_id or str(new_id()))
         identified = IdentifiedDelivery(delivery, message, requeued=self._requeued)
@@ -144,7 +146,7 @@ class Identifier:
         elif self._options.versions or self._options.version_from:
             self._check_version(message)
         is_typed = not (errors and errors[0].lacks_type)
-        if self._has_field_rules and is_typed and self._rules.is_ignored(message):
+        if self._reads_foreign_format and is_typed and self._rules.is_ignored(message):
             self._ignore(identified)
         else:
             self._ignored_so_far = None
@@ -182,14 +184,14 @@ class Identifier:
         """Find as much as possible, so that even a dead letter can park its key."""
         rules = self._rules
         message = delivery.message
-        if self._has_field_rules:
-            name = _collecting(errors, rules.type_of, delivery, body)
+        if self._reads_foreign_format:
+            name = _try_rule(errors, rules.type_of, delivery, body)
             if name is None:
                 errors[0].lacks_type = True
                 if self._handlers.sensitive_types():  # it may be one of them
                     message = as_sensitive(message)
-            key = _collecting(errors, rules.key_of, delivery, body) or message.key
-            version = _collecting(errors, rules.version_of, delivery, body)
+            key = _try_rule(errors, rules.key_of, delivery, body) or message.key
+            version = _try_rule(errors, rules.version_of, delivery, body)
             message = with_identity(message, name or message.type, key, version)
         return rules.with_declared(message)
 
@@ -243,7 +245,7 @@ class Identifier:
                 return self._of_unidentified(message, original, needs_id=needs_id)
         if not self.is_active or self._is_local(message):
             return message
-        completed = self._with_missing_fields(message) if self._has_field_rules else message
+        completed = self._with_missing_fields(message) if self._reads_foreign_format else message
         completed = self._rules.with_declared(completed)
         if completed is message or completed == message:
             return message
@@ -264,11 +266,11 @@ class Identifier:
             return message
         delivery = _as_delivery(Sample(message=message))
         body = Body(message, self._max_bytes)
-        name = _collecting([], rules.type_of, delivery, body) if lacks_type else None
-        key = _collecting([], rules.key_of, delivery, body) if message.key is None else message.key
+        name = _try_rule([], rules.type_of, delivery, body) if lacks_type else None
+        key = _try_rule([], rules.key_of, delivery, body) if message.key is None else message.key
         version = message.version
         if lacks_version:
-            version = _collecting([], rules.version_of, delivery, body)
+            version = _try_rule([], rules.version_of, delivery, body)
         typed = with_identity(message, name or message.type, key, version)
         if message.type == message.topic or self._handlers.find(typed) is not None:
             return typed
@@ -288,7 +290,7 @@ class Identifier:
             raise self._explained(errors[0], message)
         message_id = None
         if original.has_placeholder_id and self._requeued is None:
-            message_id = _collecting(errors, self._rules.id_of, delivery, body)
+            message_id = _try_rule(errors, self._rules.id_of, delivery, body)
         if errors:
             error = self._explained(errors[0], message)
             if needs_id or error.action != "dead":
@@ -298,12 +300,13 @@ class Identifier:
         return fit_to_row(message, message_id or stored.id)
 
 
-def _collecting(
+def _try_rule(
     errors: list[UnidentifiedError],
     find: Callable[[Delivery, Body], T],
     delivery: Delivery,
     body: Body,
 ) -> T | None:
+    """Return the value; after a failure, append it to `errors` and return None."""
     try:
         return find(delivery, body)
     except UnidentifiedError as error:

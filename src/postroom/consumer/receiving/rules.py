@@ -95,7 +95,8 @@ class Rules:
     def _has_name_of_source(self, message: Message) -> bool:
         source = self._options.source
         names = "", source.queue, source.stream, *source.topics
-        return message.type == message.topic in names and not envelope_types(message)
+        is_untyped = message.type == message.topic
+        return is_untyped and message.topic in names and not envelope_types(message)
 
     def is_ignored(self, message: Message) -> bool:
         """Return whether no handler takes the message, and `errors` says to skip such types."""
@@ -187,7 +188,7 @@ class Rules:
         """Return whether a message without a key may get one after a fix of the consumer."""
         registration = self._handlers.find(message)
         if registration is None:
-            return self._options.errors.get(UnknownType) != "ignore"
+            return not self.is_ignored(message)
         if registration.declared is not None and registration.declared.key is not None:
             try:
                 registration.decode(message, self._max_bytes)
