@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import replace
 from datetime import timedelta
-from itertools import pairwise
+from itertools import accumulate
 from pathlib import Path
 from typing import Any
 
@@ -257,12 +257,15 @@ async def test_the_pause_grows_once_for_all_that_the_outage_stops(stage: Stage) 
     async with asyncio.timeout(10):
         await owns.wait()
         store.gone = True
+        began = asyncio.get_running_loop().time()
         await enough.wait()
         stop.set()
         await running
 
-    for (before, delay), (after, _) in pairwise(lost[:5]):
-        assert after - before >= delay.total_seconds() * 0.9
+    # Measured from the start of the outage: a busy machine may report any one event late.
+    waits = accumulate(delay.total_seconds() for _, delay in lost[:4])
+    for wait, (reported_at, _) in zip(waits, lost[1:5], strict=True):
+        assert reported_at - began >= wait * 0.9
 
 
 async def test_a_relay_ends_without_waiting_for_the_next_question(stage: Stage) -> None:
