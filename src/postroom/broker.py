@@ -250,6 +250,88 @@ class SourceReader(Protocol):
         ...
 
 
+@runtime_checkable
+class FieldCarrier(Protocol):
+    """For a broker that can send some of `Message.broker_fields` (optional)."""
+
+    def check_fields(self, message: Message) -> None:
+        """Raise RefusedForGood, naming a field that it cannot send as given.
+
+        Does no I/O, and may be called from any thread, also before `open`.
+        """
+        ...
+
+
+def check_broker_fields(broker: object, message: Message) -> None:
+    """Raise RefusedForGood unless the broker can send the message's `broker_fields`."""
+    if isinstance(broker, FieldCarrier):
+        broker.check_fields(message)
+    else:
+        message.broker_fields.require_only(getattr(broker, "name", "this broker"))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Destination:
+    """Where a route publishes in a broker that others own; `Route` describes the fields."""
+
+    exchange: str | None = None
+    queue: str | None = None
+    stream: str | None = None
+    payload_field: str | None = None
+
+    def __bool__(self) -> bool:
+        """Return False for Postroom's own layout."""
+        return (self.exchange, self.queue, self.stream) != (None, None, None)
+
+    def name_for(self, message_type: str, topic: str) -> str:
+        """Return the exchange, queue or stream of a message."""
+        name = self.exchange or self.queue or self.stream or ""
+        return topic.join(part.replace("{type}", message_type) for part in name.split("{topic}"))
+
+    def require_only(self, broker: str, *supported: str) -> None:
+        """Raise SettingsError if a field is set that this broker has no use for."""
+        for option in fields(self):
+            if option.name not in supported and getattr(self, option.name) is not None:
+                raise SettingsError(
+                    f"`{option.name}` does not apply to {broker}, which takes "
+                    f"{', '.join((*supported, 'topic'))}"
+                )
+
+
+@runtime_checkable
+class DestinationWriter(Protocol):
+    """For a broker that can publish to exchanges, queues or streams that others own (optional)."""
+
+    def add_destination(self, destination: Destination) -> None:
+        """Note that a route publishes there. Idempotent, and does no I/O. Raises SettingsError."""
+        ...
+
+    async def publish_to(
+        self,
+        destination: Destination,
+        messages: Sequence[Message],
+        *,
+        timeout: timedelta,
+        pipelined: bool,
+    ) -> Sequence[BrokerError | None]:
+        """Like `publish` or `publish_pipelined`; it creates, changes and trims nothing there."""
+        ...
+
+
+@runtime_checkable
+class RouteInspector(Protocol):
+    """For a broker that can check where a route publishes (optional)."""
+
+    async def inspect_route(
+        self, destination: Destination, topics: Mapping[str, str]
+    ) -> Sequence["TopologyPart"]:
+        """Return the parts that others own, with their state and warning. Changes nothing.
+
+        `topics` has the topic of each known message type. Raises BrokerUnavailable.
+        """
+        ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
     """A message that was read without being consumed; the fields are those of its delivery."""
@@ -482,6 +564,8 @@ class TopologyPart:
     """Whether others own it, so that it is never created, changed or deleted."""
     state: Literal["unknown", "found", "missing", "unused"] = "unknown"
     """Set by `inspect_topology`; `unused` is a binding of Postroom's that no handler needs."""
+    warning: str = ""
+    """Set by `inspect_route`: what publishing there would change or risk, and the fix."""
 
 
 APPLY = "`postroom topology MODULE:CONSUMER --apply` creates what is missing"

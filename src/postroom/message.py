@@ -7,18 +7,23 @@ from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from types import MappingProxyType
-from typing import Any, TypeVar, cast, get_origin
+from typing import TYPE_CHECKING, Any, TypeVar, cast, get_origin
 from uuid import UUID
 
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.fast_init import draft_of
 from postroom.errors import MessageTooLarge, SettingsError
 
+if TYPE_CHECKING:
+    from postroom.broker_fields import BrokerFields, Value
+
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 REPLAY = "postroom-replay"
 """The header that a relay adds to a replay of a sent message; its value is the row's seq."""
 SENSITIVE = "postroom-sensitive"
 """The header of a message whose payload is never displayed or archived, nor kept once done."""
+FIELDS = "postroom-fields"
+"""The header that stores `Message.broker_fields`; a driver converts it, and does not send it."""
 _VERSION = 7
 _RANDOM_BITS = 0x0FFF_3FFF_FFFF_FFFF_FFFF
 _VERSION_AND_VARIANT = 0x7000_8000_0000_0000_0000
@@ -55,13 +60,17 @@ def _new_id_number() -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Message:
-    """An encoded message, which is immutable from the producer to the consumers."""
+    """An encoded message, which is immutable from the producer to the consumers.
+
+    For `put`, the key may also be bytes, the payload None (a tombstone), and a header any value
+    that the broker has a type for. `put` moves those into `broker_fields`.
+    """
 
     type: str
     """An explicit, stable name such as `shop.order-placed`; never an import path."""
     payload: bytes
     id: str = field(default_factory=new_id_text)
-    """A UUIDv7 as text, generated before any publish; the inbox deduplicates on it."""
+    """By default a UUIDv7, generated before any publish; the inbox deduplicates on it."""
     content_type: str = "application/json"
     key: str | None = None
     """The ordering key: messages with the same key keep their order. None means no ordering."""
@@ -74,6 +83,31 @@ class Message:
     """The earliest publish time; until then the message has no position in its key's order."""
     expires_at: datetime | None = None
     """The message becomes dead if it was not sent by this time."""
+
+    if TYPE_CHECKING:
+
+        def __init__(  # noqa: PLR0913 - the generated one, with the types that `put` accepts
+            self,
+            *,
+            type: str,  # noqa: A002
+            payload: bytes | None,
+            id: str = ...,  # noqa: A002
+            content_type: str = ...,
+            key: str | bytes | None = ...,
+            version: int | None = ...,
+            headers: Mapping[str, Value] = ...,
+            topic: str = ...,
+            deliver_at: datetime | None = ...,
+            expires_at: datetime | None = ...,
+        ) -> None: ...
+
+    @property
+    def broker_fields(self) -> "BrokerFields":
+        """Its binary key, typed headers and properties, and whether it is a tombstone."""
+        from postroom.broker_fields import BrokerFields  # noqa: PLC0415 - most messages have none
+
+        text = self.headers.get(FIELDS)
+        return BrokerFields() if text is None else BrokerFields.from_header(text)
 
     def __repr__(self) -> str:
         """Show the fields, except for the payload of a sensitive message."""

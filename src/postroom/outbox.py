@@ -20,9 +20,10 @@ from postroom._internal.derived_ids import (
     warn_if_random,
 )
 from postroom._internal.external import Replicating, check_message, unsupported
+from postroom.broker import check_broker_fields
 from postroom.chain import chained, type_of_cause
 from postroom.codecs import PutOptions, check, check_moment, encode_to
-from postroom.codecs.encoding import UNIQUE_NEEDS_PUT, is_sensitive_event
+from postroom.codecs.encoding import UNIQUE_NEEDS_PUT, is_sensitive_event, normalized
 from postroom.codecs.unique import Unique, pop_unique
 from postroom.connections import (
     AsyncConnection,
@@ -38,8 +39,8 @@ from postroom.connections.clients import async_client, sync_client
 from postroom.connections.detect import unwrapped
 from postroom.connections.tenants import tenant_check
 from postroom.connections.transaction import JoinedTransaction, join, join_async
-from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsError
-from postroom.message import SENSITIVE, Limits, Message
+from postroom.errors import InvalidMessage, NoTransaction, PutRefused, RefusedForGood, SettingsError
+from postroom.message import FIELDS, SENSITIVE, Limits, Message
 from postroom.route import Routes, type_title
 from postroom.statement import Statement
 from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, consumer_of, driver_of
@@ -535,6 +536,7 @@ class _Encoder:
         self.driver = driver_of(store)
         self.tenant = tenant_check(store)
         self._limits = limits
+        self._routes = routes
         self._destination_of = _by_type(routes)
         self._fan_out_places = sorted(
             {place for route in routes if len(route.places) > 1 for place in route.places}
@@ -680,19 +682,46 @@ class _Encoder:
         limit = self._limits.max_headers_bytes
         if not isinstance(event, Message):
             message = encode_to(event, options, self._topic_of)
-            if (ids := current_ids.get()) is not None:
+            if (ids := current_ids.get()) is not None and options.get("id") is None:
                 identity = (message.type, message.topic, message.key)
                 message = replace(message, id=ids.next_id(identity, message.payload))
-            return chained(message, trace=copy_trace, max_header_bytes=limit)
-        if options:
-            raise InvalidMessage(
-                f"put() does not apply {', '.join(sorted(options))} to a prebuilt Message; set it "
-                "on the Message"
-            )
-        event = chained(event, trace=copy_trace, max_header_bytes=limit)
-        check(event)
-        warn_if_random(event)
-        return event if event.topic else replace(event, topic=self._topic_of(event.type))
+            message = chained(message, trace=copy_trace, max_header_bytes=limit)
+        else:
+            if options and (others := options.keys() - {"properties"}):
+                raise InvalidMessage(
+                    f"put() does not apply {', '.join(sorted(others))} to a prebuilt Message; set "
+                    "it on the Message"
+                )
+            message = normalized(event, options.get("properties"))
+            message = chained(message, trace=copy_trace, max_header_bytes=limit)
+            check(message)
+            warn_if_random(message)
+            if not message.topic:
+                message = replace(message, topic=self._topic_of(message.type))
+        has_fields = message.headers and FIELDS in message.headers
+        return self._with_checked_fields(message) if has_fields else message
+
+    def _with_checked_fields(self, message: Message) -> Message:
+        """Refuse the fields that the broker cannot carry, unless they are only forwarded."""
+        route = self._routes.of_type(message.type)
+        if route is None or not route.uses_broker:
+            return message
+        fields = message.broker_fields
+        broker = self._routes.brokers.get(route.broker)
+        try:
+            if route.external:
+                fields.require_only(f"the connector of the external route {route.name!r}")
+            elif broker is not None:
+                check_broker_fields(broker, message)
+        except RefusedForGood as error:
+            if not fields.is_received:
+                raise InvalidMessage(f"{message.type}: {error.reason}") from None
+        else:
+            if broker is not None or not fields.is_received:
+                return message
+        return message.with_headers(
+            {name: text for name, text in message.headers.items() if name != FIELDS}
+        )
 
     def _topic_of(self, name: str) -> str:
         return self._destination_of(name).topic

@@ -1,6 +1,6 @@
 """Routes: the broker, topic and retry policy for each message type."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from functools import lru_cache
@@ -9,6 +9,8 @@ from typing import Literal
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.cloudevents import is_source
 from postroom._internal.combinations import warn_once
+from postroom.broker import Destination, DestinationWriter
+from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.retry import RetryPolicy
 from postroom.store import consumer_of, inbox_route
@@ -18,6 +20,8 @@ DEFAULT_BROKER = "default"
 _LOCAL = "postroom:"
 _INTEGRATION_KINDS = frozenset({"task", "webhook"})
 """The local types of Celery's and Django's tasks, and of webhooks."""
+_LOCAL_BROKERS = frozenset({"sqlite", "memory"})
+"""They replace any broker in development and tests, and so ignore a route's destination."""
 
 
 def local_type(consumer: str, kind: str) -> str:
@@ -75,6 +79,38 @@ class Route:
     """Publish to `OUTBOX.TOPIC`, so that each tenant has its own topics and queues."""
     external: bool = False
     """Debezium publishes its messages from PostgreSQL's log; relays send only their replays."""
+    exchange: str | None = None
+    """An existing RabbitMQ exchange; the topic is the routing key. In this and the next two names,
+    `{type}` and `{topic}` stand for those of the message."""
+    queue: str | None = None
+    """An existing queue of RabbitMQ, SQS or Service Bus."""
+    stream: str | None = None
+    """An existing stream of Redis or NATS."""
+    payload_field: str | None = None
+    """The field of a Redis stream entry that gets the payload."""
+
+    @property
+    def destination(self) -> Destination:
+        """The exchange, queue or stream, as drivers take it."""
+        return Destination(
+            exchange=self.exchange,
+            queue=self.queue,
+            stream=self.stream,
+            payload_field=self.payload_field,
+        )
+
+    def introduce_to(self, broker: object) -> None:
+        """Tell its broker where it publishes. Raises SettingsError if that does not fit."""
+        destination = self.destination
+        if not destination:
+            return
+        try:
+            if isinstance(broker, DestinationWriter):
+                broker.add_destination(destination)
+            elif (driver := getattr(broker, "name", "this broker")) not in _LOCAL_BROKERS:
+                destination.require_only(driver)
+        except SettingsError as error:
+            raise SettingsError(f"route {self.name!r}: {error}") from None
 
     @property
     def uses_broker(self) -> bool:
@@ -100,6 +136,7 @@ class Route:
                 "spaces, such as https://example.com/shop"
             )
         self._check_parking()
+        self._check_destination()
         if not self.external:
             return
         for option in ("at_most_once", "cloudevents", "per_outbox"):
@@ -109,6 +146,19 @@ class Route:
             raise ValueError(
                 "external: a route with consumers publishes nothing; add publish = true, or "
                 "remove external"
+            )
+
+    def _check_destination(self) -> None:
+        names = [name for name in (self.exchange, self.queue, self.stream) if name is not None]
+        if len(names) > 1:
+            raise ValueError("a route has one destination: set only exchange, queue or stream")
+        if "" in (self.queue, self.stream, self.payload_field):
+            raise ValueError("queue, stream or payload_field is empty; set it, or leave it out")
+        if self.payload_field is not None and self.stream is None:
+            raise ValueError("payload_field needs a stream")
+        if names and not self.uses_broker:
+            raise ValueError(
+                f"a route with consumers publishes nothing to {names[0]!r}; add publish = true"
             )
 
     def _check_parking(self) -> None:
@@ -147,6 +197,15 @@ class Routes:
         if len({route.broker for route in named if route.external}) > 1:
             raise ValueError("one connector publishes all external routes: give them one broker")
         self._routes = {route.name: route for route in named}
+        self.brokers: Mapping[str, object] = {}
+        """The brokers by name, if known, so that `put` can refuse what one cannot carry."""
+
+    def introduce_to(self, brokers: Mapping[str, object]) -> None:
+        """Set `brokers`, and tell each where its routes publish. Raises SettingsError."""
+        self.brokers = brokers
+        for route in self:
+            if route.broker in brokers:
+                route.introduce_to(brokers[route.broker])
 
     @property
     def external(self) -> tuple[Route, ...]:

@@ -325,7 +325,7 @@ def test_the_key_field_may_be_none() -> None:
     assert encode(Keyed(None)).key is None
 
 
-@pytest.mark.parametrize("key", [1.5, True, b"a", ["a"]])
+@pytest.mark.parametrize("key", [1.5, True, ["a"]])
 def test_keys_of_other_types_are_refused(key: Any) -> None:
     with pytest.raises(InvalidMessage, match="key must be a string"):
         encode(Struct(1), key=key)

@@ -91,6 +91,7 @@ class Resources:
         for name in settings.brokers:
             if name not in self.brokers:
                 self.brokers[name] = broker_of(settings, name)
+        self.routes.introduce_to(self.brokers)
         self.owns_brokers = True
         """False for one of many outboxes, whose `Outboxes` opens and closes the shared brokers."""
 

@@ -6,35 +6,48 @@ from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
 from types import MappingProxyType
-from typing import Any, TypedDict, Unpack, cast
+from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
-from postroom.codecs.validation import check_fields
+from postroom.codecs.validation import check, check_fields
 from postroom.errors import InvalidMessage
-from postroom.message import NO_HEADERS, SENSITIVE, Message, MessageType, message_type, new_id_text
+from postroom.message import (
+    FIELDS,
+    NO_HEADERS,
+    SENSITIVE,
+    Message,
+    MessageType,
+    message_type,
+    new_id_text,
+)
 
 
 class PutOptions(TypedDict, total=False):
-    """The options for putting an event; a prebuilt `Message` takes only the last two."""
+    """The options for putting an event; a prebuilt `Message` takes only the last three."""
 
     type: "type | str | None"
     """The `@message` class or type name, for an event that has none (a TypedDict or dict)."""
-    key: str | UUID | int | None
-    """The ordering key; overrides the key field declared by the type."""
+    id: str | UUID | int | None
+    """The message id, in place of a new one; it must be unique across all senders."""
+    key: Any
+    """The ordering key, in place of the type's key field: a str, UUID, int or bytes, or whatever
+    the key codec of its class takes."""
     version: int | None
     """The aggregate's version; overrides the version field declared by the type."""
-    headers: Mapping[str, str] | None
-    """Text headers sent with the message, such as `correlation-id`."""
+    headers: Mapping[str, Any] | None
+    """Headers such as `correlation-id`; a value that is not text needs a broker with that type."""
     topic: str | None
     """The topic; overrides that of the type or route."""
     deliver_at: datetime | None
     """The message is not sent before this time."""
     expires_at: datetime | None
     """The message becomes a dead letter if it is not sent by this time."""
+    properties: Mapping[str, Any] | None
+    """The broker's own properties, such as `reply_to`; each driver's page lists them."""
     unique: str | UUID | int | None
     """Nothing is written, and `()` returned, if the type was put with this value in the window."""
     unique_for: Duration | None
@@ -81,17 +94,44 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
         message.payload = _sensitive_payload_of(event, cls)
     else:
         message.payload = payload_of(event, cls)
-    message.id = new_id_text()
+    given_id = options.get("id")
+    message.id = new_id_text() if given_id is None else _text("id", given_id)
     message.content_type = "application/json"
-    message.key = key if type(key) is str else _key(key)
+    message.key = (
+        key if type(key) is str or key is None or isinstance(key, bytes) else _text("key", key)
+    )
     message.version = version
     message.headers = _headers(headers, declared)
     message.topic = options.get("topic") or declared.topic or topic_of(declared.name)
     message.deliver_at = options.get("deliver_at")
     message.expires_at = options.get("expires_at")
     message.__class__ = Message
-    check_fields(message)
-    return cast("Message", message)
+    encoded = normalized(message, options.get("properties"))
+    if given_id is None:
+        check_fields(encoded)
+    else:
+        check(encoded)
+    return encoded
+
+
+def normalized(
+    message: Message, properties: object = None, record_key: bytes | None = None
+) -> Message:
+    """Return the message with whatever its own fields cannot hold in `broker_fields`."""
+    given: Any = message
+    has_binary_key = record_key is not None or isinstance(given.key, bytes)
+    has_fields = has_binary_key or properties is not None or given.payload is None
+    if not has_fields and (not given.headers or _are_plain(given.headers)):
+        return message
+    from postroom.codecs.wire_fields import with_stored_fields  # noqa: PLC0415 - rarely needed
+
+    return with_stored_fields(message, properties, record_key)
+
+
+def _are_plain(headers: object) -> bool:
+    if not isinstance(headers, Mapping) or FIELDS in headers:
+        return False
+    return all(isinstance(value, str) for value in headers.values())
 
 
 _draft = draft_of(Message)
@@ -165,17 +205,15 @@ def _field(event: object, name: str) -> Any:
         ) from error
 
 
-def _key(value: object) -> str | None:
-    if value is None:
-        return None
+def _text(option: str, value: object) -> str:
     if isinstance(value, str):  # convert an enum member to the plain str that drivers expect
         return str.__str__(value)
     if isinstance(value, UUID) or (isinstance(value, int) and not isinstance(value, bool)):
         try:
             return str(value)
         except ValueError as error:  # exceeds Python's digit limit for int to str conversion
-            raise InvalidMessage(f"key: {error}") from error
-    raise InvalidMessage(f"key must be a string, a UUID or an int, not {type(value).__name__}")
+            raise InvalidMessage(f"{option}: {error}") from error
+    raise InvalidMessage(f"{option} must be a string, a UUID or an int, not {type(value).__name__}")
 
 
 def _headers(headers: Mapping[str, str] | None, declared: MessageType) -> Mapping[str, str]:
@@ -184,6 +222,7 @@ def _headers(headers: Mapping[str, str] | None, declared: MessageType) -> Mappin
     if headers is not None and not isinstance(headers, Mapping):
         raise InvalidMessage(f"headers must be a mapping, not {type(headers).__name__}")
     made = dict(headers or {})
+    made.pop(FIELDS, None)  # copied from another message
     if declared.revision > 1:
         made[REVISION] = str(declared.revision)
     if declared.sensitive:

@@ -4,12 +4,14 @@ import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
+from hashlib import sha256
 
 from postroom.codecs.revisions import REVISION, revision_of
 from postroom.codecs.roundtrip import surrogate
 from postroom.errors import InvalidMessage, Undecodable
-from postroom.message import SENSITIVE, Message
+from postroom.message import FIELDS, SENSITIVE, Message
 
+MAX_ID_BYTES = 255
 MAX_TYPE_BYTES = 255
 MAX_TOPIC_BYTES = 255
 MAX_KEY_BYTES = 512
@@ -22,9 +24,10 @@ def check(message: Message) -> None:
     """Raise `InvalidMessage` unless every field makes the round trip unchanged."""
     if not isinstance(message.payload, bytes):
         raise InvalidMessage("payload must be bytes; encode it, or put the event itself")
-    if not isinstance(message.id, str) or not _ID.fullmatch(message.id):
+    _check_text("id", message.id, MAX_ID_BYTES, empty="leave it out to get a new one")
+    if not message.id.isprintable() or message.id != message.id.strip():
         raise InvalidMessage(
-            f"id {message.id!r:.80} is not a UUID in lower case with hyphens; use str(new_id())"
+            f"id {message.id!r:.80} has a control character or surrounding spaces; remove them"
         )
     check_fields(message)
 
@@ -47,8 +50,8 @@ def check_fields(message: Message) -> None:
         _check_times(message)
 
 
-_ID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 _HEADER_NAME = re.compile(r"[!-9;-~]+")
+_SET_BY_PUT = frozenset({REVISION, SENSITIVE, FIELDS})
 _VERSIONS = range(-(2**63), 2**63)
 
 
@@ -91,18 +94,36 @@ def _check_headers(headers: Mapping[str, str]) -> None:
     if not isinstance(headers, Mapping):
         raise InvalidMessage(f"headers must be a mapping, not {type(headers).__name__}")
     for name, value in headers.items():
-        if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
-            raise InvalidMessage(
-                f"header name {name!r:.80} must be visible ASCII without spaces and colons"
-            )
-        if name.lower().startswith(RESERVED) and name not in {REVISION, SENSITIVE}:
-            raise InvalidMessage(f"header {name}: names that begin with {RESERVED} are reserved")
+        check_header_name(name)
         if not isinstance(value, str):
             raise InvalidMessage(
                 f"header {name} must be a string, not {type(value).__name__}; use str"
             )
         if value:
             _check_text(f"header {name}", value, len(value) * 4)
+
+
+def check_header_name(name: object, *, allow_reserved: bool = True) -> None:
+    """Raise `InvalidMessage` for an invalid name; `allow_reserved` admits those that `put` sets."""
+    if not isinstance(name, str) or not _HEADER_NAME.fullmatch(name):
+        raise InvalidMessage(
+            f"header name {name!r:.80} must be visible ASCII without spaces and colons"
+        )
+    if name.lower().startswith(RESERVED) and not (allow_reserved and name in _SET_BY_PUT):
+        raise InvalidMessage(f"header {name}: names that begin with {RESERVED} are reserved")
+
+
+def fit_text(text: str, max_bytes: int) -> str:
+    """Escape NUL and truncate overlong text; a digest of the original keeps it distinct."""
+    # A character takes at most four bytes, so short text needs no encoding to be measured.
+    if "\0" not in text and len(text) * 4 <= max_bytes:
+        return text
+    encoded = text.encode("utf-8", "backslashreplace")
+    if "\0" not in text and len(encoded) <= max_bytes:
+        return text
+    digest = sha256(encoded).hexdigest()
+    readable = encoded.replace(b"\0", b"\\x00")[: max_bytes - len(digest) - 1]
+    return f"{readable.decode('utf-8', 'ignore')}~{digest}"
 
 
 def _check_revision(message: Message) -> None:

@@ -8,24 +8,34 @@ from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import Protocol, runtime_checkable
 
 from postroom._internal.clock import Clock
 from postroom._internal.cloudevents import event_of
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after
-from postroom.broker import BrokerFeatures, Pipelining, Publisher
+from postroom.broker import (
+    BrokerFeatures,
+    DestinationWriter,
+    FieldCarrier,
+    Pipelining,
+    Publisher,
+    check_broker_fields,
+)
 from postroom.chain import OUTBOX
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
+    NotAttempted,
     OutcomeUnknown,
+    RefusedForGood,
     RefusedForNow,
     SettingsError,
 )
 from postroom.events import Published, Publishing
 from postroom.lane import Lane
-from postroom.message import REPLAY, Entry, Message
+from postroom.message import FIELDS, REPLAY, Entry, Message
 from postroom.outcome import Dead, Retry
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
@@ -91,6 +101,11 @@ class BrokerCarrier:
             if pipelined and isinstance(broker, Pipelining)
             else broker.publish
         )
+        route.introduce_to(broker)
+        if route.destination and isinstance(broker, DestinationWriter):
+            self._publish = partial(broker.publish_to, route.destination, pipelined=pipelined)
+        self._checks_fields = isinstance(broker, FieldCarrier)
+        self._is_pipelined = pipelined
 
     @property
     def stops_key(self) -> bool:
@@ -109,7 +124,29 @@ class BrokerCarrier:
             ]
         if self._source is not None:
             messages = [event_of(message, self._source) for message in messages]
+        if not self._checks_fields and any(FIELDS in message.headers for message in messages):
+            return await self._publish_without_fields(messages, timeout)
         return await self._publish(messages, timeout=timeout)
+
+    async def _publish_without_fields(
+        self, messages: Sequence[Message], timeout: timedelta
+    ) -> list[Answer]:
+        """Refuse the messages with broker fields, which this driver would send as a header."""
+        refusals: dict[int, Answer] = {}
+        stopped_keys = set()
+        for index, message in enumerate(messages):
+            if message.key in stopped_keys:
+                refusals[index] = NotAttempted("an earlier message of its key was refused")
+                continue
+            try:
+                check_broker_fields(self._broker, message)
+            except RefusedForGood as error:
+                refusals[index] = error
+                if message.key is not None and not self._is_pipelined:
+                    stopped_keys.add(message.key)
+        others = [message for index, message in enumerate(messages) if index not in refusals]
+        answers = iter(await self._publish(others, timeout=timeout) if others else ())
+        return [refusals.get(index) or next(answers) for index in range(len(messages))]
 
     async def ping(self) -> None:
         """Probe the broker."""

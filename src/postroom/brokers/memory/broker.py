@@ -79,6 +79,9 @@ class MemoryBroker:
         if self._closed:
             raise BrokerUnavailable("the memory broker is closed")
 
+    def check_fields(self, message: Message) -> None:
+        """Accept all broker fields, which stay in their header."""
+
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:

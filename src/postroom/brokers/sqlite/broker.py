@@ -145,6 +145,9 @@ class EmbeddedBroker:
         if not await self._is_unused(os.W_OK | os.X_OK):
             await self._change(_test_write)
 
+    def check_fields(self, message: Message) -> None:
+        """Accept all broker fields, which stay in their header."""
+
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:

@@ -4,7 +4,6 @@ import json
 from collections.abc import Hashable
 from dataclasses import asdict, dataclass, replace
 from datetime import timedelta
-from hashlib import sha256
 
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
@@ -14,13 +13,13 @@ from postroom.codecs import (
     MAX_TOPIC_BYTES,
     MAX_TYPE_BYTES,
 )
+from postroom.codecs.validation import MAX_ID_BYTES, fit_text
 from postroom.consumer.receiving.rules import INT64_LIMIT, UnidentifiedError
 from postroom.message import Message, with_identity
 
 _POSITION = "postroom-broker-position"
 UNIDENTIFIED = "postroom-unidentified"
 """The header of a stored message whose rules have failed: JSON with the fields that they saw."""
-_MAX_ID_BYTES = 255
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +66,7 @@ class IdentifiedDelivery:
             return None
         message = self._delivery.message
         known = message.id or self._delivery.native_id
-        return _fit_text(known or repr(_content(message)), _MAX_ID_BYTES)
+        return fit_text(known or repr(_content(message)), MAX_ID_BYTES)
 
     @property
     def attempt(self) -> int | None:
@@ -203,11 +202,11 @@ def fit_to_row(message: Message, message_id: str) -> Message:
     distinct. A version that does not fit in 64 bits becomes None. If nothing needs to change, the
     same object is returned.
     """
-    name = _fit_text(message_id, _MAX_ID_BYTES)
-    kind = _fit_text(message.type, MAX_TYPE_BYTES)
-    topic = _fit_text(message.topic, MAX_TOPIC_BYTES)
-    content_type = _fit_text(message.content_type, MAX_CONTENT_TYPE_BYTES)
-    key = None if message.key is None else _fit_text(message.key, MAX_KEY_BYTES)
+    name = fit_text(message_id, MAX_ID_BYTES)
+    kind = fit_text(message.type, MAX_TYPE_BYTES)
+    topic = fit_text(message.topic, MAX_TOPIC_BYTES)
+    content_type = fit_text(message.content_type, MAX_CONTENT_TYPE_BYTES)
+    key = None if message.key is None else fit_text(message.key, MAX_KEY_BYTES)
     version = message.version
     if version is not None and not -INT64_LIMIT <= version < INT64_LIMIT:
         version = None
@@ -219,24 +218,10 @@ def fit_to_row(message: Message, message_id: str) -> Message:
     return with_identity(message, kind, key, version, name)
 
 
-def _fit_text(text: str, max_bytes: int) -> str:
-    # A character takes at most four bytes, so short text needs no encoding to be measured.
-    if "\0" not in text and (len(text) * 4 <= max_bytes or len(_bytes(text)) <= max_bytes):
-        return text
-    encoded = _bytes(text)
-    digest = sha256(encoded).hexdigest()
-    readable = encoded.replace(b"\0", b"\\x00")[: max_bytes - len(digest) - 1]
-    return f"{readable.decode('utf-8', 'ignore')}~{digest}"
-
-
-def _bytes(text: str) -> bytes:
-    return text.encode("utf-8", "backslashreplace")
-
-
 def broker_id_if_repeated(delivery: Delivery) -> str | None:
     """Return the broker's id of a message that may have been delivered before."""
     message = delivery.message
     # A rewind, or a second copy from SNS, is not reported as a redelivery.
     is_new = message.id == delivery.native_id and not delivery.redelivered
     broker_id = message.id or delivery.native_id
-    return _fit_text(broker_id, _MAX_ID_BYTES) if broker_id and not is_new else None
+    return fit_text(broker_id, MAX_ID_BYTES) if broker_id and not is_new else None
