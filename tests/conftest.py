@@ -141,3 +141,11 @@ def pytest_terminal_summary(terminalreporter):
         if path := os.environ.get("SKIP_REPORT"):
             with Path(path).open("a") as report:
                 report.write(f"{reason}\n")
+
+
+@pytest.fixture
+def schema_registry():
+    from tests.support.schema_registry import SchemaRegistry  # noqa: PLC0415 - slow to import
+
+    with SchemaRegistry() as registry:
+        yield registry

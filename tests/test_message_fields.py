@@ -46,11 +46,15 @@ def test_lengths_count_bytes() -> None:
     assert "514 bytes" in refused(key="é" * 257)
 
 
-@pytest.mark.parametrize(
-    "id_", ["", "1", str(UUID(int=255)).upper(), UUID(int=1).hex, f"{UUID(int=1)}\n", UUID(int=1)]
-)
+@pytest.mark.parametrize("id_", ["", " 1", "a\0", "x" * 256, f"{UUID(int=1)}\n", UUID(int=1)])
 def test_ids_that_are_refused(id_: object) -> None:
-    assert "UUID" in refused(id=id_)
+    assert refused(id=id_).startswith("id ")
+
+
+@pytest.mark.parametrize("id_", ["1041", "order/7", str(UUID(int=255)).upper(), UUID(int=1).hex])
+def test_an_id_of_another_outbox_is_kept(id_) -> None:
+    check(Message(id=id_, type="test", payload=b""))
+    assert encode({}, type="test", id=id_).id == id_
 
 
 @pytest.mark.parametrize("version", [2**63, -(2**63) - 1, True, "1", 1.0])
@@ -71,8 +75,7 @@ def test_payloads_that_are_no_bytes(payload: object) -> None:
 @pytest.mark.parametrize(
     ("headers", "reason"),
     [
-        ({"a": 1}, "header a must be a string, not int"),
-        ({"a": None}, "header a must be a string"),
+        ({"a": object()}, "object"),
         ({"a": "\0"}, "NUL"),
         ({"a": "\ud800"}, "surrogate"),
         ({1: "a"}, "visible ASCII"),

@@ -20,7 +20,7 @@ from postroom.consumer import (
     RateLimit,
 )
 from postroom.errors import PostroomError
-from postroom.message import Entry, Limits, Message, State, message, upcast
+from postroom.message import Codec, Entry, Limits, Message, State, message, upcast
 from postroom.outbox import (
     BoundOutbox,
     Outbox,
@@ -67,6 +67,7 @@ __all__ = [
     "BatchContext",
     "BoundOutbox",
     "CallContext",
+    "Codec",
     "Consumer",
     "Context",
     "Desk",

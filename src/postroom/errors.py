@@ -93,6 +93,10 @@ class Undecodable(PostroomError):
     """The payload cannot be decoded as its message type."""
 
 
+class CodecUnavailable(PostroomError):
+    """A codec cannot use its schema registry now: a put writes nothing, and a consumer pauses."""
+
+
 class HandlerNeverEnded(PostroomError):
     """The process died several times while handling this message."""
 

@@ -1,14 +1,18 @@
 """`Message`, its outbox row `Entry`, and the decorators that declare message types."""
 
+import inspect
 import os
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
+from functools import partial
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, TypeVar, cast, get_origin
 from uuid import UUID
+from weakref import WeakKeyDictionary
 
 from postroom._internal.arguments import check_arguments, check_fields
 from postroom._internal.fast_init import draft_of
@@ -226,6 +230,91 @@ _UPCASTERS = "__postroom_upcasters__"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Codec:
+    """A content type and two functions, for `@message(..., codec=...)`.
+
+    `Codec()` writes JSON as the class's own library does, and does not check the round trip.
+    """
+
+    content_type: str = "application/json"
+    encode: Callable[[Any, Message], object] | None = None
+    """Takes the event and its `Message`, which has no payload yet, and may add to its headers.
+    Returns bytes, text, or data that is written as JSON and may contain the event."""
+    decode: Callable[[Message], object] | None = None
+    """Takes the `Message`. Returns the event, or plain data or JSON that is converted to it."""
+    encode_key: Callable[[Any, Message], bytes] | None = None
+    """Takes the key and the `Message`, and returns the key of a Kafka record."""
+    decode_key: Callable[[bytes, Message], object] | None = None
+    """Takes the bytes of a binary key and the `Message`, and returns the key."""
+    blocking: bool = False
+    """Whether the functions may wait for a server. They then never run on the event loop, and a
+    connection error or a timeout raises `CodecUnavailable`."""
+
+    def __post_init__(self) -> None:
+        """Reject wrong types, and functions that could never be called."""
+        check_fields(self, SettingsError)
+        for name, parameters in _CODEC_PARAMETERS.items():
+            function = getattr(self, name)
+            if function is not None and not _is_plain_function(function, len(parameters)):
+                raise SettingsError(
+                    f"Codec.{name} must be a plain function of ({', '.join(parameters)}); for "
+                    "confluent-kafka's serializers, use Codec.from_serializers"
+                )
+
+    @property
+    def is_json(self) -> bool:
+        """Whether its payloads are JSON."""
+        return "json" in self.content_type.lower()
+
+    @classmethod
+    def from_serializers(
+        cls,
+        serializer: Any = None,
+        deserializer: Any = None,
+        *,
+        key_serializer: Any = None,
+        key_deserializer: Any = None,
+        content_type: str = "application/octet-stream",
+    ) -> "Codec":
+        """Use confluent-kafka's serializers, as for Avro or Protobuf with a schema registry."""
+        from postroom._internal.kafka_serializers import deserialize, serialize  # noqa: PLC0415
+
+        for given in (serializer, deserializer, key_serializer, key_deserializer):
+            if given is not None and (isinstance(given, type) or inspect.isawaitable(given)):
+                raise SettingsError("pass instances of the synchronous serializers")
+
+        def decode(message: Message) -> object:
+            return deserialize(deserializer, "value", message.payload, message)
+
+        return cls(
+            content_type=content_type,
+            encode=serializer and partial(serialize, serializer, "value"),
+            decode=deserializer and decode,
+            encode_key=key_serializer and partial(serialize, key_serializer, "key"),
+            decode_key=key_deserializer and partial(deserialize, key_deserializer, "key"),
+            blocking=True,
+        )
+
+
+_CODEC_PARAMETERS = {
+    "encode": ("event", "message"),
+    "decode": ("message",),
+    "encode_key": ("key", "message"),
+    "decode_key": ("data", "message"),
+}
+
+
+def _is_plain_function(function: Callable[..., object], count: int) -> bool:
+    try:
+        inspect.signature(function).bind(*range(count))
+    except TypeError:
+        return False
+    except ValueError:  # a built-in function may have no signature
+        return True
+    return not inspect.iscoroutinefunction(function)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MessageType:
     """The metadata that `@message` attaches to a class."""
 
@@ -236,11 +325,15 @@ class MessageType:
     topic: str = ""
     revision: int = 1
     sensitive: bool = False
+    codec: Codec | None = None
 
     @property
     def names(self) -> tuple[str, ...]:
         """All names under which its messages may arrive."""
         return (self.name, *self.aliases)
+
+
+_declared_types = WeakKeyDictionary[type, MessageType]()
 
 
 def message(
@@ -253,13 +346,15 @@ def message(
     topic: str = "",
     revision: int = 1,
     sensitive: bool = False,
+    codec: Codec | None = None,
 ) -> Callable[[type[T]], type[T]]:
     """Give a class the stable type name under which its messages are sent.
 
     `aliases` are older names that decode to this class. `key` and `version` name the fields that
     hold the ordering key and the aggregate's version. Increase `revision` by one whenever older
     messages no longer fit the class; see `upcast`. The payload of a `sensitive` message is never
-    displayed or archived, and is deleted once the message is sent or handled.
+    displayed or archived, and is deleted once the message is sent or handled. A `codec` replaces
+    the JSON format.
 
         @message("shop.order-placed", key="order_id")
         @dataclass
@@ -281,7 +376,7 @@ def message(
     check_arguments(
         message, SettingsError, name=name, aliases=aliases, key=key, version=version, topic=topic
     )
-    check_arguments(message, SettingsError, sensitive=sensitive)
+    check_arguments(message, SettingsError, sensitive=sensitive, codec=codec)
     if type(revision) is not int or revision < 1:
         raise SettingsError(f"revision of {name} is {revision!r}; revisions are 1, 2, 3 and so on")
     declared = MessageType(
@@ -292,10 +387,12 @@ def message(
         topic=topic,
         revision=revision,
         sensitive=sensitive,
+        codec=codec,
     )
 
     def mark(cls: type[T]) -> type[T]:
         setattr(cls, _TYPE_ATTRIBUTE, declared)
+        _declared_types[cls] = declared
         return cls
 
     return mark
@@ -304,7 +401,21 @@ def message(
 def message_type(cls: type) -> MessageType | None:
     """Return the `@message` metadata of a class; `Changed[T]` shares it, but no subclass does."""
     declared = _declaring(cls).__dict__.get(_TYPE_ATTRIBUTE)
-    return declared if isinstance(declared, MessageType) else None
+    if isinstance(declared, MessageType):
+        return declared
+    generated: Any = cls
+    return MessageType(name=generated.DESCRIPTOR.full_name) if is_protobuf(cls) else None
+
+
+def declared_types() -> dict[type, MessageType]:
+    """Return the `@message` classes that this process has loaded, for operators' commands."""
+    return dict(_declared_types)
+
+
+def is_protobuf(cls: object) -> bool:
+    """Return whether it is a generated Protobuf class, without importing the library."""
+    base = getattr(sys.modules.get("google.protobuf.message"), "Message", None)
+    return base in getattr(cls, "__mro__", ())[1:]
 
 
 def _declaring(cls: type) -> type:

@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from datetime import datetime, timedelta
-from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, Unpack, cast
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, Unpack, cast
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.combinations import warn_once
@@ -23,7 +23,7 @@ from postroom._internal.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
 from postroom.chain import chained, type_of_cause
 from postroom.codecs import PutOptions, check, check_moment, encode_to
-from postroom.codecs.encoding import UNIQUE_NEEDS_PUT, is_sensitive_event, normalized
+from postroom.codecs.encoding import UNIQUE_NEEDS_PUT, is_sensitive_event, may_block, normalized
 from postroom.codecs.unique import Unique, pop_unique
 from postroom.connections import (
     AsyncConnection,
@@ -49,6 +49,7 @@ from postroom.tracing import tracer
 if TYPE_CHECKING:
     from postroom.abilities.debouncing import Debounces
 
+_T = TypeVar("_T")
 _log = logging.getLogger(__name__)
 _puts: Counter[str | None] = Counter()
 """The puts of this process, by the name of their outbox."""
@@ -249,7 +250,7 @@ class Outbox:
             await self._check(connection)
             unique = pop_unique(options, len(events)) if options else None
             with ids_for(connection):
-                messages, spans = self._encoder.messages(events, options, unique)
+                messages, spans = await self._encode(connection, events, options, unique)
             with spans:
                 rows = self._encoder.rows(messages)
                 for row, exists in self._encoder.repeat_checks(rows):
@@ -305,6 +306,19 @@ class Outbox:
         """
         return BoundOutbox(self, connection)
 
+    async def _encode(
+        self,
+        connection: AsyncConnection,
+        events: tuple[object, ...],
+        options: PutOptions,
+        unique: Unique | None,
+    ) -> tuple[tuple[Message, ...], AbstractContextManager[object]]:
+        if not may_block(events, options):
+            return self._encoder.messages(events, options, unique)
+        encoded = await off_loop(partial(self._encoder.messages, events, options, unique))
+        await self._check(connection)  # the transaction may have ended meanwhile
+        return encoded
+
     async def _in_time(
         self, connection: AsyncConnection, message_ids: tuple[str, ...]
     ) -> list[tuple[str, ...]]:
@@ -317,6 +331,13 @@ class Outbox:
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
         return require_transaction_async(connection, self._encoder.driver)
+
+
+async def off_loop(work: Callable[[], _T]) -> _T:
+    """Run work with a blocking codec in a thread."""
+    from postroom.codecs.blocking import in_thread  # noqa: PLC0415 - only for such codecs
+
+    return await in_thread(work)
 
 
 def ids_for(connection: object) -> AbstractContextManager[None]:
@@ -681,10 +702,7 @@ class _Encoder:
     def _message(self, event: object, options: PutOptions, copy_trace: bool) -> Message:
         limit = self._limits.max_headers_bytes
         if not isinstance(event, Message):
-            message = encode_to(event, options, self._topic_of)
-            if (ids := current_ids.get()) is not None and options.get("id") is None:
-                identity = (message.type, message.topic, message.key)
-                message = replace(message, id=ids.next_id(identity, message.payload))
+            message = encode_to(event, options, self._topic_of, current_ids.get())
             message = chained(message, trace=copy_trace, max_header_bytes=limit)
         else:
             if options and (others := options.keys() - {"properties"}):

@@ -53,12 +53,12 @@ class DerivedIds:
         self.is_default = is_default
         """Whether `derive_ids` is unset; only puts in the handler's transaction then get them."""
         self._origin = (consumer, tenant, cause.id, cause.headers.get(REPROCESS))
-        self._by_content = by_content
+        self.by_content = by_content
         self._ordinals: defaultdict[Identity, Iterator[int]] = defaultdict(count)
 
     def next_id(self, identity: Identity, content: bytes) -> str:
         """Return the id of the next message with this identity."""
-        content_hash = hashlib.sha256(content).hexdigest() if self._by_content else None
+        content_hash = hashlib.sha256(content).hexdigest() if self.by_content else None
         identity = (*identity, content_hash)
         ordinal = next(self._ordinals[identity])
         name = json.dumps([self._origin, identity, ordinal])
@@ -68,6 +68,8 @@ class DerivedIds:
 
 class BatchIds:
     """Handles the puts of a batch transaction that belong to no single message."""
+
+    by_content = False
 
     def __init__(self, consumer: str) -> None:
         self.consumer = consumer

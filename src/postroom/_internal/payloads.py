@@ -26,19 +26,24 @@ class Payload:
     data: bytes
     content_type: str
     is_hidden: bool = False
+    is_tombstone: bool = False
+    decoded: bytes | None = None
+    """A binary payload as JSON, if a codec has read it."""
+    decoding_error: str = ""
 
     @classmethod
     def of(cls, message: Message) -> "Payload":
         """Return the payload to display; that of a sensitive message has no data."""
         if is_sensitive(message):
             return cls(b"", message.content_type, is_hidden=True)
-        return cls(message.payload, message.content_type)
+        is_tombstone = not message.payload and message.broker_fields.tombstone
+        return cls(message.payload, message.content_type, is_tombstone=is_tombstone)
 
     @property
     def is_binary(self) -> bool:
         """Whether it is not UTF-8, so that `readable` returns base64."""
         try:
-            self.data.decode()
+            (self.decoded or self.data).decode()
         except UnicodeDecodeError:
             return True
         return False
@@ -47,6 +52,14 @@ class Payload:
         """Return the fields of a JSON document; `payload` stays unparsed until it is encoded."""
         if self.is_hidden:
             return {"payload_hidden": True}
+        fields = self._stored_fields()
+        if self.decoded is not None and _is_portable_json(self.decoded.decode(errors="replace")):
+            fields["payload"] = self
+        if self.decoding_error:
+            fields["payload_error"] = self.decoding_error
+        return fields
+
+    def _stored_fields(self) -> dict[str, object]:
         try:
             text = self.data.decode()
         except UnicodeDecodeError:
@@ -58,13 +71,20 @@ class Payload:
 
     def parsed(self) -> object:
         """Return the value of a payload that `fields` found to be JSON."""
-        return json.loads(self.data.decode())
+        return json.loads((self.decoded or self.data).decode(errors="replace"))
 
     def readable(self) -> str:
         """Return indented JSON, the text, or base64."""
         if self.is_hidden:
             return HIDDEN
-        fields = self.fields()
+        if self.is_tombstone:
+            return "The message is a tombstone, which has no payload."
+        if self.decoded is not None:
+            return Payload(self.decoded, "application/json").readable()
+        if self.decoding_error:
+            stored = Payload(self.data, self.content_type).readable()
+            return f"{stored}\n\nThe payload was not decoded: {self.decoding_error}"
+        fields = self._stored_fields()
         if fields.pop("payload", None) and len(self.data) <= MAX_INDENTED:
             return _indented(self.data.decode())
         return str(fields.popitem()[1])

@@ -7,6 +7,7 @@ from enum import IntEnum
 from postroom._internal import replacement
 from postroom.errors import (
     BrokerUnavailable,
+    CodecUnavailable,
     ConsumerNotFound,
     MessageNotFound,
     OperationError,
@@ -74,7 +75,7 @@ def exit_code_for(error: PostroomError) -> Exit:
             return Exit.NOT_FOUND
         case SettingsError() | OperationError():
             return Exit.USAGE
-        case StoreError() | BrokerUnavailable():
+        case StoreError() | BrokerUnavailable() | CodecUnavailable():
             return Exit.UNREACHABLE
         case _:
             return Exit.BUG

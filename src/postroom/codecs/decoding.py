@@ -1,10 +1,12 @@
 """Decode messages into events, upcasting older revisions to the current class."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from datetime import date
+from decimal import Decimal
 from typing import Any, TypeVar, cast
+from uuid import UUID
 
 import msgspec
 
@@ -22,11 +24,11 @@ from postroom.codecs.revisions import (
     has_revisions,
     known_revision,
     revision_of,
-    upcast_payload,
+    upcast_data,
 )
-from postroom.codecs.serializers import reader
+from postroom.codecs.serializers import codec_of, from_data, reader, to_json
 from postroom.errors import Undecodable, UnknownType
-from postroom.message import Message, is_sensitive
+from postroom.message import Codec, Message, is_sensitive
 
 T = TypeVar("T")
 
@@ -54,24 +56,24 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
 
     Raises `Undecodable` with the path of the invalid value. Raises `UnknownType` if another version
     of the worker may be able to read it: a later revision does not match the class, or an upcaster
-    is missing.
+    is missing. Raises `CodecUnavailable` during an outage of the schema registry.
     """
     if cls is bytes:
         return cast("T", message.payload)
-    if message.content_type != JSON and not may_be_json(message.content_type):
+    kind: Any = cls
+    codec = codec_of(kind)
+    if codec is None and message.content_type != JSON and not may_be_json(message.content_type):
         raise Undecodable(
             f"{message.type} has content type {message.content_type!r}, not {JSON}; handle it as "
-            "bytes"
+            "bytes, or give its class a codec"
         )
-    kind: Any = cls
     received = revision_of(message) if REVISION in message.headers else 1
     known = 1
 
     def read(payload: bytes) -> T:
         if received < known:
-            payload = upcast_payload(
-                replace(message, payload=payload), cls, since=received, until=known
-            )
+            data = upcast_data(reader(Any)(payload), message, cls, since=received, until=known)
+            payload = to_json(data)
         if NEAR_NEXT_SECOND in payload:
             payload = without_rounding(payload, cls)
         parse = reader(kind, strict=False) if message.content_type == TEXT_FIELDS else reader(kind)
@@ -80,19 +82,46 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
     try:
         if has_revisions(kind):
             known = known_revision(message, cls)
+        if codec is not None and (codec.decode is not None or not codec.is_json):
+            return _read_with_codec(codec, message, cls, read, range(received, known))
         payload = message.payload
         is_plain = payload.startswith((b'{"', b"{}")) and payload.isascii()
         if is_plain and message.content_type == JSON and not _SURROGATE.search(payload):
             return read(payload)  # nothing to convert, as in most messages that Postroom puts
         return _read_converted(message, cls, max_bytes, read)
     except JSON_ERRORS as error:
-        detail = type(error).__name__ if is_sensitive(message) else error
-        if received > known:
-            raise UnknownType(
-                f"{message.type} has revision {received}, but {cls.__qualname__} has revision "
-                f"{known}: {detail}"
-            ) from error
-        raise Undecodable(f"{message.type} as {cls.__qualname__}: {detail}") from error
+        raise _failure(message, cls, error, received, known) from error
+
+
+def _failure(
+    message: Message, cls: type, error: Exception, received: int, known: int
+) -> Undecodable | UnknownType:
+    detail = type(error).__name__ if is_sensitive(message) else error
+    if received > known:
+        return UnknownType(
+            f"{message.type} has revision {received}, but {cls.__qualname__} has revision "
+            f"{known}: {detail}"
+        )
+    return Undecodable(f"{message.type} as {cls.__qualname__}: {detail}")
+
+
+def _read_with_codec(
+    codec: Codec, message: Message, cls: type[T], read: Callable[[bytes], T], upcasts: range
+) -> T:
+    """Convert what the codec returns to the class."""
+    from postroom.codecs.custom import decode_payload  # noqa: PLC0415 - most classes have none
+
+    result = decode_payload(codec, message)
+    if cls in type(result).__mro__:
+        return cast("T", result)
+    if isinstance(result, str):
+        return read(result.encode())
+    if isinstance(result, bytes):
+        return read(result)
+    if codec.is_json:
+        return read(to_json(result))
+    data = upcast_data(result, message, cls, since=upcasts.start, until=upcasts.stop)
+    return cast("T", from_data(data, cls))
 
 
 def _read_converted(message: Message, cls: type, max_bytes: int, read: Callable[[bytes], T]) -> T:
@@ -123,39 +152,54 @@ def without_lone_surrogates(document: bytes) -> bytes:
 
 
 class Body:
-    """A message's JSON payload as plain data, parsed at the first use."""
+    """A message's payload as plain data, parsed at the first use."""
 
-    __slots__ = ("_data", "_max_bytes", "_message")
+    __slots__ = ("_data", "_max_bytes", "_message", "codec")
 
     def __init__(self, message: Message, max_bytes: int = MAX_DECOMPRESSED) -> None:
         """A compressed payload may expand to at most `max_bytes`."""
         self._message = message
         self._max_bytes = max_bytes
         self._data: object = None
+        self.codec: Codec | None = None
+        """Reads the payload, if that is not JSON."""
 
     def text_at(self, path: str) -> str | None:
         """Return the string or number at a dotted path, if there is one. Raises Undecodable."""
         if self._data is None and self._message.payload:
             self._data = self._parse()
-        value = self._data
+        value: Any = self._data
         rest = path
         while rest and value is not None:
             if isinstance(value, dict) and rest in value:  # a name may have dots
                 value = value[rest]
                 break
             name, _, rest = rest.partition(".")
-            if isinstance(value, list) and name.isdecimal() and int(name) < len(value):
+            if _is_list(value) and name.isdecimal() and int(name) < len(value):
                 value = value[int(name)]
+            elif isinstance(value, dict | Mapping):
+                value = value.get(name)
             else:
-                value = value.get(name) if isinstance(value, dict) else None
+                value = None if self.codec is None else getattr(value, name, None)
         if value is None or type(value) is str:
             return value
-        if type(value) is not int:
+        if isinstance(value, bytes):
+            return value.hex()
+        if type(value) is not int and not isinstance(value, UUID | Decimal | date | float):
             raise Undecodable(f"{path} is a {type(value).__name__}, not a string or a number")
         return str(value)
 
     def _parse(self) -> object:
+        if self.codec is not None:
+            from postroom.codecs.custom import decode_payload  # noqa: PLC0415 - rarely needed
+
+            result = decode_payload(self.codec, self._message)
+            return _plain_data(result) if isinstance(result, str | bytes) else result
         try:
             return _plain_data(without_lone_surrogates(plain_json(self._message, self._max_bytes)))
         except JSON_ERRORS as error:
             raise Undecodable(f"the body is not JSON ({error})") from None
+
+
+def _is_list(value: object) -> bool:
+    return isinstance(value, Sequence) and not isinstance(value, str | bytes)

@@ -1,7 +1,7 @@
 """Encode events as messages."""
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
@@ -9,16 +9,20 @@ from types import MappingProxyType
 from typing import Any, TypedDict, Unpack
 from uuid import UUID
 
+from postroom._internal.combinations import warn_once
+from postroom._internal.derived_ids import BatchIds, DerivedIds
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
+from postroom.codecs.serializers import codec_of, to_readable_json
 from postroom.codecs.validation import check, check_fields
 from postroom.errors import InvalidMessage
 from postroom.message import (
     FIELDS,
     NO_HEADERS,
     SENSITIVE,
+    Codec,
     Message,
     MessageType,
     message_type,
@@ -30,7 +34,8 @@ class PutOptions(TypedDict, total=False):
     """The options for putting an event; a prebuilt `Message` takes only the last three."""
 
     type: "type | str | None"
-    """The `@message` class or type name, for an event that has none (a TypedDict or dict)."""
+    """The `@message` class or type name, for an event that has none (a TypedDict or dict).
+    With a class, the event None is a tombstone."""
     id: str | UUID | int | None
     """The message id, in place of a new one; it must be unique across all senders."""
     key: Any
@@ -71,7 +76,12 @@ def encode(event: object, **options: Unpack[PutOptions]) -> Message:
     return encode_to(event, options, _no_topic)
 
 
-def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]) -> Message:
+def encode_to(
+    event: object,
+    options: PutOptions,
+    topic_of: Callable[[str], str],
+    ids: DerivedIds | BatchIds | None = None,
+) -> Message:
     """Return the event as a message; `topic_of` maps its type name to the default topic."""
     if options and (unknown := options.keys() - _MESSAGE_OPTIONS):
         if unknown <= _UNIQUE_OPTIONS:
@@ -83,35 +93,78 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
     if declared is None:
         declared, cls = _described(event, named)
     key, version = options.get("key"), options.get("version")
-    if key is None and declared.key is not None:
+    if key is None and declared.key is not None and event is not None:
         key = _field(event, declared.key)
-    if version is None and declared.version is not None:
+    if version is None and declared.version is not None and event is not None:
         version = _field(event, declared.version)
+    codec = codec_of(cls)
+    given_id = options.get("id")
     message = _draft()
     message.type = declared.name
-    headers = options.get("headers")
-    if declared.sensitive or (headers and isinstance(headers, Mapping) and SENSITIVE in headers):
-        message.payload = _sensitive_payload_of(event, cls)
-    else:
-        message.payload = payload_of(event, cls)
-    given_id = options.get("id")
-    message.id = new_id_text() if given_id is None else _text("id", given_id)
-    message.content_type = "application/json"
-    message.key = (
-        key if type(key) is str or key is None or isinstance(key, bytes) else _text("key", key)
-    )
+    message.headers = _headers(options.get("headers"), declared)
+    message.payload = b"" if codec is not None else _json_of(event, cls, message.headers)
+    message.content_type = "application/json" if codec is None else codec.content_type
+    message.key = key if key is None or type(key) is str else _key(key, codec)
     message.version = version
-    message.headers = _headers(headers, declared)
     message.topic = options.get("topic") or declared.topic or topic_of(declared.name)
     message.deliver_at = options.get("deliver_at")
     message.expires_at = options.get("expires_at")
+    message.id = new_id_text() if given_id is None else _text("id", given_id)
     message.__class__ = Message
     encoded = normalized(message, options.get("properties"))
-    if given_id is None:
-        check_fields(encoded)
-    else:
+    if given_id is not None:
         check(encoded)
-    return encoded
+    else:
+        check_fields(encoded)
+        if ids is not None:
+            # Not a codec's payload: an envelope may hold the id, and the current time.
+            content = to_readable_json(event) if codec and ids.by_content else encoded.payload
+            identity = encoded.type, encoded.topic, encoded.key
+            encoded = replace(encoded, id=ids.next_id(identity, content))
+    return encoded if codec is None else _with_codec(encoded, codec, event, key)
+
+
+def _json_of(event: object, cls: Any, headers: Mapping[str, str]) -> bytes | None:
+    if event is None:
+        if cls is not type(None):
+            return None
+        fix = "for a tombstone, pass the class as `type`, or put a Message with payload=None"
+        warn_once("put", "None is sent as the JSON value null", fix)
+    return _sensitive_payload_of(event, cls) if SENSITIVE in headers else payload_of(event, cls)
+
+
+def _with_codec(message: Message, codec: Codec, event: object, key: object) -> Message:
+    from postroom.codecs import custom  # noqa: PLC0415 - most classes have no codec
+
+    draft: Any = replace(message, topic=message.topic or message.type, headers={**message.headers})
+    record_key = custom.encode_key(codec, key, draft)
+    payload = None if event is None else custom.encode_payload(codec, event, draft)
+    headers = MappingProxyType(draft.headers)
+    message = replace(draft, topic=message.topic, payload=payload, headers=headers)
+    message = normalized(message, record_key=record_key)
+    check_fields(message)
+    return message
+
+
+def _key(value: object, codec: Codec | None) -> str | bytes:
+    if isinstance(value, bytes):
+        return value
+    if codec is None or codec.encode_key is None:
+        return _text("key", value)
+    from postroom.codecs.custom import ordering_key  # noqa: PLC0415 - most classes have no codec
+
+    return ordering_key(value)
+
+
+def may_block(events: Iterable[object], options: PutOptions) -> bool:
+    """Return whether the codec of one of these events may wait for a server."""
+    named = options.get("type")
+    for event in events:
+        cls: Any = type(event) if named is None or isinstance(named, str) else named
+        codec = codec_of(cls)
+        if codec is not None and codec.blocking:
+            return True
+    return False
 
 
 def normalized(

@@ -26,6 +26,35 @@ def write(event: object, *, by_alias: bool = True, exclude_unset: bool = False) 
     )
 
 
+def write_for_others(event: object) -> bytes:
+    """Return the model as JSON with its aliases and computed fields."""
+    cls: Any = type(event)
+    return _adapter(cls).dump_json(event, by_alias=True)
+
+
+def computed_fields(cls: type) -> list[str]:
+    """Return the names of the computed fields of the model and of the models in it."""
+    names = set()
+    waiting: list[Any] = [_adapter(cls).core_schema]
+    while waiting:
+        schema = waiting.pop()
+        if isinstance(schema, list | tuple):
+            waiting.extend(schema)
+        elif isinstance(schema, dict):
+            if schema.get("type") == "computed-field":
+                names.add(schema["property_name"])
+            waiting.extend(schema.values())
+    return sorted(names)
+
+
+def from_data(data: object, cls: type) -> object:
+    """Return the model for Python values. Raises ValueError with the failing path."""
+    try:
+        return _adapter(cls).validate_python(data)
+    except ValidationError as error:
+        raise ValueError("; ".join(_error_lines(error))) from None
+
+
 def reader(cls: type) -> Callable[[bytes], object]:
     """Return a JSON decoder for the model; it raises ValueError with the failing path."""
     _adapter(cls)  # refuses an unusable class now

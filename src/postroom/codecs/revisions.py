@@ -4,7 +4,6 @@ import re
 from functools import cache
 from typing import Any, get_origin
 
-from postroom.codecs.serializers import reader, to_json
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message, Upcaster, message_type, upcasters
 
@@ -40,14 +39,13 @@ def has_revisions(cls: Any) -> bool:
     return declared is not None and declared.revision > 1
 
 
-def upcast_payload(message: Message, cls: type, *, since: int, until: int) -> bytes:
-    """Return the payload upcast from revision `since` to revision `until`.
+def upcast_data(data: object, message: Message, cls: type, *, since: int, until: int) -> object:
+    """Return the message's data upcast from revision `since` to revision `until`.
 
     Raises one of `JSON_ERRORS` if an upcaster rejects the data. Raises `UnknownType` if an
     upcaster is missing, because another worker may have it.
     """
     steps = upcasters(cls)
-    data = reader(Any)(message.payload)
     for revision in range(since, until):
         step = steps.get(revision)
         if step is None:
@@ -57,7 +55,7 @@ def upcast_payload(message: Message, cls: type, *, since: int, until: int) -> by
                 f"@upcast({cls.__qualname__}, from_revision={revision})"
             )
         data = _apply_upcaster(step, data)
-    return to_json(data)
+    return data
 
 
 def _apply_upcaster(step: Upcaster, data: object) -> object:

@@ -11,10 +11,12 @@ from uuid import UUID
 
 import msgspec
 
+from postroom._internal.combinations import warn_once
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.serializers import (
     field_names,
     lenient_writers,
+    models_in,
     nested_kinds,
     plain,
     reader,
@@ -135,7 +137,18 @@ def _content(value: object) -> object:
 def _codec(actual: Any, cls: Any) -> _Codec:
     config = getattr(actual, "__struct_config__", None)
     comparable = actual.__eq__ is not object.__eq__ and (config is None or config.eq)
-    return _Codec(writer(actual), reader(cls), comparable, _allows_naive(actual))
+    codec = _Codec(writer(actual), reader(cls), comparable, _allows_naive(actual))
+    if not codec.allows_naive:
+        _warn_of_computed_fields(cls)
+    return codec
+
+
+def _warn_of_computed_fields(cls: Any) -> None:
+    for model in models_in(cls):
+        from postroom.codecs.pydantic_models import computed_fields  # noqa: PLC0415 - optional
+
+        if names := ", ".join(computed_fields(model)):
+            warn_once(model.__qualname__, f"its computed fields are not sent ({names})", _AS_IT_IS)
 
 
 def _allows_naive(cls: type) -> bool:
@@ -177,7 +190,8 @@ def _has_times(kind: msgspec.inspect.Type) -> bool:
     return any(isinstance(part, timed) for part in nested_kinds(kind))
 
 
-_NAIVE = "is a datetime without a time zone; use datetime.now(UTC)"
+_AS_IT_IS = "if another system expects the class's own JSON, declare @message(..., codec=Codec())"
+_NAIVE = f"is a datetime without a time zone; use datetime.now(UTC), or {_AS_IT_IS}"
 
 
 def _explain(event: object, error: Exception | None, changed: str = "") -> str:
@@ -193,11 +207,14 @@ def _explain(event: object, error: Exception | None, changed: str = "") -> str:
     except RecursionError:
         return f"{name} contains itself or is nested too deeply; refer to nested objects by id"
     hint = f"; {private} begins with _, and such fields are not serialized" if private else ""
+    has_own_json = hasattr(event, "__pydantic_serializer__")
+    other_fix = f"; {_AS_IT_IS}" if has_own_json else ""
     if error is not None:
-        return f"{name} would not survive a JSON round trip: {error}{hint}"
+        return f"{name} would not survive a JSON round trip: {error}{hint}{other_fix}"
     return (
         f"{name}{changed} would decode to a different value{hint}; annotate its fields with the "
         "types that they hold (sets, tuples, UUIDs and times need it), and make it compare by value"
+        f"{other_fix}"
     )
 
 

@@ -10,6 +10,8 @@ from typing import Any
 
 import msgspec
 
+from postroom.message import Codec, is_protobuf, message_type
+
 _MICROSECOND = timedelta(microseconds=1)
 _COPIERS: dict[type, Callable[[Any, Any], object]] = {
     str: lambda cls, value: cls(str.__str__(value)),
@@ -30,6 +32,60 @@ def to_json(value: object) -> bytes:
     """Return the value as JSON; raises one of `JSON_ERRORS` on failure."""
     cls: Any = type(value)
     return writer(cls)(value)
+
+
+def to_library_json(value: object) -> bytes:
+    """Return JSON in which a pydantic model has its computed fields, as pydantic writes it."""
+    return msgspec.json.encode(value, enc_hook=_write_library_part)
+
+
+def to_readable_json(value: object) -> bytes:
+    """Return JSON of any event, also of a class that only its codec knows."""
+
+    def write_part(part: Any) -> object:
+        if is_protobuf(type(part)):
+            from google.protobuf.json_format import MessageToDict
+
+            return MessageToDict(part, preserving_proto_field_name=True)
+        try:
+            return _write_library_part(part)
+        except TypeError:
+            return getattr(part, "__dict__", None) or str(part)
+
+    return msgspec.json.encode(value, enc_hook=write_part)
+
+
+def _write_library_part(value: object) -> object:
+    cls: Any = type(value)
+    if not _is_model(cls):
+        return _write_part(value)
+    from postroom.codecs import pydantic_models
+
+    return msgspec.Raw(pydantic_models.write_for_others(value))
+
+
+def from_data(data: object, cls: Any) -> object:
+    """Convert plain data, which may hold bytes and times, to the class. Raises like `reader`."""
+    if _is_model(cls):
+        from postroom.codecs import pydantic_models
+
+        return pydantic_models.from_data(data, cls)
+
+    def read_part(kind: Any, value: object) -> object:
+        return from_data(value, kind) if _is_model(kind) else _read_part(kind, value)
+
+    return msgspec.convert(data, cls, dec_hook=read_part, str_keys=True)
+
+
+@cache
+def codec_of(cls: Any) -> Codec | None:
+    """Return the codec of a class; None for Postroom's JSON."""
+    declared = message_type(cls) if hasattr(cls, "__dict__") else None
+    if declared is not None and declared.codec is None and is_protobuf(cls):
+        from postroom.codecs.protobuf import protobuf_codec
+
+        return protobuf_codec(cls)
+    return None if declared is None else declared.codec
 
 
 @cache

@@ -18,6 +18,7 @@ from postroom.consumer.handlers import Handlers
 from postroom.consumer.result import Action
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
+    CodecUnavailable,
     HandlerNeverEnded,
     HandlerTimeout,
     NoTransaction,
@@ -117,6 +118,8 @@ class FailurePolicy:
             return "dead"
         if isinstance(error, VersionGapError | AmbiguousError | RetryAfter):
             return "retry"
+        if isinstance(error, CodecUnavailable):
+            return "pause"
         if isinstance(error, Undecodable):
             # Retrying cannot help, so only a rule for this exact class overrides `dead`.
             return self.errors.get(type(error), "dead")
@@ -180,6 +183,7 @@ def requested_retry(error: BaseException) -> RetryAfter | None:
 
 
 _WITHOUT_PAYLOAD = (
+    CodecUnavailable,
     EndedByHandler,
     HandlerNeverEnded,
     HandlerTimeout,

@@ -17,15 +17,17 @@ from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
 from postroom.chain import OUTBOX
 from postroom.codecs import PutOptions, decode
+from postroom.codecs.encoding import may_block
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
+from postroom.codecs.serializers import codec_of
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, must_await
 from postroom.connections.call_scope import CallScope, OpenCall, no_call_sessions
 from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TaskRules
 from postroom.errors import SettingsError, UnknownType, printable
-from postroom.message import Message, MessageType, made_at, message_type
-from postroom.outbox import Outbox, PreparedPut, SyncOutbox, prepare_put
+from postroom.message import Codec, Message, MessageType, made_at, message_type
+from postroom.outbox import Outbox, PreparedPut, SyncOutbox, off_loop, prepare_put
 from postroom.retry import RetryAfter
 from postroom.route import Routes, is_pattern, matches_pattern, task_name
 from postroom.tracing import NO_SPAN, ProcessSpan
@@ -192,7 +194,12 @@ class AsyncCallContext(_BaseCallContext):
 
     @must_await
     async def _put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
-        return self._add_put(events, options)
+        if not may_block(events, options):
+            return self._add_put(events, options)
+        with self._scope, self._scope.caused_by(self.message), self._span.for_put():
+            prepared = await off_loop(lambda: prepare_put(self._call.outbox, events, options))
+            self._call.puts.append(prepared)
+        return prepared.messages
 
     @must_await
     async def _run_sync(self, function: Callable[[], T]) -> T:
@@ -255,6 +262,13 @@ class Registration:
     time_limit: timedelta | None = None
     declared: MessageType | None = None
     """What `into` declares, if that includes a key, a version or sensitivity."""
+    codec: Codec | None = None
+
+    async def event_of(self, message: Message, max_bytes: int) -> object:
+        """Like `decode`, but a blocking codec runs in a thread."""
+        if self.codec is None or not self.codec.blocking:
+            return self.decode(message, max_bytes)
+        return await off_loop(lambda: self.decode(message, max_bytes))
 
     def decode(self, message: Message, max_bytes: int) -> object:
         """Return the event that the handler takes; raises like `Handlers.of`."""
@@ -287,6 +301,8 @@ class Handlers:
         self._prefix = ""
         self.has_declarations = False
         """Whether a handler's class declares a key, a version or sensitivity."""
+        self.codecs: list[Codec] = []
+        """Those of the handlers' classes."""
         self.has_calls = False
         """Whether a handler has `transaction=False`."""
         self.skips_inbox = False
@@ -437,6 +453,7 @@ class Handlers:
             is_async(call),
             time_limit,
             _declared(into),
+            codec_of(into),
         )
         for name in names:
             if name in self._table:
@@ -450,6 +467,8 @@ class Handlers:
         self._patterns += filter(is_pattern, names)
         self._patterns.sort(key=lambda name: (name.count("#"), -len(name.replace("*", ""))))
         self.has_declarations |= registration.declared is not None
+        if registration.codec is not None and registration.codec not in self.codecs:
+            self.codecs.append(registration.codec)
         self.has_calls |= not transaction
         self.skips_inbox |= not inbox
 
@@ -560,6 +579,17 @@ class Handlers:
             listed = (self._table[name] for name in envelope_types(message) if name in self._table)
             registration = self._untyped.get(kind.removeprefix(self._prefix)) or next(listed, None)
         return registration or self._by_pattern(kind)
+
+    def binary_codec(self, message: Message) -> Codec | None:
+        """Return the codec that reads the message, unless it is JSON.
+
+        Before its type is known, that is the codec of all classes, if they share one.
+        """
+        registration = self.find(message)
+        candidates = self._table.values() if registration is None else [registration]
+        codecs = [candidate.codec for candidate in candidates if candidate.into is not None]
+        codec = codecs[0] if codecs and codecs.count(codecs[0]) == len(codecs) else None
+        return None if codec is None or codec.is_json else codec
 
     def _by_pattern(self, kind: str) -> Registration | None:
         for pattern in self._patterns if task_name(kind) is None else ():

@@ -65,7 +65,7 @@ class Runtime:
 
     async def step(self, delivery: Delivery) -> Result:
         """Handle one delivery, and report the result to the broker."""
-        return await self._processor.process(self._identify(delivery))
+        return await self._processor.process(await self._identify.of_delivery(delivery))
 
     async def run(self, broker: Subscriber | None) -> None:
         """Consume; see `Consumer.run`."""

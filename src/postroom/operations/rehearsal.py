@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
+from functools import partial
 from typing import Literal
 
 from postroom.broker import Keeper, Sample, Sampler, Source
@@ -12,7 +13,7 @@ from postroom.consumer.failures import hide_if_sensitive, reason_of
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.rules import UnidentifiedError
-from postroom.errors import BrokerUnavailable, Undecodable, UnknownType
+from postroom.errors import BrokerUnavailable, CodecUnavailable, Undecodable, UnknownType
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import published_topic, receives
@@ -140,7 +141,7 @@ class Rehearser:
         store, before = database.abilities.searchable, None
         for state in (state for state in State if state is not State.SENT):
             async for row in scan_rows(database.store, Query(states=[state])):
-                self._add_row(database, row)
+                await self._add_row(database, row)
         if store is None:
             if sample:
                 text = f"the driver of {database.title} cannot sample its sent messages"
@@ -150,7 +151,7 @@ class Rehearser:
             size = min(sample, _PAGE)
             page = await store.search(Query(states=[State.SENT]), limit=size, before_seq=before)
             for row in page:
-                self._add_row(database, row)
+                await self._add_row(database, row)
             sample, before = (sample - size, page[-1].seq) if page else (0, None)
 
     async def _read_dead_letters(self, name: str) -> None:
@@ -164,7 +165,7 @@ class Rehearser:
                 async for letter in BrokerSource(
                     broker, name, consumer.group, consumer.name, receiver=consumer
                 ).read():
-                    self._add(consumer, letter.message, State.DEAD)
+                    await self._add(consumer, letter.message, State.DEAD)
             else:
                 text = f"the broker's dead letters of {consumer.name} cannot be read passively"
                 sources.warn("broker_not_read", text)
@@ -200,19 +201,21 @@ class Rehearser:
             # Postroom's own queue need not exist before the first deploy.
             sources.warn("not_checked", f"{skipped}: {error.reason}")
         else:
-            self._add_samples(consumer.within(limits=sources.postroom.settings.limits), samples)
+            await self._add_samples(
+                consumer.within(limits=sources.postroom.settings.limits), samples
+            )
 
-    def _add_samples(self, consumer: Consumer, samples: Sequence[Sample]) -> None:
+    async def _add_samples(self, consumer: Consumer, samples: Sequence[Sample]) -> None:
         def warn(problem: str, fix: str) -> None:
             self._sources.warn("order", f"{consumer.name}: {problem}; {fix}")
 
         identifier = Identifier(consumer, warn)
         for sample in samples:
-            delivery = identifier.of_sample(sample)
+            delivery = await identifier.run(partial(identifier.of_sample, sample))
             message = delivery.message
             if self._is_left_out(message):
                 continue
-            result, error = self._judge(consumer, message, identity_error(delivery))
+            result, error = await self._judge(consumer, message, identity_error(delivery))
             self._count(consumer, message, "sampled", result, error)
             self._messages.append(
                 RehearsedMessage(
@@ -227,12 +230,12 @@ class Rehearser:
                 )
             )
 
-    def _judge(
+    async def _judge(
         self, consumer: Consumer, message: Message, error: UnidentifiedError | None
     ) -> tuple[Verdict, str | None]:
         if error is not None:
             return ("ignored", None) if error.action == "ignore" else ("unidentified", error.reason)
-        result, reason = self._decode(consumer, message, None)
+        result, reason = await self._decode(consumer, message, None)
         rule = consumer.errors.get(UnknownType if result == "no_handler" else Undecodable)
         if result != "ok" and rule == "ignore":
             return "ignored", None
@@ -244,7 +247,7 @@ class Rehearser:
             return "duplicate", None
         return "id_conflict", "a different message has this id, so it is dropped; correct `ids`"
 
-    def _add_row(self, database: Database, row: Entry) -> None:
+    async def _add_row(self, database: Database, row: Entry) -> None:
         postroom, message = self._sources.postroom, row.message
         consumers: Sequence[Consumer | None] = ()
         if (name := consumer_of(row.route)) is not None:
@@ -259,28 +262,32 @@ class Rehearser:
             consumers = list(subscribers) or [None]
         for consumer in consumers:
             if consumer is None or name is None:
-                self._add(consumer, message, row.state, row.unreadable)
+                await self._add(consumer, message, row.state, row.unreadable)
             else:
-                self._add_stored(consumer, row)
+                await self._add_stored(consumer, row)
 
-    def _add_stored(self, consumer: Consumer, row: Entry) -> None:
+    async def _add_stored(self, consumer: Consumer, row: Entry) -> None:
         identifier = self._identifiers[consumer]
         message, error = row.message, None
         try:
-            message = identifier.of_stored(message, needs_id=True)
+            message = await identifier.run(partial(identifier.of_stored, message, needs_id=True))
         except UnidentifiedError as unidentified:
             error = unidentified
         if row.unreadable or not (error or identifier.has_rules):
-            self._add(consumer, message, row.state, row.unreadable)
+            await self._add(consumer, message, row.state, row.unreadable)
         elif not self._is_left_out(message):
             example = replace(message, id=row.message.id)
-            self._count(consumer, example, row.state.value, *self._judge(consumer, message, error))
+            self._count(
+                consumer, example, row.state.value, *await self._judge(consumer, message, error)
+            )
 
-    def _add(
+    async def _add(
         self, consumer: Consumer | None, message: Message, state: State, damage: str | None = None
     ) -> None:
         if not self._is_left_out(message):
-            self._count(consumer, message, state.value, *self._decode(consumer, message, damage))
+            self._count(
+                consumer, message, state.value, *await self._decode(consumer, message, damage)
+            )
 
     def _is_left_out(self, message: Message) -> bool:
         names = (message.type, type_title(message.type))
@@ -308,7 +315,7 @@ class Rehearser:
             )
         self._types[key].states[state] += 1
 
-    def _decode(
+    async def _decode(
         self, consumer: Consumer | None, message: Message, damage: str | None
     ) -> tuple[Verdict, str | None]:
         if damage:
@@ -317,9 +324,12 @@ class Rehearser:
             return "no_handler", f"none of the consumers subscribes to {message.topic}"
         limits = consumer.limits or self._sources.postroom.settings.limits
         try:
-            consumer.handlers.of(message, limits.max_payload_bytes)
+            registration = consumer.handlers.find(message) or consumer.handlers.refuse(message)
+            await registration.event_of(message, limits.max_payload_bytes)
             if task := consumer.handlers.task_of(message):
                 task.decode(message)
+        except CodecUnavailable:
+            raise
         except Exception as error:  # noqa: BLE001 - a validator or an upcast may raise anything
             hide_if_sensitive(error, [message])
             is_unknown = isinstance(error, UnknownType)

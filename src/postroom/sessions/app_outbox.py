@@ -12,6 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom.codecs import PutOptions
+from postroom.codecs.encoding import may_block
 from postroom.connections import require_transaction
 from postroom.connections.sqlalchemy_sessions import (
     check_bound_commits,
@@ -39,9 +40,11 @@ class AppSessionOutbox(SessionOutbox):
     ) -> QueuedMessages:
         """Queue the events for the session's commit; see `SessionOutbox.put`."""
         inner = sync_session(session)
-        with ids_for(session):
-            prepared = prepare_put(self._outbox, events, options)
-        if not prepared.messages:
+        prepared = None
+        if not may_block(events, options):
+            with ids_for(session):
+                prepared = prepare_put(self._outbox, events, options)
+        if not events:
             return QueuedMessages()
         if inner.autobegin and not inner.in_transaction():
             inner.begin()
@@ -49,7 +52,10 @@ class AppSessionOutbox(SessionOutbox):
             self._follow(inner, root)
         writer = self._writer(inner)
         pending, owner = writer._open(inner)
-        messages = writer._queue(session, pending, owner, prepared, self._outbox)
+        if prepared is None:
+            messages = writer._queue_unencoded(session, events, options, self._outbox)
+        else:
+            messages = writer._queue(session, pending, owner, prepared, self._outbox)
         if not pending.writing and isinstance(session, AsyncSession | async_scoped_session):
             # It cannot write without an `await`, so a connection's owner must not commit alone.
             check_bound_commits(inner, partial(writer._has_unwritten, pending))

@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from postroom._internal.derived_ids import require_single_cause
 from postroom.codecs import PutOptions
+from postroom.codecs.encoding import may_block
 from postroom.codecs.unique import Unique, options_of
 from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
@@ -141,15 +142,19 @@ class SessionOutbox:
 
         The checks and options are those of `SyncOutbox.put`. A rollback drops the messages put in
         that transaction or savepoint. With an async session, only a unique put needs an `await`,
-        and only to learn whether it is a duplicate.
+        and only to learn whether it is a duplicate. A blocking codec runs at the `await`, or else
+        at the commit.
         """
         inner = sync_session(session)
         if not events:
             return QueuedMessages()
         pending, owner = self._open(inner)
-        with ids_for(session):
-            prepared = prepare_put(self._outbox, events, options)
-        messages = self._queue(session, pending, owner, prepared, self._outbox)
+        if may_block(events, options):
+            messages = self._queue_unencoded(session, events, options, self._outbox)
+        else:
+            with ids_for(session):
+                prepared = prepare_put(self._outbox, events, options)
+            messages = self._queue(session, pending, owner, prepared, self._outbox)
         if pending.writing:
             self._write(inner, pending)
         return messages
@@ -217,6 +222,32 @@ class SessionOutbox:
             return QueuedMessages()
         pending.append(item)
         return QueuedMessages(messages)
+
+    def _queue_unencoded(
+        self, session: AnySession, events: Sequence[object], options: PutOptions, outbox: SyncOutbox
+    ) -> QueuedMessages:
+        """Queue events with a blocking codec, and encode them now if the session is synchronous."""
+        from postroom.sessions import deferred  # noqa: PLC0415 - only for such codecs
+
+        pending, owner = self._open(sync_session(session))
+        with ids_for(session):
+            items = deferred.deferred_items(outbox, events, options, owner)
+        for item in items:
+            pending.append(item)
+
+        def finish(inner: Session) -> tuple[Message, ...]:
+            deferred.finish_or_drop(pending, items)
+            unique = items[0].unique
+            if unique is not None and not self._claim_queued(inner, pending, items[0], unique):
+                return ()
+            return tuple(item.message for item in items)
+
+        if not isinstance(session, AsyncSession | async_scoped_session):
+            return QueuedMessages(finish(sync_session(session)))
+        unencoded = deferred.UnencodedMessages()
+        awaited = session if isinstance(session, AsyncSession) else session()
+        unencoded.finish = partial(awaited.run_sync, finish)
+        return unencoded
 
     def _claim(self, session: Session, item: PendingMessage, unique: Unique) -> None:
         outbox = item.outbox or self._outbox
@@ -361,7 +392,23 @@ class SessionOutbox:
             for _, pull in self._collectors_of(instance):
                 if events := tuple(pull(instance)):
                     require_single_cause()
-                    pending.add(self._outbox.prepare(*events), owner, instance)
+                    self._queue_recorded(pending, events, owner, instance)
+
+    def _queue_recorded(
+        self,
+        pending: PendingMessages,
+        events: Sequence[object],
+        owner: SessionTransaction,
+        instance: object,
+    ) -> None:
+        if not may_block(events, {}):
+            pending.add(self._outbox.prepare(*events), owner, instance)
+            return
+        from postroom.sessions import deferred  # noqa: PLC0415 - only for such codecs
+
+        # Queued before they are encoded, so that a registry's outage cannot lose them.
+        for item in deferred.deferred_items(self._outbox, events, {}, owner, instance):
+            pending.append(item)
 
     def _write(self, session: Session, pending: PendingMessages) -> None:
         """Write the queued messages, after the session's flushed changes."""
@@ -378,6 +425,10 @@ class SessionOutbox:
         pending.inserting = True
         try:
             while unwritten := pending.unwritten():
+                if any(item.encode for item in unwritten):
+                    from postroom.sessions.deferred import finish_encoding  # noqa: PLC0415 - rare
+
+                    finish_encoding(unwritten)
                 for outbox, items in groupby(unwritten, lambda item: item.outbox or self._outbox):
                     for part in _chunks(list(items), self._limits):
                         messages = [item.message for item in part]
@@ -438,7 +489,8 @@ class _AsyncPort(_Port):
     @must_await
     async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         session = cast("AsyncSession", self._connection)
-        return await self._outbox.put(session, *events, **options)
+        queued: QueuedMessages = self._outbox.put(session, *events, **options)
+        return await queued
 
 
 def _unclaimed(item: PendingMessage) -> Unique | None:

@@ -1,8 +1,8 @@
 """Track the messages that a session writes at commit, across savepoints and rollbacks."""
 
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from sqlalchemy import inspect
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction
@@ -30,6 +30,13 @@ class PendingMessage:
     claimed_in: SessionTransaction | None = None
     """The transaction or savepoint that has its claim; if None, writing it takes the claim."""
     is_duplicate: bool = False
+    encode: Callable[[], Message] | None = None
+    """Set while a blocking codec has not run yet, and `message` is only a placeholder."""
+
+
+class _Stashed(NamedTuple):
+    message: Message
+    encode: Callable[[], Message] | None
 
 
 class PendingMessages:
@@ -111,7 +118,7 @@ class PendingMessages:
         """
         for item in self._undone:
             if item.source is not None and (state := _state(item.source)).transient:
-                _stash(state).setdefault(self._key, []).append(item.message)
+                _stash(state).setdefault(self._key, []).append(_Stashed(item.message, item.encode))
         self._undone.clear()
 
     def clear(self) -> None:
@@ -128,8 +135,8 @@ class PendingMessages:
         """Track an object that may record events, and keep it alive until the transaction ends."""
         state = _state(instance)
         self._tracked[state] = instance
-        if messages := _stash(state).pop(self._key, None):
-            self.add(messages, owner, instance)
+        for item in _stash(state).pop(self._key, ()):
+            self.append(PendingMessage(item.message, owner, instance, encode=item.encode))
 
     def tracked(self, session: Session) -> Iterator[object]:
         """Yield the tracked objects that are still in the session, in the order of tracking."""
@@ -166,7 +173,7 @@ def _state(instance: object) -> InstanceState[Any]:
     return state
 
 
-def _stash(state: InstanceState[Any]) -> dict[Hashable, list[Message]]:
+def _stash(state: InstanceState[Any]) -> dict[Hashable, list[_Stashed]]:
     """Return the messages stored on an object while it is not in a session."""
-    stash: dict[Hashable, list[Message]] = state.info.setdefault("postroom", {})
+    stash: dict[Hashable, list[_Stashed]] = state.info.setdefault("postroom", {})
     return stash

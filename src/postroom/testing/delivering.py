@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from postroom.brokers.memory import MemoryBroker
-from postroom.codecs import encode
+from postroom.codecs.encoding import encode, normalized
 from postroom.consumer import Consumer, Result
 from postroom.message import Entry, Message
 from postroom.testing.clock import ManualClock
@@ -33,7 +33,9 @@ async def deliver(consumer: Consumer, *events: object) -> list[Result]:
 
         assert await deliver(billing, OrderPlaced("42", 990)) == [Result.DONE]
     """
-    messages = [one if isinstance(one, Message) else encode(one) for one in events]
+    messages = [
+        normalized(event) if isinstance(event, Message) else encode(event) for event in events
+    ]
     addressed = [replace(one, topic=one.topic or one.type) for one in messages]
     results = []
     try:

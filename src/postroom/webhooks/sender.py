@@ -143,6 +143,8 @@ class WebhookSender:
         if isinstance(event, bytes | Message):
             raise InvalidMessage("a webhook takes an event or a dict, which it encodes as JSON")
         encoded = encode(event, type=type)
+        if "json" not in encoded.content_type or not encoded.payload:
+            raise InvalidMessage(f"a webhook is JSON, but {encoded.type} is not; send a dict")
         fields = {"type": encoded.type, "timestamp": self.consumer.clock.now().isoformat()}
         body = json.dumps(fields).encode()[:-1] + b', "data": ' + encoded.payload + b"}"
         return [

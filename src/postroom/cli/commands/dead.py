@@ -48,6 +48,7 @@ from postroom.cli.views.dead_groups import (
     print_next_commands,
 )
 from postroom.cli.views.replay import after_error
+from postroom.consumer import Consumer
 from postroom.errors import (
     AmbiguousPosition,
     BrokerError,
@@ -68,6 +69,7 @@ from postroom.operations import (
 )
 from postroom.operations.changes.change import reporting_risks
 from postroom.operations.dead.sources import NEVER
+from postroom.operations.decoded import PayloadDecoder
 from postroom.operations.notices import broker_title, first_line
 from postroom.operations.selection import ALL
 from postroom.route import type_title
@@ -387,8 +389,10 @@ def _find(
     paths: Sequence[str] | None,
 ) -> None:
     """Call `show` with the oldest matches, the number of all, and the unsearched drivers."""
+    consumers: list[Consumer] = []
 
     async def read(target: Target) -> DeadMessages:
+        consumers.extend(target.consumers)
         return await target.operations.dead_letters(
             target.selection,
             broker=broker,
@@ -400,11 +404,13 @@ def _find(
     async def command(targets: Targets) -> None:
         results = await targets.each(read, selected, causes)
         targets.print_notices({name: results[name].warnings for name in results}, _HINTS)
-        messages = [
-            outbox_field(name) | _document(dead, inbox=selection.consumer is not None)
-            for name, result in results.items()
-            for dead in result.messages
-        ]
+        decoder = PayloadDecoder(consumers)
+        messages = []
+        for name, result in results.items():
+            for dead in result.messages:
+                document = _document(dead, inbox=selection.consumer is not None)
+                document["payload"] = await decoder.payload_of(dead.message)
+                messages.append(outbox_field(name) | document)
         if targets.many:
             messages.sort(key=lambda message: message["settled_at"] or NEVER)
         unsearched = {driver for result in results.values() for driver in result.unsearched}

@@ -40,6 +40,7 @@ from postroom.cli.suggestions import repair_line
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State
 from postroom.operations import ConsumerOutcome, Operations, Repair, Timeline, TimelineStep
+from postroom.operations.decoded import PayloadDecoder
 from postroom.operations.members import for_outbox
 from postroom.operations.notices import first_line
 from postroom.operations.running import running_messages
@@ -83,20 +84,19 @@ def show(
     """Show one message, its timeline and, if it waits, why and the command that frees it."""
     consumers = chosen_consumers(context, paths)
 
-    async def work() -> Timeline:
+    async def work() -> tuple[Timeline, PayloadDecoder]:
         # On one event loop, because an async discovery callback may keep connections.
         if covers_all(context):
             outbox = await _locate(context, message_id)
             context.obj = replace(global_options(context), outbox=outbox)
         async with opened(context) as postroom:
-            return await Operations(postroom).timeline(
-                message_id,
-                *for_outbox(postroom, consumers),
-                quick=not (complete or as_json),
-            )
+            receivers = for_outbox(postroom, consumers)
+            quick = not (complete or as_json)
+            timeline = await Operations(postroom).timeline(message_id, *receivers, quick=quick)
+            return timeline, PayloadDecoder(receivers)
 
     with suggesting({MessageNotFound: _FULL_ID if _ID_PREFIX.fullmatch(message_id) else _DELETED}):
-        timeline = run(work())
+        timeline, decoder = run(work())
     context.with_resource(suggesting_outbox(global_options(context).outbox))
     print_search_notices(timeline.warnings)
     rows = [one for one in timeline.entries if route in {None, one.route}]
@@ -105,6 +105,8 @@ def show(
             Exit.NOT_FOUND, f"{timeline.id} has no row in the route {route}", fix="omit --route"
         )
     fields = entry_document(rows[0]) if rows else _without_row(timeline)
+    if message := rows[0].message if rows else timeline.message:
+        fields["payload"] = run(decoder.payload_of(message))
     if (name := global_options(context).outbox) is not None:
         fields = {"outbox": name} | fields
     named = import_paths(context)

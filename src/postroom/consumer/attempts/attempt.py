@@ -182,7 +182,8 @@ class Attempts:
             if attempt.admission.token is not None:
                 await attempt.admission.token.require()  # each try is a start
             registration = attempt.registration or self._options.handlers.refuse(message)
-            event = registration.decode(message, self._max_bytes)  # a handler may have changed it
+            # Anew for each try, because the handler may have changed it.
+            event = await registration.event_of(message, self._max_bytes)
             progress = Progress()
             work = partial(apply, registration, event, progress)
             try:

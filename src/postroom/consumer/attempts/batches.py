@@ -141,7 +141,7 @@ class Batches:
         began = options.clock.elapsed()
         items: dict[str, BatchItem] = {}
         for index, message in enumerate(messages):
-            item = None if message is None else self._item_of(message)
+            item = None if message is None else await self._item_of(message)
             if item is None or item.message.id in items:
                 return Split(index)
             items[item.message.id] = item
@@ -165,7 +165,7 @@ class Batches:
             )
         return outcome
 
-    def _item_of(self, message: Message) -> BatchItem | None:
+    async def _item_of(self, message: Message) -> BatchItem | None:
         """Return None for a message that is likely to fail the whole batch."""
         registration = self._options.handlers.find(message)
         if registration is None or not self.may_include(message):
@@ -173,9 +173,10 @@ class Batches:
         if message.id in self._failures.delayed or message.id in self._deduplicator.stopped:
             return None
         try:
-            return BatchItem(registration, registration.decode(message, self._max_bytes), message)
+            event = await registration.event_of(message, self._max_bytes)
         except Exception:
             return None
+        return BatchItem(registration, event, message)
 
     async def _commit_or_split(self, batch: _Batch) -> BatchOutcome:
         consumer = self._options.name
@@ -240,7 +241,7 @@ class Batches:
             if batch.tries > 1:  # the handlers of the last try may have changed their events
                 for index, item in enumerate(batch.items):
                     batch.at_fault = index
-                    item.event = item.registration.decode(item.message, self._max_bytes)
+                    item.event = await item.registration.event_of(item.message, self._max_bytes)
             batch.at_fault = 0
             work = partial(self._apply, batch, progress)
             await self._database.run(work, None, batch.span, progress.uncommitted_messages)

@@ -149,7 +149,7 @@ class Calls:
         # A record that has failed would also make each group fail.
         may_share = is_plain and self._groups is not None and puts is None
         if puts is None:
-            event = registration.decode(message, self._max_bytes)
+            event = await registration.event_of(message, self._max_bytes)
             is_new = is_plain and leased is not None and await self._is_new(leased)
             if not is_new and (checked := await self._look_up_in_transaction(attempt)):
                 return checked

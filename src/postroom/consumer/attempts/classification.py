@@ -37,7 +37,7 @@ from postroom.consumer.result import AttemptOutcome, Failed, Locked, Unavailable
 from postroom.consumer.transactions.database import CLAIM_STATEMENTS, ConsumerDatabase
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
-from postroom.errors import HandlerTimeout, SettingsError, StoreError, printable
+from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError, StoreError, printable
 from postroom.message import Message
 from postroom.retry import RetryAfter
 from postroom.store import Store
@@ -193,7 +193,7 @@ class FailureClassifier:
         request = requested_retry(error)
         if request:
             return Failed(request)
-        outage_reason = outage(error)
+        outage_reason = None if isinstance(error, CodecUnavailable) else outage(error)
         counts_at_once = self._policy_for(message).names(error)
         is_own = self._database.note_failure(error)
         if isinstance(error, NotBegunError):

@@ -1,5 +1,6 @@
 """Give each delivery its id, type, key and version, before any other processing."""
 
+from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import TypeVar, cast
@@ -7,6 +8,7 @@ from typing import TypeVar, cast
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Delivery, Sample, Source
 from postroom.codecs import flaw
+from postroom.codecs.blocking import in_thread, outage_in
 from postroom.codecs.decoding import Body
 from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import SERVICE_ID, sender_id
@@ -24,7 +26,7 @@ from postroom.consumer.receiving.identity import (
 from postroom.consumer.receiving.rules import Rules, UnidentifiedError, Warn, as_sensitive
 from postroom.consumer.result import Action
 from postroom.consumer.versions import ParkGaps
-from postroom.errors import Undecodable
+from postroom.errors import CodecUnavailable, Undecodable
 from postroom.ids import every_delivery, own
 from postroom.message import Message, is_sensitive, new_id, with_identity
 from postroom.retry import RetryAfter
@@ -50,7 +52,12 @@ class Identifier:
         self._handlers = options.handlers
         self._policy = options.failures
         self._max_bytes = options.max_payload_bytes
-        self._rules = Rules(options, warn)
+        self._may_block = any(codec.blocking for codec in self._handlers.codecs)
+        self._decodes_keys = any(codec.decode_key for codec in self._handlers.codecs)
+        self._warn = warn
+        self._unreported: deque[tuple[str, str]] = deque()
+        """The warnings from a thread, which `run` reports on the event loop."""
+        self._rules = Rules(options, self._warn_later if self._may_block else warn)
         self._requeued = RequeuedIds() if options.ids is every_delivery else None
         self._reads_foreign_format = options.source != Source() or any(
             (options.type_from, options.key_from, options.version_from)
@@ -61,13 +68,36 @@ class Identifier:
         """None once a delivery was not ignored."""
         self.has_rules = self._reads_foreign_format or options.ids is not own
         self._expects_keys = options.key_from is not None or options.handlers.declares_keys
-        self.is_active = self.has_rules or options.handlers.has_declarations
+        self.is_active = self.has_rules or self._decodes_keys or self._handlers.has_declarations
         """Whether a rule or a class can add anything to a message's own fields."""
+
+    def _warn_later(self, problem: str, fix: str) -> None:
+        self._unreported.append((problem, fix))
+
+    async def run(self, work: Callable[[], T]) -> T:
+        """Run work that identifies or decodes; in a thread if a codec may block."""
+        if not self._may_block:
+            return work()
+        try:
+            return await in_thread(work)
+        finally:
+            while self._unreported:
+                self._warn(*self._unreported.popleft())
+
+    async def of_delivery(self, delivery: Delivery) -> Delivery:
+        """Identify a delivery; a codec's outage gives an error that pauses the consumer."""
+        try:
+            return await self.run(lambda: self(delivery)) if self._may_block else self(delivery)
+        except CodecUnavailable as outage:
+            identified = IdentifiedDelivery(delivery, delivery.message)
+            identified.error = UnidentifiedError(outage.reason)
+            identified.error.action = "pause"
+            return identified
 
     def __call__(self, delivery: Delivery) -> Delivery:
         """Return the delivery with its identity, and with fields that fit in a row."""
         message = delivery.message
-        if self.has_rules or not message.id or SERVICE_ID in message.headers:
+        if self.has_rules or self._decodes_keys or not message.id or SERVICE_ID in message.headers:
             identified = self._by_rules(delivery)
         else:
             if self.is_active:
@@ -183,17 +213,26 @@ class Identifier:
     ) -> Message:
         """Find as much as possible, so that even a dead letter can park its key."""
         rules = self._rules
+        if self._decodes_keys:
+            delivery = IdentifiedDelivery(delivery, rules.with_decoded_key(delivery.message))
         message = delivery.message
+        self._choose_codec(body, message)
         if self._reads_foreign_format:
             name = _try_rule(errors, rules.type_of, delivery, body)
             if name is None:
                 errors[0].lacks_type = True
                 if self._handlers.sensitive_types():  # it may be one of them
                     message = as_sensitive(message)
+            self._choose_codec(body, message, name)
             key = _try_rule(errors, rules.key_of, delivery, body) or message.key
             version = _try_rule(errors, rules.version_of, delivery, body)
             message = with_identity(message, name or message.type, key, version)
         return rules.with_declared(message)
+
+    def _choose_codec(self, body: Body, message: Message, name: str | None = None) -> None:
+        if self._handlers.codecs:
+            typed = message if name is None else with_identity(message, name, None, None)
+            body.codec = self._handlers.binary_codec(typed)
 
     def _id_of(self, delivery: Delivery, body: Body) -> str:
         if self._requeued is not None and delivery.redelivered:
@@ -225,6 +264,8 @@ class Identifier:
     def _action(self, cause: BaseException | None, typed: Message | None) -> Action:
         if typed is not None and self._rules.is_ignored(typed):
             return "ignore"
+        if self._may_block and outage_in(cause):  # a rule may call a deserializer itself
+            return "pause"
         if isinstance(cause, RetryAfter):
             return "retry"
         if cause is None or isinstance(cause, Undecodable) or not self._policy.names(cause):
@@ -266,7 +307,9 @@ class Identifier:
             return message
         delivery = _as_delivery(Sample(message=message))
         body = Body(message, self._max_bytes)
+        self._choose_codec(body, message)
         name = _try_rule([], rules.type_of, delivery, body) if lacks_type else None
+        self._choose_codec(body, message, name)
         key = _try_rule([], rules.key_of, delivery, body) if message.key is None else message.key
         version = message.version
         if lacks_version:

@@ -1,4 +1,4 @@
-"""Find a message's id, type, key and version, without any I/O.
+"""Find a message's id, type, key and version; only a codec does I/O.
 
 The consumer's rule comes first, then the message's own field, then what the handler's class
 declares.
@@ -13,13 +13,14 @@ from uuid import UUID
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.codecs import flaw
+from postroom.codecs.custom import decode_key
 from postroom.codecs.decoding import TEXT_FIELDS, Body
 from postroom.codecs.foreign import envelope_types
 from postroom.codecs.serializers import wire_name
 from postroom.consumer.handlers import Registration
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Action
-from postroom.errors import Undecodable, UnknownType, printable
+from postroom.errors import CodecUnavailable, Undecodable, UnknownType, printable
 from postroom.ids import FieldRule, Rule, every_delivery, native, own
 from postroom.message import SENSITIVE, Message, MessageType, is_sensitive, made_at, with_identity
 
@@ -122,6 +123,14 @@ class Rules:
             )
         return version
 
+    def with_decoded_key(self, message: Message) -> Message:
+        """Give a binary key its text. The type plays no part, so equal keys stay equal."""
+        data = message.broker_fields.key
+        for codec in self._handlers.codecs:
+            if data is not None and (key := decode_key(codec, data, message)) is not None:
+                return with_identity(message, message.type, key, message.version)
+        return message
+
     def with_declared(self, message: Message) -> Message:
         """Fill in the key, version and sensitivity that its handler's class declares."""
         registration = self._handlers.find(message)
@@ -152,6 +161,8 @@ class Rules:
         names = declared.key, declared.version
         try:
             event = registration.decode(message, self._max_bytes)
+        except CodecUnavailable:
+            raise
         except Exception:  # the attempt reports it, and `park` and `erase` still need the key
             key, version = (self._raw_field(message, registration.into, name) for name in names)
         else:
@@ -170,8 +181,10 @@ class Rules:
         return _text(value)
 
     def _raw_field(self, message: Message, cls: Any, name: str | None) -> str | None:
+        body = Body(message, self._max_bytes)
+        body.codec = self._handlers.binary_codec(message)
         with suppress(Exception):
-            return name and Body(message, self._max_bytes).text_at(wire_name(cls, name))
+            return name and body.text_at(wire_name(cls, name))
         return None
 
     def _compare_keys(self, message: Message, key: str, declared: MessageType) -> None:
@@ -181,7 +194,8 @@ class Rules:
             self.warn(
                 f"{declared.name} arrives with a key other than its field {declared.key!r}, so "
                 "only the producer's key has an order, and the class's version is not read",
-                "set `key_from` on the consumer to choose the key",
+                "set `key_from` on the consumer to choose the key"
+                + (", or give its codec a key deserializer" if message.broker_fields.key else ""),
             )
 
     def is_key_unknown(self, message: Message) -> bool:
@@ -230,6 +244,8 @@ def as_sensitive(message: Message) -> Message:
 def _read(option: str, rule: Rule, delivery: Delivery, body: Body) -> object:
     try:
         return rule.read(delivery, body) if isinstance(rule, FieldRule) else rule(delivery)
+    except CodecUnavailable:
+        raise
     except Exception as error:
         raise _error(
             f"its {_FIELDS[option]} could not be found by {_title(rule)}; correct `{option}` on "

@@ -21,7 +21,7 @@ from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import KeyScheduler
 from postroom.consumer.receiving.stalls import StallMonitor
-from postroom.errors import BrokerUnavailable, StoreError, StoreUnavailable
+from postroom.errors import BrokerUnavailable, CodecUnavailable, StoreError, StoreUnavailable
 from postroom.store import Store
 
 _BY_OPERATOR = "an operator paused the consumer"
@@ -72,7 +72,12 @@ class Subscription:
         reason = await self._probe_until(stop)
         if reason is not None:
             failures = await self._pause(reason, 1, stop)
-        await unless_stopped(prepare(), stop)
+        while not stop.is_set():
+            try:
+                await unless_stopped(prepare(), stop)
+                break
+            except CodecUnavailable as error:
+                failures = await self._pause(error.reason, failures + 1, stop)
         while not stop.is_set():
             reason = await self._consume(broker, checks, stop)
             if reason is None:
@@ -172,7 +177,7 @@ class Subscription:
                 with self._catch_up.receiving(broker, worker.pending) as position:
                     async for delivery in deliveries:
                         position.received += 1
-                        identified = self._identify(delivery)
+                        identified = await self._identify.of_delivery(delivery)
                         if identity_error(identified) is not None:
                             await self._add_unidentified(delivery, identified, worker)
                             continue
@@ -209,7 +214,7 @@ class Subscription:
             )
             await asyncio.sleep(delay.total_seconds())
             attempt += 1
-            identified = self._identify(delivery)
+            identified = await self._identify.of_delivery(delivery)
         self._report_recovery()
         if error is not None and error.action == "ignore":
             await self._acks.ack(identified)

@@ -16,7 +16,7 @@ from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.identifier import Identifier
 from postroom.consumer.receiving.rules import UnidentifiedError
 from postroom.consumer.result import Unavailable
-from postroom.errors import StoreError
+from postroom.errors import CodecUnavailable, StoreError
 from postroom.message import Entry, Message, State
 from postroom.outcome import Dead, Outcome, Sent
 from postroom.store import IDENTIFIED_AGAIN, Query, Reidentifies, Store, inbox_route
@@ -43,6 +43,8 @@ class Reidentification:
         self._lock = asyncio.Lock()
         self._rewritten_to = 0
         """The seq that the current scan has reached; 0 between scans."""
+        self._outage: CodecUnavailable | None = None
+        """What ended the last scan, until `check` has reported it."""
 
     @property
     def is_scanning(self) -> bool:
@@ -50,25 +52,29 @@ class Reidentification:
         return self._rewritten_to > 0
 
     async def before_subscribing(self) -> None:
-        """Give the stored messages their keys, so that no delivery overtakes them."""
+        """Give the stored messages their keys, so that no delivery overtakes them.
+
+        Raises CodecUnavailable.
+        """
         store = self._options.store
         if self._options.mode != "broker" and self._identifier.is_active:
             with suppress(StoreError):  # each row is checked again when it is read
                 if isinstance(store, Store) and await self._has_outdated_rows(store):
-                    await self.rewrite_page(store)
+                    await self._rewrite_page(store)
                     while self.is_scanning:
-                        await self.rewrite_page(store)
+                        await self._rewrite_page(store)
 
     async def _has_outdated_rows(self, store: Store) -> bool:
         query = Query(route=self._route, states=(State.READY, State.WAITING))
         oldest = await store.find(query, limit=_PAGE)
         # A peer's scan may be under way.
-        if any(entry.error == IDENTIFIED_AGAIN or self._new_message(entry) for entry in oldest):
+        is_under_way = any(entry.error == IDENTIFIED_AGAIN for entry in oldest)
+        if is_under_way or any(await self._new_messages(oldest)):
             return True
         query = replace(query, states=(State.DEAD,))
         for _ in range(_DEAD_PAGES if self._identifier.has_rules else 1):
             page = await store.find(query, limit=_PAGE)
-            is_outdated = any(map(self._new_message, page))
+            is_outdated = any(await self._new_messages(page))
             if is_outdated or len(page) < _PAGE:
                 return is_outdated
             query = replace(query, after_seq=page[-1].seq)
@@ -76,13 +82,30 @@ class Reidentification:
 
     async def check(self, store: Store, entries: Sequence[Entry]) -> Verdicts | None:
         """Return the outcomes of the rows that get no attempt; None if one must be rewritten."""
+        outage = self._outage
+        self._outage = None
+        if not entries or self._options.broker is None:
+            return {}
+        if outage is None:
+            try:
+                return await self._check(store, entries)
+            except CodecUnavailable as error:
+                outage = error
+        return {entry.seq: Unavailable(outage.reason) for entry in entries}
+
+    def _identified(self, entry: Entry) -> Message | UnidentifiedError:
+        try:
+            return self._identifier.of_stored(entry.message)
+        except UnidentifiedError as error:
+            return error
+
+    async def _check(self, store: Store, entries: Sequence[Entry]) -> Verdicts | None:
         verdicts: Verdicts = {}
         duplicates = []
-        for entry in entries if self._options.broker is not None else ():
-            try:
-                message = self._identifier.of_stored(entry.message)
-            except UnidentifiedError as error:
-                verdicts[entry.seq] = self._outcome_of(entry, error)
+        identified = await self._identifier.run(lambda: list(map(self._identified, entries)))
+        for entry, message in zip(entries, identified, strict=True):
+            if isinstance(message, UnidentifiedError):
+                verdicts[entry.seq] = self._outcome_of(entry, message)
                 continue
             if message is entry.message or entry.unreadable or running_in(entry):
                 continue
@@ -114,18 +137,27 @@ class Reidentification:
 
     async def rewrite_page(self, store: Store) -> None:
         """Begin or continue a scan of all unfinished rows, in their order."""
+        try:
+            await self._rewrite_page(store)
+        except CodecUnavailable as error:
+            self._outage = error
+            self._rewritten_to = 0
+
+    async def _rewrite_page(self, store: Store) -> None:
         if not isinstance(store, Reidentifies):
             return
         async with self._lock:
             query = Query(route=self._route, states=_UNFINISHED, after_seq=self._rewritten_to)
             page = await store.find(query, limit=_PAGE)
-            for entry in page:
-                message = self._new_message(entry)
+            for entry, message in zip(page, await self._new_messages(page), strict=True):
                 if message is not None and not await self._with_same_id(store, entry, message):
                     parks = self._options.failures.park and message.key != entry.message.key
                     await store.reidentify(replace(entry, blocks=entry.blocks or parks), message)
             self._rewritten_to = page[-1].seq if len(page) == _PAGE else 0
         self._versions.wake()  # the rows are due
+
+    async def _new_messages(self, entries: Sequence[Entry]) -> list[Message | None]:
+        return await self._identifier.run(lambda: list(map(self._new_message, entries)))
 
     def _new_message(self, entry: Entry) -> Message | None:
         if entry.unreadable or running_in(entry):

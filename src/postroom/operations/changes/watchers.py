@@ -127,7 +127,7 @@ class LetterWatcher:
         # Reading the dead letters is costly, so do it only when their number is unexpected.
         if sum(one.dead for one in queues) != self._expected:
             letters = await self._source.broker.dead_letters(self._source.group, limit=ALL)
-            letters = self._source.identified(letters)
+            letters = await self._source.identified(letters)
             self._expected = len(letters)
             dead = {one.message.id: one for one in letters if one.position not in self._untouched}
             found |= {r: ReplayResult("failed", dead[r.id].reason) for r in refs if r.id in dead}

@@ -3,11 +3,13 @@
 from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from functools import partial
 
 from postroom._internal.external import error_of
 from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
 from postroom.consumer import Consumer
 from postroom.consumer.receiving.identifier import Identifier
+from postroom.errors import BrokerUnavailable, CodecUnavailable
 from postroom.ids import own
 from postroom.message import Entry, Message
 from postroom.operations.selection import ALL, Selection, count_rows, scan_rows
@@ -107,16 +109,21 @@ class BrokerSource:
                 letters = await self.broker.dead_letters_with(self.group, self.ids)
             else:
                 letters = await self.broker.dead_letters(self.group, limit=ALL)
-            self._letters = self.identified(letters)
+            self._letters = await self.identified(letters)
         return self._letters
 
-    def identified(self, letters: Sequence[DeadLetter]) -> Sequence[DeadLetter]:
+    async def identified(self, letters: Sequence[DeadLetter]) -> Sequence[DeadLetter]:
         """Return them as their consumer sees them, since the broker keeps the original."""
         if self.receiver is None or not (identifier := Identifier(self.receiver)).is_active:
             return letters
-        return [
-            replace(letter, message=identifier.of_dead_letter(letter.message)) for letter in letters
-        ]
+        identified = []
+        for letter in letters:
+            try:
+                message = await identifier.run(partial(identifier.of_dead_letter, letter.message))
+            except CodecUnavailable as error:  # a selection by id or key would miss it
+                raise BrokerUnavailable(error.reason) from error
+            identified.append(replace(letter, message=message))
+        return identified
 
     async def read(self, ids: Collection[str] | None = None) -> AsyncIterator[DeadMessage]:
         """Yield the matches, oldest first; `ids` narrows them."""

@@ -6,13 +6,14 @@ from dataclasses import dataclass, field
 
 from starlette.responses import Response
 
-from postroom._internal.payloads import HIDDEN, Payload
+from postroom._internal.payloads import HIDDEN
 from postroom._internal.sensitive_errors import hide_text
 from postroom.broker import Keeper
 from postroom.connections.redaction import redact_error
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State, is_sensitive
 from postroom.operations import Search, Timeline
+from postroom.operations.decoded import PayloadDecoder
 from postroom.operations.passive import can_browse
 from postroom.web.access import User
 from postroom.web.context import Context
@@ -57,6 +58,7 @@ async def message(redact: Redact | None, context: Context) -> Response:
         ]
         return context.render("missing.html", error=shown, unread=unread, status=404)
     found = timeline.message
+    decoder = PayloadDecoder(target.consumers)
     held = await _held_behind(context, target, timeline)
     return context.render(
         "message.html",
@@ -64,7 +66,7 @@ async def message(redact: Redact | None, context: Context) -> Response:
         errors=_errors(timeline),
         held=held[:_MAX_HELD],
         more_held=len(held) > _MAX_HELD,
-        content=None if found is None else await _content(found, context.user, redact),
+        content=None if found is None else await _content(found, context.user, redact, decoder),
     )
 
 
@@ -87,7 +89,9 @@ async def _held_behind(context: Context, target: Target, timeline: Timeline) -> 
     return held
 
 
-async def _content(original: Message, user: User, redact: Redact | None) -> Content:
+async def _content(
+    original: Message, user: User, redact: Redact | None, decoder: PayloadDecoder
+) -> Content:
     try:
         shown = original if redact is None else await _redacted(original, user, redact)
     except Exception as error:  # noqa: BLE001 - the application's code
@@ -99,7 +103,7 @@ async def _content(original: Message, user: User, redact: Redact | None) -> Cont
         return Content(headers=(original if isinstance(shown, str) else shown).headers, note=HIDDEN)
     if isinstance(shown, str):
         return Content(payload=shown[:_MAX_SHOWN], headers=original.headers)
-    payload = Payload.of(shown)
+    payload = await decoder.payload_of(shown)
     text, notes = payload.readable(), []
     if payload.is_binary:
         notes.append("The payload is not UTF-8, and is shown in Base64.")

@@ -1,15 +1,16 @@
 """The columns of the list and the fields of the detail page."""
 
+from asgiref.sync import async_to_sync
 from django.contrib.admin import display
 from django.utils import formats, timezone
 from django.utils.html import format_html
 from django.utils.text import Truncator
 
-from postroom._internal.payloads import Payload
 from postroom._internal.redact import redacted
 from postroom.errors import encodable
 from postroom.integrations.django.admin.text import place_of
 from postroom.integrations.django.models import DeadLetter
+from postroom.operations.decoded import PayloadDecoder
 from postroom.operations.notices import first_line
 from postroom.route import type_title
 
@@ -95,7 +96,7 @@ class Columns:
     @display(description="payload")
     def payload(self, letter: DeadLetter) -> str:
         """Return indented JSON, the text, or base64."""
-        payload = Payload.of(letter.dead.message)
+        payload = async_to_sync(PayloadDecoder().payload_of)(letter.dead.message)
         label = "Base64:\n" if payload.is_binary else ""
         return _preformatted(label + payload.readable())
 

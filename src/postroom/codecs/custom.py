@@ -1,0 +1,94 @@
+"""Encode and decode with the codec that a class names."""
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from postroom.codecs.blocking import outage_in
+from postroom.codecs.serializers import to_library_json, to_readable_json
+from postroom.codecs.validation import MAX_KEY_BYTES, fit_text
+from postroom.errors import InvalidMessage, Undecodable, UnknownType
+from postroom.message import Codec, Message, is_sensitive
+
+
+def encode_payload(codec: Codec, event: object, draft: Message) -> bytes:
+    """Return the payload. Raises InvalidMessage or CodecUnavailable."""
+    if codec.encode is None and not codec.is_json:
+        raise InvalidMessage(f"the codec of {draft.type} has no `encode` or serializer; add one")
+
+    def write() -> object:
+        result = event if codec.encode is None else codec.encode(event, draft)
+        if isinstance(result, str):
+            return result.encode()
+        if isinstance(result, bytes | bytearray | None) or not codec.is_json:
+            return result
+        return to_library_json(result)
+
+    return _encoded(codec, write, draft, "payload")
+
+
+def encode_key(codec: Codec, key: object, draft: Message) -> bytes | None:
+    """Return the record's key, if the codec has a format for it. Raises like `encode_payload`."""
+    encode = codec.encode_key
+    if encode is None or key is None or isinstance(key, bytes):
+        return None
+    return _encoded(codec, lambda: encode(key, draft), draft, "key")
+
+
+def _encoded(codec: Codec, write: Callable[[], object], draft: Message, part: str) -> bytes:
+    cause = None
+    try:
+        result = write()
+    except Exception as error:  # noqa: BLE001 - the application's code
+        cause = error
+    else:
+        if isinstance(result, bytes | bytearray):
+            return bytes(result)
+        raise InvalidMessage(f"the codec of {draft.type} gave {type(result).__name__}, not bytes")
+    # Outside `except`, so that the error of a sensitive message has no context.
+    shown = None if is_sensitive(draft) else cause
+    if codec.blocking and (outage := outage_in(cause)):
+        raise outage from shown
+    detail = type(cause).__name__ if shown is None else f"{type(cause).__name__}: {cause}"
+    problem = f"the codec of {draft.type} cannot encode its {part}: {detail}"
+    raise InvalidMessage(problem) from shown
+
+
+def decode_payload(codec: Codec, message: Message) -> object:
+    """Return the event, its data or its JSON. Raises ValueError or CodecUnavailable."""
+    if not message.payload and message.broker_fields.tombstone:
+        raise ValueError("it is a tombstone; give it a type and a handler of its own")
+    if codec.decode is None:
+        raise UnknownType(f"the codec of {message.type} has no `decode` or deserializer; add one")
+    return _decoded(codec, codec.decode, message)
+
+
+def decode_key(codec: Codec, data: bytes, message: Message) -> str | None:
+    """Return the ordering key; None if the codec cannot read it. Raises CodecUnavailable."""
+    try:
+        key = None if codec.decode_key is None else _decoded(codec, codec.decode_key, data, message)
+    except (ValueError, Undecodable, UnknownType):
+        return None
+    return None if key is None else ordering_key(key)
+
+
+def _decoded(codec: Codec, decode: Callable[..., object], *arguments: object) -> object:
+    try:
+        return decode(*arguments)
+    except (Undecodable, UnknownType):
+        raise
+    except Exception as error:
+        if codec.blocking and (outage := outage_in(error)):
+            raise outage from error
+        raise ValueError(f"{type(error).__name__}: {error}") from error
+
+
+def ordering_key(key: Any) -> str:
+    """Return a key as text: a record as its only field, or else as JSON with sorted names."""
+    if not isinstance(key, str):
+        key = json.loads(to_readable_json(key))
+    while isinstance(key, dict) and len(key) == 1:
+        [key] = key.values()
+    if not isinstance(key, str) or not key:
+        key = json.dumps(key, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+    return fit_text(str.__str__(key), MAX_KEY_BYTES)
