@@ -250,7 +250,7 @@ async def test_strange_records_stop_nothing(broker: KafkaBroker, log: Sandbox, t
     assert [one.id for one in found] == ["", "", "", "\\xff", "", "ours"]
     assert found[2].key == "\\xff\\xfe"
     assert found[2].version is None
-    assert found[4].headers == {"twice": "2"}
+    assert found[4].headers["twice"] == "2"
 
 
 async def test_a_missing_topic_is_said_at_once(broker: KafkaBroker, log: Sandbox) -> None:

@@ -85,7 +85,8 @@ async def test_a_null_header_is_absent(kafka_client, log):
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
         found = (await receive(box)).message
 
-    assert (found.type, found.topic, found.headers) == (topic, topic, {"empty": ""})
+    assert (found.type, found.topic, found.headers["empty"]) == (topic, topic, "")
+    assert found.headers.keys() == {"empty", "postroom-fields"}
 
 
 async def test_a_missing_topic_is_reported_and_not_created(kafka_client, log):

@@ -20,6 +20,7 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
+from postroom.broker import Destination
 from postroom.brokers.kafka import KafkaBroker
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
 from postroom.lab.servers.kafka import KafkaServer, any_server
@@ -36,6 +37,7 @@ from tests.brokers.kafka.fixtures import (
     until,
 )
 from tests.brokers.timing import NEVER, publish_in_time
+from tests.support import waiting
 from tests.support.kafka import OwnKafka
 from tests.support.servers import missing
 
@@ -337,6 +339,30 @@ async def test_without_the_right_to_write_only_that_topic_is_refused(
     assert kinds(results) == [RefusedForNow, None]
     assert "no permission to write" in str(results[0])
     assert ids(own_kafka.servers, closed) == []
+
+
+async def test_a_user_who_may_only_write_publishes_without_a_comparison(
+    own_kafka: OwnKafka, caplog: pytest.LogCaptureFixture
+) -> None:
+    caplog.set_level("INFO", "postroom.kafka")
+    admin = AdminClient({"bootstrap.servers": own_kafka.servers})
+    topic = make_topic(own_kafka.servers, f"theirs-{uuid4().hex[:8]}", partitions=2)
+    grant = ("User:clerk", "*", AclOperation.WRITE, AclPermissionType.ALLOW)
+    binding = AclBinding(ResourceType.TOPIC, topic, ResourcePatternType.LITERAL, *grant)
+    admin.create_acls([binding])[binding].result(20)
+    broker = KafkaBroker(f"kafka://clerk:clerk-secret@127.0.0.1:{own_kafka.server.sasl_port}")
+
+    async def is_reported() -> bool:
+        [part] = await broker.inspect_route(Destination(), {"placed": topic})
+        return "not compared, because there is no permission to read" in part.warning
+
+    await broker.open()
+    try:
+        await waiting.until(is_reported)
+        assert await outcome(broker, message("a", topic=topic, key="k")) == [None]
+        await waiting.until(lambda: "no permission to read" in caplog.text)
+    finally:
+        await broker.close()
 
 
 async def test_tls_is_used_and_a_stranger_is_not_believed(own_kafka: OwnKafka, topic: str) -> None:

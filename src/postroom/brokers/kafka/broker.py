@@ -28,6 +28,7 @@ from postroom.broker import (
     APPLY,
     BrokerFeatures,
     Delivery,
+    Destination,
     QueueStatus,
     Sample,
     Source,
@@ -46,9 +47,11 @@ from postroom.brokers.kafka.config import Security, checked, client_config, merg
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
 from postroom.brokers.kafka.errors import describe, error_of
 from postroom.brokers.kafka.lag import read_backlog, read_lag
-from postroom.brokers.kafka.mapping import Record, dead_letter
+from postroom.brokers.kafka.mapping import Record, check_fields, dead_letter
 from postroom.brokers.kafka.offsets import PartitionId
 from postroom.brokers.kafka.partition import Partition, Received
+from postroom.brokers.kafka.partitioner_check import PartitionerCheck
+from postroom.brokers.kafka.partitioners import not_compared
 from postroom.brokers.kafka.publisher import Deadline, Publisher
 from postroom.brokers.kafka.scan import is_truncated, read_samples, scan
 from postroom.brokers.kafka.start import StartPlan, commit_before_joining, plan_start
@@ -66,6 +69,8 @@ Arguments = TypeVarTuple("Arguments")
 _log = logging.getLogger("postroom.kafka")
 _CHECK_INTERVAL = 5.0
 """Seconds between checks whether a subscription's topics were created or deleted."""
+_READER_GROUP = "postroom-verify"
+"""The client needs a group name even to read without joining one."""
 
 
 class KafkaBroker:
@@ -154,6 +159,7 @@ class KafkaBroker:
         self._timeout = connect_timeout.total_seconds()
         self._topics: TopicAdmin | None = None
         self._publisher: Publisher | None = None
+        self._partitioner_check: PartitionerCheck | None = None
         self._dead_letters: DeadLetterWriter | None = None
         self._subscriptions: set[Subscription] = set()
         self._declared: set[str] = set()
@@ -195,7 +201,14 @@ class KafkaBroker:
             self._topics, self._subscriptions = None, set()
         if self._topics is None:
             self._topics = TopicAdmin(self._config, self.place)
-            self._publisher = Publisher(self._config, self._topics, limit=self._limit)
+            reader_config = self._consumer_config(_READER_GROUP, prefetch=1)
+            self._partitioner_check = PartitionerCheck(reader_config, self._timeout)
+            self._publisher = Publisher(
+                self._config,
+                self._topics,
+                limit=self._limit,
+                partitioner_check=self._partitioner_check,
+            )
             self._dead_letters = DeadLetterWriter(self._config, self._topics, self._publisher)
 
     async def close(self) -> None:
@@ -203,12 +216,15 @@ class KafkaBroker:
         topics, self._topics = self._topics, None
         publisher, self._publisher = self._publisher, None
         dead, self._dead_letters = self._dead_letters, None
+        check, self._partitioner_check = self._partitioner_check, None
         for subscription in tuple(self._subscriptions):
             subscription.fail(CLOSED)
         if dead is not None:
             await dead.close()
         if publisher is not None:
             await publisher.close()
+        if check is not None:
+            await check.close()
         if topics is not None:
             await topics.close()
 
@@ -235,6 +251,34 @@ class KafkaBroker:
                 async with timeout_after(deadline.sending - time.monotonic()):
                     await self._declare_topics({message.topic for message in messages})
         return await publisher.publish(messages, deadline)
+
+    def check_fields(self, message: Message) -> None:
+        """Raise RefusedForGood, naming a broker field that a record cannot have."""
+        check_fields(message.broker_fields)
+
+    async def inspect_route(
+        self,
+        destination: Destination,  # noqa: ARG002 - Kafka has only topics
+        topics: Mapping[str, str],
+    ) -> Sequence[TopologyPart]:
+        """Return these topics, with a warning unless their keys keep their partitions."""
+        readable, errors = await self._describe(sorted(set(topics.values())))
+        parts = []
+        for name, topic in readable.items():
+            comparison = await opened(self._partitioner_check).inspect(topic)
+            detail = f"{topic.partitions} partitions"
+            part = TopologyPart(kind="topic", name=name, detail=detail, foreign=True, state="found")
+            if comparison.moves_keys or comparison.is_inconclusive:
+                parts.append(replace(part, warning=comparison.text))
+            else:
+                parts.append(replace(part, detail=f"{detail}; {comparison.text}"))
+        for name, error in errors.items():
+            part = TopologyPart(kind="topic", name=name, detail="", foreign=True)
+            if is_missing(error):
+                parts.append(replace(part, state="missing"))
+            else:
+                parts.append(replace(part, warning=not_compared(f"there is {error.reason}").text))
+        return parts
 
     def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:
         """Use the source's topics, group and start position. Raises SettingsError."""
@@ -358,7 +402,7 @@ class KafkaBroker:
         topics = await self._admin().describe_topics([topic], self._timeout, to_read=True)
         if isinstance(metadata := topics[topic], BrokerError):
             raise metadata
-        config = self._consumer_config("postroom-verify", prefetch=10_000)
+        config = self._consumer_config(_READER_GROUP, prefetch=10_000)
         return config, metadata, max(to_micros(since) // 1000, 0), self._timeout
 
     async def _lag(self, group: str, topics: Sequence[str]) -> int | None:

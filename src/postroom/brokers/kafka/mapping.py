@@ -1,17 +1,19 @@
 """Convert between Postroom messages and Kafka records."""
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from datetime import datetime
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom._internal.cloudevents import SPECVERSION, Binding
+from postroom._internal.cloudevents import OURS, SPECVERSION, Binding
+from postroom.broker_fields import BrokerFields, Value
 from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.codecs import received
+from postroom.codecs.validation import MAX_KEY_BYTES
 from postroom.errors import RefusedForGood
-from postroom.message import NO_HEADERS, Message
+from postroom.message import FIELDS, NO_HEADERS, Message
 
 PREFIX = "postroom-"
 ID, TYPE, CONTENT_TYPE = "postroom-id", "postroom-type", "postroom-content-type"
@@ -39,6 +41,8 @@ _TOPIC_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVW
 Headers = list[tuple[str, bytes | None]]
 
 
+ANY_PARTITION, _NOW = -1, 0
+"""The client's defaults for a record's partition and timestamp."""
 _UNBOUND = 2**63
 _BATCH, _MARGIN, _HEADER, _WIDEST = 61, 100, 10, 4
 
@@ -52,6 +56,8 @@ class Record(NamedTuple):
     headers: Headers
     bound: int = _UNBOUND
     """An upper bound of `size` that is cheap to compute."""
+    partition: int = ANY_PARTITION
+    timestamp: int = _NOW
 
     @property
     def size(self) -> int:
@@ -74,6 +80,8 @@ def _varint(number: int) -> int:
 def record_of(message: Message) -> Record:
     """Return the message as a record. Raises RefusedForGood, which names the field."""
     check_topic(message.topic)
+    if FIELDS in message.headers:
+        return _record_with_fields(message)
     try:
         identity = message.id.encode()
         kind, content_type, bound = _type_headers(message.type, message.content_type)
@@ -81,9 +89,15 @@ def record_of(message: Message) -> Record:
         bound += len(identity) + len(message.payload)
         for name, text in message.headers.items():
             data = text.encode()
-            headers.append((_header_name(name), data))
+            wire_name = _header_name(name)
+            headers.append((wire_name, data))
             bound += _HEADER + _WIDEST * len(name) + len(data)
-        if SPECVERSION in message.headers:
+            if wire_name != name and _is_also_unescaped(name, message.headers):
+                headers.append((name, data))
+                bound = _UNBOUND
+        if SPECVERSION in message.headers and (
+            OURS in message.headers or _EVENT_TYPE not in message.headers
+        ):
             headers.append((_EVENT_TYPE, content_type[1]))
             bound += _HEADER + len(_EVENT_TYPE) + len(content_type[1])
         key = None
@@ -100,6 +114,88 @@ def record_of(message: Message) -> Record:
     if message.expires_at is not None:
         headers.append((EXPIRES_AT, b"%d" % to_micros(message.expires_at)))
     return Record(message.topic, key, message.payload, headers, bound)
+
+
+def _is_also_unescaped(name: str, headers: Collection[str]) -> bool:
+    """Return whether a header such as `ce_id` is also sent under its exact name.
+
+    Other consumers need that name. Postroom's would read it as `ce-id`, and use the escaped one.
+    """
+    attribute = _EVENTS.received(name)
+    return attribute is not None and attribute not in headers
+
+
+def _record_with_fields(message: Message) -> Record:
+    fields = message.broker_fields
+    check_fields(fields)
+    texts = {**message.headers, **dict.fromkeys(fields.headers, "")}
+    del texts[FIELDS]
+    record = record_of(message.with_headers(texts))
+    typed = {}
+    for name, value in fields.headers.items():
+        typed[_header_name(name)] = values = _header_values(name, value)
+        if _is_also_unescaped(name, texts):
+            typed[name] = values
+    return Record(
+        topic=record.topic,
+        key=record.key if fields.key is None else fields.key,
+        value=None if fields.tombstone else record.value,
+        headers=[(name, data) for name, text in record.headers for data in typed.get(name, [text])],
+        partition=_partition(fields),
+        timestamp=_timestamp(fields),
+    )
+
+
+def check_fields(fields: BrokerFields) -> None:
+    """Raise RefusedForGood, naming a field that a record cannot have."""
+    fields.require_only(
+        "Kafka",
+        key=True,
+        tombstone=True,
+        header_types=(bytes, list, type(None)),
+        properties=("partition", "timestamp"),
+    )
+    for name, value in fields.headers.items():
+        _header_values(name, value)
+    _partition(fields)
+    _timestamp(fields)
+
+
+def _header_values(name: str, value: Value) -> list[bytes | None]:
+    """Return the value of each occurrence of a header."""
+    values = value if isinstance(value, list) else [value]
+    if not values or not all(isinstance(item, str | bytes | None) for item in values):
+        raise RefusedForGood(
+            f"Kafka repeats the header {name} for each item of a list, which needs one or more "
+            "of str, bytes or None"
+        )
+    try:
+        return [_bytes(item) for item in values]
+    except UnicodeEncodeError as error:
+        raise invalid_unicode() from error
+
+
+def _partition(fields: BrokerFields) -> int:
+    partition = fields.properties.get("partition")
+    if partition is None:
+        return ANY_PARTITION
+    if type(partition) is not int or not ANY_PARTITION <= partition < 2**31:
+        raise RefusedForGood(f"the property partition must be an int from 0, not {partition!r:.80}")
+    return partition
+
+
+def _timestamp(fields: BrokerFields) -> int:
+    timestamp = fields.properties.get("timestamp")
+    if timestamp is None:
+        return _NOW
+    if isinstance(timestamp, datetime) and timestamp.utcoffset() is not None:
+        timestamp = to_micros(timestamp) // 1000
+    if type(timestamp) is not int or not 0 <= timestamp < 2**63:
+        raise RefusedForGood(
+            "the property timestamp must be an int of milliseconds since 1970, or a datetime with "
+            f"a time zone, not {timestamp!r:.80}"
+        )
+    return timestamp
 
 
 @lru_cache(maxsize=4096)
@@ -141,16 +237,22 @@ def _header_name(name: str) -> str:
 
 
 def message_of(
-    topic: str, key: bytes | None, value: bytes | None, headers: Iterable[tuple[str, bytes | None]]
+    topic: str,
+    key: bytes | None,
+    value: bytes | None,
+    headers: Collection[tuple[str, bytes | None]],
 ) -> Message:
     """Convert a record from any producer to a `Message`; never raises.
 
     A missing `postroom-type` defaults to the topic. A missing id becomes the empty string, which
     consumers treat as no id. A tombstone has an empty payload, and a header with a null value is
-    omitted. A CloudEvent is read from its own attributes.
+    omitted; `broker_fields` has both. A CloudEvent is read from its own attributes.
     """
     found = {name: data for name, data in dict(headers).items() if data is not None}
-    reserved = {name: found.pop(name) for name in RESERVED if name in found} if found else {}
+    has_null_or_repeated = len(found) < len(headers)
+    reserved = {name: found.pop(name) for name in RESERVED.intersection(found)}
+    if _ESCAPE in "".join(found):
+        found = {name: data for name, data in found.items() if not _is_copy(name, found)}
     theirs = found.get(_EVENT_TYPE)
     if theirs is not None and _SPECVERSION in found:
         del found[_EVENT_TYPE]
@@ -168,7 +270,48 @@ def message_of(
         deliver_at=_moment(reserved.get(DELIVER_AT)),
         expires_at=_moment(reserved.get(EXPIRES_AT)),
     )
+    # A stored message has only the beginning of a long key.
+    binary_key = key if key and (len(key) > MAX_KEY_BYTES or not _is_text(key)) else None
+    has_typed_headers = has_null_or_repeated or not _is_text(b" ".join(found.values()))
+    if binary_key or value is None or has_typed_headers or FIELDS in message.headers:
+        message = _with_received_fields(message, binary_key, value, headers)
     return received(message, typed=TYPE in reserved)
+
+
+def _is_copy(name: str, headers: Mapping[str, bytes]) -> bool:
+    """Return whether the header only repeats an escaped one for other consumers."""
+    return headers.get(_ESCAPE + name) == headers[name] and _EVENTS.received(name) is not None
+
+
+def _with_received_fields(
+    message: Message,
+    binary_key: bytes | None,
+    value: bytes | None,
+    headers: Collection[tuple[str, bytes | None]],
+) -> Message:
+    """Add what the message's own fields lose, and drop a sender's `postroom-fields`."""
+    occurrences: dict[str, list[bytes | None]] = {}
+    for wire_name, data in headers:
+        name = _EVENTS.received(wire_name) or wire_name.removeprefix(_ESCAPE)
+        occurrences.setdefault(name, []).append(data)
+    typed: dict[str, Value] = {}
+    for name, values in occurrences.items():
+        last = values[-1]
+        if name.startswith(PREFIX) or (last is not None and name not in message.headers):
+            continue
+        if len(values) > 1:
+            typed[name] = values
+        elif last is None or not _is_text(last):
+            typed[name] = last
+    fields = BrokerFields(key=binary_key, tombstone=value is None, headers=typed, is_received=True)
+    texts = {name: text for name, text in message.headers.items() if name != FIELDS}
+    if fields:
+        texts[FIELDS] = fields.to_header()
+    return message.with_headers(texts)
+
+
+def _is_text(data: bytes) -> bool:
+    return 0 not in data and (data.isascii() or decode_text(data).encode() == data)
 
 
 _SPECVERSION = _EVENTS.sent(SPECVERSION)

@@ -21,6 +21,7 @@ from postroom.brokers.kafka.config import request_timeout_ms
 from postroom.brokers.kafka.errors import describe, error_of, is_refusal
 from postroom.brokers.kafka.mapping import Record
 from postroom.brokers.kafka.ownership import Owner
+from postroom.brokers.kafka.partitioners import DEFAULT_PARTITIONER
 from postroom.errors import BrokerUnavailable
 
 _SLICE = 0.1
@@ -79,7 +80,7 @@ class BatchProducer:
         self._owner = _producer(
             {
                 "linger.ms": 5,
-                "partitioner": "murmur2_random",
+                "partitioner": DEFAULT_PARTITIONER,
                 # Bounds the whole buffer; record sizes are checked before sending.
                 "queue.buffering.max.kbytes": _BUFFER_KILOBYTES,
                 "request.timeout.ms": request_timeout_ms(config),
@@ -131,13 +132,15 @@ class BatchProducer:
     def _enqueue(self, records: Sequence[Record], failures: _Failures, until: float) -> int:
         """Queue the records in librdkafka; return how many were passed to it."""
         produce = self._produce
-        for number, (topic, key, value, headers, _) in enumerate(records):
+        for number, (topic, key, value, headers, _, partition, timestamp) in enumerate(records):
             report = partial(_failed, failures, number)
             while True:
                 if time.monotonic() >= until:
                     return number
                 try:
-                    produce(topic, value, key, on_delivery=report, headers=headers)
+                    produce(
+                        topic, value, key, partition, report, timestamp=timestamp, headers=headers
+                    )
                 except BufferError:
                     if self.broken:
                         return number

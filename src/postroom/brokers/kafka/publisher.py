@@ -13,9 +13,11 @@ from typing import Any, NamedTuple, Self
 
 from confluent_kafka import KafkaError
 
+from postroom.brokers.client import CLOSED
 from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.errors import describe, is_refusal, translate
 from postroom.brokers.kafka.mapping import Record, record_of
+from postroom.brokers.kafka.partitioner_check import PartitionerCheck
 from postroom.brokers.kafka.producer import UNSENT, BatchProducer, Report
 from postroom.brokers.kafka.topics import Topic, TopicAdmin
 from postroom.brokers.mapping import too_large
@@ -26,6 +28,7 @@ from postroom.errors import (
     NotAttempted,
     OutcomeUnknown,
     RefusedForGood,
+    RefusedForNow,
 )
 from postroom.message import Message
 
@@ -36,6 +39,8 @@ _COMPRESSIBLE = 64 * 2**20
 _TOO_LARGE = frozenset({KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE})
 _SENDING, _RETURNING = 0.9, 0.97
 """The fractions of the timeout at which sending stops, and at which the call returns."""
+_CHECKING = 0.1
+"""The fraction of the remaining time for which a call may wait for the partitioner check."""
 
 
 class Deadline(NamedTuple):
@@ -73,11 +78,19 @@ class _Item:
 class Publisher:
     """Publishes records, with a producer per call so that a stalled topic blocks no other call."""
 
-    def __init__(self, config: Mapping[str, Any], topics: TopicAdmin, *, limit: int | None) -> None:
+    def __init__(
+        self,
+        config: Mapping[str, Any],
+        topics: TopicAdmin,
+        *,
+        limit: int | None,
+        partitioner_check: PartitionerCheck | None = None,
+    ) -> None:
         """Refuse payloads over `limit` bytes, and records over their topic's limit."""
         self._config = config
         self._topics = topics
         self._limit = limit
+        self._partitioner_check = partitioner_check
         self._compressed = config.get("compression.type", "none") != "none"
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="postroom-kafka")
         self._idle: list[BatchProducer] = []
@@ -112,13 +125,11 @@ class Publisher:
             if self._probe_first:
                 await self._topics.ping(deadline.sending - time.monotonic())
             topics = await self._topics.describe_topics(names, deadline.sending - time.monotonic())
+            await self._check_partitioner(topics, deadline)
         except BrokerUnavailable as error:
             return [error] * len(records)
-        limits = {
-            name: topic.limit or _UNLIMITED
-            for name, topic in topics.items()
-            if isinstance(topic, Topic)
-        }
+        writable = [topic for topic in topics.values() if isinstance(topic, Topic)]
+        limits = {topic.name: topic.limit or _UNLIMITED for topic in writable}
         results = BatchResults(keys)
         todo = []
         for position, (record, key) in enumerate(zip(records, keys, strict=True)):
@@ -131,7 +142,7 @@ class Publisher:
             elif (
                 self._compressed
                 and isinstance(record, Record)
-                and record.topic in limits
+                and isinstance(_precheck(record, topics), RefusedForGood)
                 and record.size <= _COMPRESSIBLE
             ):
                 # The limit applies to the compressed size, which only the broker learns.
@@ -146,6 +157,17 @@ class Publisher:
                 # The topic may have been deleted, and librdkafka would wait for it to reappear.
                 self._topics.invalidate(item.record.topic)
         return found
+
+    async def _check_partitioner(
+        self, topics: Mapping[str, Topic | BrokerError], deadline: Deadline
+    ) -> None:
+        if self._partitioner_check is None:
+            return
+        writable = [topic for topic in topics.values() if isinstance(topic, Topic)]
+        max_wait = _CHECKING * (deadline.sending - time.monotonic())
+        await self._partitioner_check.warn_once(writable, max_wait)
+        if self._stopped.is_set():
+            raise BrokerUnavailable(CLOSED)
 
     async def _send_until(
         self, todo: Sequence[_Item], results: BatchResults, deadline: Deadline, batch_bytes: int
@@ -314,6 +336,11 @@ def _precheck(
     topic = topics[record.topic]
     if isinstance(topic, BrokerError):
         return topic
+    if record.partition >= topic.partitions:
+        return RefusedForNow(
+            f"the topic {topic.name} has no partition {record.partition}: it has "
+            f"{topic.partitions}, counted from 0"
+        )
     if topic.limit is not None and (size := record.size) > topic.limit:
         return RefusedForGood(
             f"its record has {size} bytes, but the topic {topic.name} allows "
@@ -323,18 +350,17 @@ def _precheck(
 
 
 def _parts(todo: Sequence[_Item]) -> Iterator[list[_Item]]:
-    """Split so that no key spans two topics in a part: a refusal stops only its own partition."""
-    if len({item.record.topic for item in todo}) == 1:
+    """Split so that no key spans two partitions in a part: a refusal stops only its own."""
+    if len({(item.record.topic, item.record.partition) for item in todo}) == 1:
         yield list(todo)
         return
     part: list[_Item] = []
-    seen: dict[str, str] = {}
+    seen: dict[str, tuple[str, int]] = {}
     for item in todo:
-        if item.key is not None and seen.setdefault(item.key, item.record.topic) != (
-            item.record.topic
-        ):
+        target = (item.record.topic, item.record.partition)
+        if item.key is not None and seen.setdefault(item.key, target) != target:
             yield part
-            part, seen = [], {item.key: item.record.topic}
+            part, seen = [], {item.key: target}
         part.append(item)
     yield part
 

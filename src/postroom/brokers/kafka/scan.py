@@ -80,7 +80,7 @@ def read_records(
 ) -> Iterator[KafkaRecord]:
     """Yield the records at these offsets. It blocks, and raises KafkaException."""
     if unread := {key: offsets for key, offsets in ranges.items() if offsets}:
-        for batch in _record_batches(config, unread):
+        for batch in record_batches(config, unread):
             yield from (
                 record for record in batch if record.offset() in ranges[_partition_of(record)]
             )
@@ -103,14 +103,15 @@ def _batches(
     config: Mapping[str, Any], topic: Topic, since_ms: int, timeout: float
 ) -> Generator[list[Published]]:
     unread = _offset_ranges(config, topic, since_ms, timeout)
-    with closing(_record_batches(config, unread)) as batches:
+    with closing(record_batches(config, unread)) as batches:
         for batch in batches:
             yield [published for record in batch if (published := _published(record))]
 
 
-def _record_batches(
+def record_batches(
     config: Mapping[str, Any], unread: dict[PartitionId, range]
 ) -> Generator[list[KafkaRecord]]:
+    """Yield batches, which may be empty, and remove each finished partition from `unread`."""
     with closing(Consumer({**config, **_SCANNING})) as consumer:
         consumer.assign([TopicPartition(*key, offsets.start) for key, offsets in unread.items()])
         deadline = time.monotonic() + _STALL_TIMEOUT

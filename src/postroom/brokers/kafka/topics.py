@@ -50,6 +50,7 @@ class Topic:
     limit: int | None
     """The maximum batch size in bytes, or None if it was not or could not be read."""
     until: float
+    is_readable: bool = True
 
     @property
     def keys(self) -> list[tuple[str, int]]:
@@ -262,6 +263,7 @@ class TopicAdmin:
                 partitions=len(description.partitions),
                 limit=int(limits[name]) if name in limits else None,
                 until=time.monotonic() + _CACHE_TTL,
+                is_readable=not operations or AclOperation.READ in operations,
             )
         if not to_read:
             self._cache |= {name: one for name, one in found.items() if isinstance(one, Topic)}

@@ -1,0 +1,135 @@
+"""A topic's records are compared with the configured partitioner."""
+
+import threading
+from datetime import timedelta
+
+import pytest
+from confluent_kafka import KafkaException, Producer
+
+from postroom.broker import Destination
+from postroom.brokers.kafka import partitioner_check
+from postroom.brokers.kafka.partitioners import HASHES, compare
+from tests.brokers.kafka.fixtures import make_topic, message, outcome
+from tests.support.waiting import until
+
+MURMUR, CRC, FNV = HASHES
+KEYS = [b"\xfe" * (number % 5) + b"order-%d" % number for number in range(100)]
+OURS = {"postroom-id": "1"}
+LONG = timedelta(seconds=40)
+
+
+@pytest.fixture
+def topic(log):
+    return make_topic(log.servers, f"{log.prefix}orders", partitions=3)
+
+
+@pytest.fixture
+def produce(log, topic):
+    def send(partitioner, keys=KEYS, headers=None):
+        producer = Producer({"bootstrap.servers": log.servers, "partitioner": partitioner})
+        for key in keys:
+            producer.produce(topic, b"{}", key, headers=headers)
+        producer.list_topics(topic, 30)
+        assert producer.flush(30) == 0
+
+    return send
+
+
+@pytest.fixture
+def inspect(kafka_client, topic):
+    async def inspected(**config):
+        broker = kafka_client(config=config, connect_timeout=LONG)
+        await broker.open()
+        [part] = await broker.inspect_route(Destination(), {"placed": topic, "paid": topic})
+        return part
+
+    return inspected
+
+
+def placed(partitioner, partitions, keys=KEYS):
+    return {key: HASHES[partitioner](key) % partitions for key in keys}
+
+
+@pytest.mark.parametrize(("theirs", "ours"), [(CRC, MURMUR), (FNV, MURMUR), (MURMUR, CRC)])
+async def test_the_partitioner_that_fits_is_named(produce, inspect, theirs, ours):
+    produce(theirs)
+
+    wrong = await inspect(partitioner=ours)
+    right = await inspect(partitioner=theirs.removesuffix("_random"))
+
+    assert f"set partitioner={theirs} in the broker's URL" in wrong.warning
+    assert (right.state, right.warning) == ("found", "")
+    assert "fits all 100 sampled keys" in right.detail
+
+
+async def test_postrooms_records_do_not_hide_a_mismatch(produce, inspect):
+    produce(CRC)
+    produce(MURMUR, KEYS * 20, OURS)
+
+    assert f"set partitioner={CRC}" in (await inspect()).warning
+
+
+async def test_a_topic_without_foreign_keys_is_not_called_a_match(produce, inspect):
+    assert "no records" in (await inspect()).detail
+
+    produce(MURMUR, headers=OURS)
+    assert "no sampled records of other producers" in (await inspect()).detail
+    assert f"set partitioner={MURMUR}" in (await inspect(partitioner=CRC)).warning
+
+    produce(CRC, [None, b""])
+    assert "have no keys" in (await inspect()).warning
+
+
+@pytest.mark.parametrize(("before", "after"), [(2, 3), (3, 6), (6, 50)])
+@pytest.mark.parametrize("newer_keys", [0, 50])
+def test_added_partitions_are_recognized(before, after, newer_keys):
+    placements = placed(CRC, before) | placed(CRC, after, KEYS[:newer_keys])
+
+    wrong = compare(placements, after, MURMUR)
+
+    assert f"{CRC} fits all of them if the topic had {before} partitions" in wrong.text
+    assert not compare(placements, after, CRC).moves_keys
+
+
+@pytest.mark.parametrize(
+    "placements", [placed(CRC, 1), placed(CRC, 6) | placed(FNV, 6, KEYS[:50])], ids=["one", "mixed"]
+)
+def test_no_partitioner_may_fit(placements):
+    assert "no partitioner fits" in compare(placements, 6, MURMUR).text
+
+
+def test_one_key_proves_nothing():
+    for key in KEYS:
+        assert "too few keys" in compare(placed(CRC, 3, [key]), 3, MURMUR).text
+
+
+async def test_the_first_publish_warns_once(kafka_client, produce, topic, caplog, monkeypatch):
+    monkeypatch.setattr(partitioner_check, "_MAX_DELAY", LONG.total_seconds())
+    produce(CRC)
+    broker = kafka_client(connect_timeout=LONG)
+    await broker.open()
+
+    for name in "ab":
+        sent = message(name, topic=topic, key="k")
+        assert await outcome(broker, sent, timeout=10 * LONG) == [None]
+        assert caplog.text.count(f"set partitioner={CRC}") == 1
+
+
+async def test_a_hung_check_does_not_stop_publishing(kafka_client, topic, caplog, monkeypatch):
+    published = threading.Event()
+
+    def hang(*_):
+        published.wait()
+        raise KafkaException
+
+    monkeypatch.setattr(partitioner_check, "retained_offsets", hang)
+    monkeypatch.setattr(partitioner_check, "_MAX_DELAY", 0.01)
+    caplog.set_level("INFO", "postroom.kafka")
+    broker = kafka_client()
+    await broker.open()
+
+    try:
+        assert await outcome(broker, message("a", topic=topic, key="k"), timeout=LONG) == [None]
+    finally:
+        published.set()
+    await until(lambda: "not compared, because reading failed" in caplog.text)
