@@ -19,7 +19,7 @@ from postroom.route import Route
 from postroom.store import inbox_route
 from tests.sweep.checker import LEASE, MAX_ATTEMPTS, NOTICE, PATIENCE, RETRY_AFTER
 from tests.sweep.faults import process
-from tests.sweep.foreign import foreign_options
+from tests.sweep.foreign import foreign_options, with_codec
 from tests.sweep.history import CONSUMER_OPTIONS
 from tests.sweep.journal import Run
 from tests.sweep.lanes import lane_for
@@ -140,8 +140,10 @@ def _consumer(world, plan, routes, declare):
     if not may_time_out(world, plan.handler["transaction"] or plan.is_mixed):
         options["timeout"] = None
         options.pop("time_limit", None)
+    into = Order
     if plan.name in world.plan.foreign:
-        options |= foreign_options(plan)
+        options |= foreign_options(plan, has_codec=world.plan.has_codec)
+        into = with_codec(world, Order) if world.plan.has_codec else Order
     consumer = declare(
         plan.name,
         broker=None if world.plan.routes[plan.route] == "local" else "default",
@@ -157,19 +159,21 @@ def _consumer(world, plan, routes, declare):
     if plan.name != TASKS:
         transaction = plan.handler["transaction"] or plan.is_mixed
         second = replace(plan, handler=plan.handler | {"transaction": transaction})
-        _register(world, plan, consumer, plan.route)
-        _register(world, replace(second, takes_batches=False), consumer, second_type(plan.route))
+        _register(world, plan, consumer, plan.route, into)
+        _register(
+            world, replace(second, takes_batches=False), consumer, second_type(plan.route), into
+        )
     return consumer
 
 
-def _register(world, plan, consumer, message_type):
+def _register(world, plan, consumer, message_type, into):
     handler_options = _handler_options(world, plan)
     handler = _Handler(world, plan)
     handle = handler.handle_batch if plan.takes_batches else handler.handle
     if plan.takes_batches:
         del handler_options["transaction"]
     register = consumer.on_batch if plan.takes_batches else consumer.on
-    register(message_type, into=Order, **handler_options)(
+    register(message_type, into=into, **handler_options)(
         handle if world.plan.is_async else _blocking(handle)
     )
 

@@ -20,7 +20,7 @@ from postroom.errors import (
     RefusedForNow,
 )
 from tests.sweep.faults import process
-from tests.sweep.foreign import as_foreign
+from tests.sweep.foreign import as_binary, as_foreign
 from tests.sweep.journal import Publish
 from tests.sweep.lanes import lane_for
 from tests.sweep.loop import ProcessLock
@@ -160,6 +160,8 @@ class SimulatedBroker(FaultyBroker):
 
     def _as_received(self, group, message):
         is_foreign = group.partition("@")[0] in self._world.plan.foreign
+        if is_foreign and self._world.plan.has_codec:
+            return as_binary(as_foreign(message))
         return as_foreign(message) if is_foreign else message
 
     def _put_of(self, message):

@@ -4,11 +4,14 @@ The checker is unchanged: such a message must get the same guarantees as any oth
 """
 
 import json
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from zlib import crc32
 
 import postroom
 from postroom import ids
+from tests.sweep.faults import process
+
+_PREFIX = b"\0\xff"
 
 
 def with_foreign_producers(rng, plan):
@@ -18,7 +21,7 @@ def with_foreign_producers(rng, plan):
     names = [
         consumer.name for consumer in plan.consumers if plan.routes[consumer.route] == "broker"
     ]
-    return replace(plan, foreign=tuple(names))
+    return replace(plan, foreign=tuple(names), has_codec=rng.random() < 0.4)
 
 
 def as_foreign(message):
@@ -35,7 +38,52 @@ def as_foreign(message):
     )
 
 
-def foreign_options(plan):
+def as_binary(message):
+    """Give a foreign message a payload and a key that only a codec reads, and broker fields."""
+    from postroom.codecs.encoding import normalized  # noqa: PLC0415 - older releases lack it
+
+    key = json.loads(message.payload)["meta"]["key"]
+    binary = replace(
+        message,
+        payload=_PREFIX + message.payload,
+        key=key and _PREFIX + key.encode(),
+        headers={**message.headers, "severity": 20},
+    )
+    return normalized(binary, {"reply_to": "replies"})
+
+
+def with_codec(world, order):
+    """Return a subclass whose registry is down for a moment in each of the first seconds."""
+
+    def read(data):
+        now = world.clock.elapsed()
+        if process.get() not in {None, "operator"} and now < 30 and now % 5 < 0.5:
+            raise ConnectionError("the registry is down")
+        return data.removeprefix(_PREFIX).decode()
+
+    def decode(message):
+        if message.payload.startswith(_PREFIX):
+            # A failure makes a dead letter that the checker does not expect.
+            assert message.broker_fields.headers == {"severity": 20}
+            assert message.broker_fields.properties == {"reply_to": "replies"}
+        return json.loads(read(message.payload))
+
+    codec = postroom.Codec(
+        content_type="avro/binary",
+        decode=decode,
+        decode_key=lambda data, _: read(data),
+        blocking=True,
+    )
+
+    @postroom.message("binary-order", codec=codec)
+    @dataclass
+    class BinaryOrder(order):
+        pass
+
+    return BinaryOrder
+
+
+def foreign_options(plan, *, has_codec=False):
     """Return the consumer's rules. A few types are found only once their messages are stored."""
 
     def type_of(delivery):
@@ -50,6 +98,6 @@ def foreign_options(plan):
         "source": postroom.Source(topics=[plan.route]),
         "ids": ids.body("meta.id"),
         "type_from": type_of,
-        "key_from": ids.body("meta.key"),
+        "key_from": None if has_codec else ids.body("meta.key"),
         "version_from": ids.body("meta.version"),
     }

@@ -188,6 +188,16 @@ def _datetime_on(clock):
     return Datetime
 
 
+def _run_later(work):
+    """Stand in for a codec's thread: other tasks run before its result arrives."""
+
+    async def run():
+        await asyncio.sleep(0.002)
+        return work()
+
+    return asyncio.ensure_future(run())
+
+
 @contextmanager
 def virtual_time(clock, seed):
     """Yield an `asyncio.Runner` on the clock."""
@@ -211,6 +221,8 @@ def virtual_time(clock, seed):
         if fence := sys.modules.get("postroom.consumer.transactions.server_fence"):
             # Each transaction has a new connection, whose address may or may not be a reused one.
             enter(patch.object(fence, "connection_ids", lambda _joined: object()))
+        if blocking := sys.modules.get("postroom.codecs.blocking"):
+            enter(patch.object(blocking, "_threads", lambda _: SimpleNamespace(submit=_run_later)))
         if sys.version_info < (3, 12):  # it lists a protocol's members for each `isinstance`
             enter(patch.object(typing, "_get_protocol_attrs", _protocol_members))
         seeded_os = SimpleNamespace(urandom=random.randbytes)

@@ -57,6 +57,8 @@ class Plan:
     """Whether the broker skips the rest of a key after it has refused a message."""
     route_on_dead: str = "continue"
     publish_attempts: int = 99
+    has_codec: bool = False
+    """Whether the foreign messages are binary, and need a registry that is sometimes down."""
     foreign: tuple = ()
     """The consumers whose deliveries have no id, type, key or version in their own fields."""
 

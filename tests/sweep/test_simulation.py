@@ -183,6 +183,7 @@ def test_the_fixed_seeds_use_every_feature():
 
     assert any(plan.unique and plan.sensitive and plan.tasks for plan in plans)
     assert any(plan.foreign and plan.tasks for plan in plans)
+    assert any(plan.foreign and plan.has_codec for plan in plans)
     assert any(plan.hook_behaviour for plan in tasks)
     assert {plan.missed for plan in tasks if plan.ticks} == {"latest", "all", "skip"}
 
