@@ -32,6 +32,8 @@ class BrokerFields:
     """The headers that are not text; `Message.headers` has a text form of all but the null ones."""
     properties: Mapping[str, Value] = field(default_factory=dict)
     """By their names in the broker's Python client, such as `reply_to`."""
+    decoded_key: str | None = None
+    """The text that a codec has converted to or from `key`."""
     is_received: bool = False
     """Whether a driver has read them, and no `put` has asked for them."""
 
@@ -44,6 +46,8 @@ class BrokerFields:
         document: dict[str, object] = {}
         if self.key is not None:
             document["key"] = b64encode(self.key).decode()
+            if self.decoded_key is not None:
+                document["decoded_key"] = self.decoded_key
         if self.tombstone:
             document["tombstone"] = True
         if self.headers:
@@ -64,6 +68,7 @@ class BrokerFields:
                 tombstone=document.get("tombstone") is True,
                 headers=_restored_table(document.get("headers", {})),
                 properties=_restored_table(document.get("properties", {})),
+                decoded_key=document.get("decoded_key"),
                 is_received=document.get("received") is True,
             )
         except (ValueError, TypeError, AttributeError, KeyError, ArithmeticError, RecursionError):

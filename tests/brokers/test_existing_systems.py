@@ -1,10 +1,11 @@
 """Consumers for the layouts and formats of public systems, on real brokers.
 
-The messages are our own, in each system's shape. Avro and Protobuf are handled as bytes. Redis
-pub/sub, as in Cosmic Python, is not durable, and has no driver.
+The messages are our own, in each system's shape. Redis pub/sub,
+as in Cosmic Python, is not durable, and has no driver.
 """
 
 import asyncio
+import io
 import json
 import sys
 from dataclasses import dataclass
@@ -13,25 +14,28 @@ from decimal import Decimal
 from uuid import uuid4
 
 import amqp
+import fastavro
 import kombu
 import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from postroom import Postroom, Source, events, ids, message
+from postroom import Codec, Postroom, Source, events, ids, message
 from postroom.cli.commands.topology import create_topology
 from postroom.cli.main import app as cli
 from postroom.errors import UnknownType
 from tests.brokers.kafka.fixtures import make_topic, put
 from tests.brokers.redis.fixtures import ask
 from tests.brokers.sqs.conftest import quick_retries, sqs
+from tests.support.avro_orders import ORDER, order_class
+from tests.support.protobuf import protobuf_class
 from tests.support.rabbitmq import sandbox
 from tests.support.servers import needed, rabbitmq_servers
 from tests.support.waiting import until
 
 __all__ = ["quick_retries", "sqs"]
 
-AVRO = b"\0\0\0\0\x07\x0emarinara\x04"
+AVRO = b"\0\0\0\0\x01\x06o-1\x04"
 PROTOBUF = b"\n\x03o-1\x10\x96\x01"
 
 
@@ -258,41 +262,46 @@ async def test_insights_host_inventory(on_kafka, log, topic):
 
 
 @pytest.mark.soak
-async def test_a_pizza_shop(on_kafka, log, topic):
+async def test_a_pizza_shop(on_kafka, log, topic, schema_registry):
+    schema_registry.schemas = [{"schema": ORDER}]
+    order = order_class(schema_registry, avro_key=False)
     kitchen = on_kafka.consumer(source=Source(topics=[topic], start="latest"), ids=ids.position)
-    kitchen.on(topic, into=bytes)(on_kafka.record)
+    kitchen.on(topic, into=order)(on_kafka.record)
 
     put(log.servers, topic, b"history")
     await on_kafka.run(lambda: put(log.servers, topic, AVRO, key=b"o-1"))
 
-    assert on_kafka.handled == [AVRO]
+    assert on_kafka.handled == [order("o-1", 2)]
 
 
 @pytest.mark.soak
 async def test_the_opentelemetry_demo(on_kafka, log, topic):
     accounting = on_kafka.consumer(source=Source(topics=[topic]), ids=ids.position)
-    accounting.on(topic, into=bytes)(on_kafka.record)
+    result = protobuf_class("census.consumed.OrderResult", order_id=str, cents=int)
+    accounting.on(topic, into=result)(on_kafka.record)
 
     put(log.servers, topic, PROTOBUF)
     await on_kafka.run(backlog=1)
 
-    assert on_kafka.handled == [PROTOBUF]
+    assert on_kafka.handled == [result(order_id="o-1", cents=150)]
 
 
 @pytest.mark.soak
-async def test_open_edx_on_kafka(on_kafka, log, topic):
+async def test_open_edx_on_kafka(on_kafka, log, topic, schema_registry):
+    schema_registry.schemas = [{"schema": ORDER}, {"schema": '"string"'}]
+    order = order_class(schema_registry)
     catalog = on_kafka.consumer(source=Source(topics=[topic]))
-    catalog.on("org.example.course.changed.v1", into=bytes)(on_kafka.record)
+    catalog.on("org.example.course.changed.v1", into=order)(on_kafka.record)
 
     attributes = {"specversion": "1.0", "id": "e-1", "source": "cms"}
     attributes["type"] = "org.example.course.changed.v1"
     headers = [(f"ce_{name}", text.encode()) for name, text in attributes.items()]
     for _ in range(2):
-        put(log.servers, topic, AVRO, key=b"\0\0\0\0\x08\xfe", headers=headers)
+        put(log.servers, topic, AVRO, key=b"\0\0\0\0\x02\x06o-1", headers=headers)
     await on_kafka.run(backlog=2)
 
-    assert on_kafka.handled == [AVRO]
-    assert on_kafka.identities[0][0] == "cms e-1"
+    assert on_kafka.handled == [order("o-1", 2)]
+    assert on_kafka.identities == [("cms e-1", "o-1")]
 
 
 async def test_open_edx_on_redis(tmp_path, redis_url, prefix):
@@ -303,14 +312,23 @@ async def test_open_edx_on_redis(tmp_path, redis_url, prefix):
         ids=ids.header("id"),
         type_from=ids.header("type"),
     )
-    catalog.on("course.changed.v1", into=bytes)(service.record)
+
+    def read(received):
+        return fastavro.schemaless_reader(io.BytesIO(received.payload), json.loads(ORDER))
+
+    @message("course.changed.v1", codec=Codec(content_type="avro/binary", decode=read))
+    @dataclass
+    class Changed:
+        order_id: str
+
+    catalog.on(Changed)(service.record)
 
     for _ in range(2):
-        fields = "id", "e-1", "type", "course.changed.v1", "event_data", AVRO
+        fields = "id", "e-1", "type", "course.changed.v1", "event_data", AVRO[5:]
         await ask(redis_url, "XADD", stream, "*", *fields)
     await service.run(backlog=2)
 
-    assert (service.handled, service.identities) == ([AVRO], [("e-1", None)])
+    assert (service.handled, service.identities) == ([Changed("o-1")], [("e-1", None)])
 
 
 async def test_the_aws_retail_store(tmp_path, sqs):

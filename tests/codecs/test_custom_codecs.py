@@ -4,6 +4,7 @@ import json
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
+from typing import Annotated, Any, Literal
 
 import pydantic
 import pytest
@@ -180,3 +181,8 @@ def test_a_function_that_forgets_its_return_sends_no_tombstone():
 def test_a_function_with_other_parameters_is_refused_at_once():
     with pytest.raises(SettingsError, match=r"\(event, message\)"):
         postroom.Codec(encode=lambda event: event)
+
+
+@pytest.mark.parametrize("kind", [int | None, Literal[1] | None, Annotated[int, "x"], Any])
+def test_a_type_that_is_no_class_is_read_as_json(kind):
+    assert decode(Message(type="t", payload=b"1"), kind) == 1

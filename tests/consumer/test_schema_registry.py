@@ -11,6 +11,7 @@ from postroom import Message, Postroom, Query, Source, events, ids
 from postroom.broker import Sample
 from postroom.codecs import decode, encode
 from postroom.codecs.blocking import in_thread
+from postroom.codecs.encoding import normalized
 from postroom.codecs.wire_fields import key_text
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
@@ -139,6 +140,8 @@ async def test_a_tombstone_and_an_unknown_type_get_the_decoded_key(simple, schem
     identified = Identifier(consumer_of(simple, order)).of_sample(Sample(message=tombstone))
 
     assert identified.message.key == "a"
+    assert normalized(identified.message).broker_fields.key == tombstone.broker_fields.key
+    assert normalized(replace(identified.message, key="b")).broker_fields.key is None
 
 
 async def while_slow(registry, work):

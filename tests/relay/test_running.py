@@ -39,6 +39,17 @@ async def test_what_was_confirmed_is_settled_when_the_store_is_back(stage: Stage
     assert {entry.state for entry in await stage.rows()} == {State.SENT}
 
 
+async def test_a_driver_without_broker_fields_does_not_get_them(stage: Stage) -> None:
+    tombstone = replace(note(""), payload=None)
+    stage.commit(note("k1"), tombstone, note("k3"), note("other", "o"))
+
+    await stage.settle_down(stage.relay())
+
+    assert stage.arrived("k") == ["k1", "k3"]
+    [dead] = await stage.rows(State.DEAD)
+    assert "cannot carry a tombstone" in dead.error
+
+
 async def test_cancelling_does_not_stop_a_settlement(stage: Stage) -> None:
     """Else what the broker confirmed would be sent a second time."""
     stage.commit(*notes(3, "a"))

@@ -10,6 +10,7 @@ import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom._internal.payloads import Payload
+from postroom.codecs import encode
 from postroom.connections import run
 from postroom.errors import BrokerUnavailable, StoreUnavailable
 from postroom.operations import Selection
@@ -20,6 +21,7 @@ from postroom.web import charts
 from tests.operations.system import DAY
 from tests.operations.test_dead_groups import named
 from tests.operations.test_passive import reject
+from tests.support.protobuf import protobuf_class
 from tests.web.visitor import LISTS, console_of, visiting
 
 MARKUP = "\"'><x-bad onx=1>{{7*7}}</textarea>&lt;"
@@ -103,6 +105,15 @@ async def test_control_characters_and_binary_payloads_are_visible(system, visito
     assert r"a\u202eb" in page.text
     assert "Base64. /wA=" in page.text
     assert message.id in (await visitor.follow(page, r"bell\x07")).text
+
+
+async def test_a_protobuf_payload_is_decoded(system, visitor):
+    message = encode(protobuf_class("console.Paid", order_id=str)(order_id="o-1"))
+    keep(system, Kept("billing", message, Dead("broken", blocks=False)))
+
+    page = await visitor.get("message", id=message.id)
+
+    assert '"order_id": "o-1"' in page.text
 
 
 async def test_an_empty_system_says_so(visitor):

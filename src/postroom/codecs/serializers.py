@@ -6,7 +6,7 @@ from decimal import Decimal
 from functools import cache, partial
 from pathlib import PurePath
 from types import NoneType
-from typing import Any
+from typing import Any, get_origin
 
 import msgspec
 
@@ -80,7 +80,8 @@ def from_data(data: object, cls: Any) -> object:
 @cache
 def codec_of(cls: Any) -> Codec | None:
     """Return the codec of a class; None for Postroom's JSON."""
-    declared = message_type(cls) if hasattr(cls, "__dict__") else None
+    is_class = isinstance(get_origin(cls) or cls, type) and hasattr(cls, "__dict__")
+    declared = message_type(cls) if is_class else None
     if declared is not None and declared.codec is None and is_protobuf(cls):
         from postroom.codecs.protobuf import protobuf_codec
 

@@ -21,6 +21,7 @@ def with_stored_fields(
         if table is not None and not isinstance(table, Mapping):
             raise InvalidMessage(f"{name} must be a mapping, not {type(table).__name__}")
     key = given.key
+    decoded_key = None if record_key is None else key
     if isinstance(key, bytes):
         record_key = key
         key = key_text(key)
@@ -32,6 +33,7 @@ def with_stored_fields(
     earlier = _unchanged_part(earlier, message.with_headers(headers))
     fields = BrokerFields(
         key=record_key,
+        decoded_key=decoded_key,
         tombstone=given.payload is None,
         headers=typed_headers,
         properties=properties if isinstance(properties, Mapping) else {},
@@ -88,19 +90,25 @@ def _unchanged_part(fields: BrokerFields, message: Message) -> BrokerFields:
         for name, value in fields.headers.items()
         if message.headers.get(name) == (None if value is None else _text_of(name, value))
     }
-    fields = replace(fields, headers=headers, tombstone=fields.tombstone and not message.payload)
-    if not fields.is_received:
-        return fields
-    has_same_key = fields.key is not None and key_text(fields.key) == message.key
-    # Properties such as `expiration` and `user_id` concern only the first hop.
-    return replace(fields, key=fields.key if has_same_key else None, properties={})
+    key = fields.key
+    has_same_key = key is not None and message.key == (fields.decoded_key or key_text(key))
+    return replace(
+        fields,
+        key=key if has_same_key else None,
+        tombstone=fields.tombstone and not message.payload,
+        headers=headers,
+        # Properties such as `expiration` and `user_id` concern only the first hop.
+        properties={} if fields.is_received else fields.properties,
+    )
 
 
 def _merged(earlier: BrokerFields, requested: BrokerFields) -> BrokerFields:
     if not requested:
         return earlier
+    keyed = earlier if requested.key is None else requested
     return BrokerFields(
-        key=earlier.key if requested.key is None else requested.key,
+        key=keyed.key,
+        decoded_key=keyed.decoded_key,
         tombstone=earlier.tombstone or requested.tombstone,
         headers={**earlier.headers, **requested.headers},
         properties={**earlier.properties, **requested.properties},

@@ -6,6 +6,7 @@ declares.
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from enum import Enum
 from typing import Any
 from uuid import UUID
@@ -22,7 +23,15 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Action
 from postroom.errors import CodecUnavailable, Undecodable, UnknownType, printable
 from postroom.ids import FieldRule, Rule, every_delivery, native, own
-from postroom.message import SENSITIVE, Message, MessageType, is_sensitive, made_at, with_identity
+from postroom.message import (
+    FIELDS,
+    SENSITIVE,
+    Message,
+    MessageType,
+    is_sensitive,
+    made_at,
+    with_identity,
+)
 
 Warn = Callable[[str, str], None]
 """Takes a problem and its fix."""
@@ -125,10 +134,12 @@ class Rules:
 
     def with_decoded_key(self, message: Message) -> Message:
         """Give a binary key its text. The type plays no part, so equal keys stay equal."""
-        data = message.broker_fields.key
+        fields = message.broker_fields
         for codec in self._handlers.codecs:
-            if data is not None and (key := decode_key(codec, data, message)) is not None:
-                return with_identity(message, message.type, key, message.version)
+            key = None if fields.key is None else decode_key(codec, fields.key, message)
+            if key is not None:
+                headers = {**message.headers, FIELDS: replace(fields, decoded_key=key).to_header()}
+                return replace(message, key=key, headers=headers)
         return message
 
     def with_declared(self, message: Message) -> Message:

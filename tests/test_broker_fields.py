@@ -1,0 +1,102 @@
+"""A binary key, a tombstone, typed headers and properties are stored as given, or refused."""
+
+from dataclasses import replace
+from datetime import UTC, datetime
+from decimal import Decimal
+from uuid import UUID
+
+import pytest
+
+from postroom import Message, Postroom, Route, Settings
+from postroom.broker_fields import BrokerFields
+from postroom.codecs import encode
+from postroom.codecs.wire_fields import key_text
+from postroom.errors import InvalidMessage, SettingsError
+from postroom.message import FIELDS
+
+KAFKA = "kafka://127.0.0.1:1"
+RABBITMQ = "amqp://127.0.0.1:1"
+
+
+def prepared(event, broker="memory:", **options):
+    app = Postroom(Settings(store="memory:", broker=broker))
+    [message] = app.sync_outbox.prepare(event, **options)
+    assert app.sync_outbox.prepare(message) == (message,)  # as at a session's commit
+    return message
+
+
+def test_the_stored_form_keeps_every_type():
+    headers = {
+        "a": [1, True, None, 0.5, b"\0\xff"],
+        "b": {"bytes": Decimal("1.10"), "at": datetime(2026, 1, 1, tzinfo=UTC)},
+        "c": UUID(int=1),
+    }
+    given = Message(type="t", payload=None, key=b"\0\xfe", headers={**headers, "d": "text"})
+
+    message = prepared(given, properties={"reply_to": "r"})
+
+    assert message.headers[FIELDS] == (
+        '{"key":"AP4=","tombstone":true,"headers":{"a":[1,true,null,{"float":"0.5"},'
+        '{"bytes":"AP8="}],"b":{"table":{"bytes":{"decimal":"1.10"},'
+        '"at":{"time":"2026-01-01T00:00:00+00:00"}}},'
+        '"c":{"uuid":"00000000-0000-0000-0000-000000000001"}},"properties":{"reply_to":"r"}}'
+    )
+    assert message.broker_fields == BrokerFields(
+        key=b"\0\xfe", tombstone=True, headers=headers, properties={"reply_to": "r"}
+    )
+
+
+def test_a_key_in_utf8_is_an_ordinary_key():
+    message = prepared({}, RABBITMQ, type="t", key="é".encode())
+
+    assert (message.key, dict(message.headers)) == ("é", {})
+
+
+@pytest.mark.parametrize("text", ["", "[]", "1", '{"key": 1}', '{"headers": {"a": {"x": 1}}}'])
+def test_a_damaged_header_has_no_fields(text):
+    assert not Message(type="t", payload=b"", headers={FIELDS: text}).broker_fields
+
+
+@pytest.mark.parametrize(
+    ("broker", "options", "named"),
+    [
+        (KAFKA, {"headers": {"severity": 20}}, "severity"),
+        (KAFKA, {"properties": {"reply_to": "r"}}, "reply_to"),
+        (RABBITMQ, {"key": b"\xff"}, "binary key"),
+        (RABBITMQ, {"properties": {"replyTo": "r"}}, "replyTo"),
+        ("memory:", {"properties": ["reply_to"]}, "mapping"),
+        ("memory:", {"headers": {"postroom-sensitive": None}}, "reserved"),
+    ],
+)
+def test_put_refuses_by_name_without_a_connection(broker, options, named):
+    with pytest.raises(InvalidMessage, match=named):
+        prepared({}, broker, type="t", **options)
+
+
+def test_none_with_a_type_name_is_still_json():
+    assert encode(None, type="t", key="a").payload == b"null"
+
+
+def received_tombstone():
+    fields = BrokerFields(key=b"\xff", tombstone=True, properties={"x": 1}, is_received=True)
+    headers = {FIELDS: fields.to_header()}
+    return Message(type="t", payload=b"", key=key_text(b"\xff"), headers=headers)
+
+
+def test_a_forwarded_message_keeps_what_the_next_broker_can_carry():
+    fields = prepared(received_tombstone(), KAFKA).broker_fields
+
+    assert (fields.key, fields.tombstone, fields.properties) == (b"\xff", True, {})
+    assert prepared(received_tombstone(), RABBITMQ).headers == {}
+
+
+def test_copied_headers_give_another_message_no_fields():
+    cause = received_tombstone()
+
+    assert prepared({}, KAFKA, type="u", key=cause.key, headers=cause.headers).headers == {}
+    assert prepared(replace(cause, payload=b"1", key="b"), KAFKA).headers == {}
+
+
+def test_a_destination_that_the_broker_lacks_is_refused_at_the_start():
+    with pytest.raises(SettingsError, match="route 'default': `exchange` does not apply"):
+        Postroom(Settings(store="memory:", broker=KAFKA, routes=(Route(exchange="shop"),)))
