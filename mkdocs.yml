@@ -48,6 +48,7 @@ nav:
       - guides/application.md
       - guides/servers.md
       - guides/consumers.md
+      - guides/existing-system.md
       - guides/failures.md
       - guides/run.md
       - guides/deploy.md
@@ -83,7 +84,6 @@ nav:
       - guides/running-work.md
       - guides/partitions.md
       - guides/saga.md
-      - guides/foreign-messages.md
       - guides/own-loop.md
   - Operating:
       - guides/tracing.md
@@ -130,6 +130,7 @@ nav:
       - reference/tables.md
       - reference/events.md
       - reference/metrics.md
+      - reference/formats.md
       - reference/errors.md
       - reference/compatibility.md
   - For contributors:

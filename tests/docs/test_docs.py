@@ -244,7 +244,7 @@ def test_the_tests_of_a_guide_pass(page: str, tmp_path: Path) -> None:
         "docs/guides/connections.md",
         "docs/guides/deploy.md",
         "docs/guides/drivers.md",
-        "docs/guides/foreign-messages.md",
+        "docs/guides/existing-system.md",
         "docs/guides/middleware.md",
         "docs/guides/own-loop.md",
         "docs/guides/slow-handlers.md",

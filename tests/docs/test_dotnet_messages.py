@@ -49,7 +49,7 @@ async def send_twice(url, queue):
 @pytest.mark.parametrize("mode", ["direct", "store-first"])
 def test_each_takes_effect_once(shop, rabbitmq, mode):
     (program,) = (
-        one.text for one in blocks("docs/guides/foreign-messages.md") if one.title == "dotnet.py"
+        one.text for one in blocks("docs/reference/formats.md") if one.title == "dotnet.py"
     )
     name = f"dotnet_{uuid4().hex}"
     program = program.replace('"billing",', f'"{name}", mode="{mode}",')

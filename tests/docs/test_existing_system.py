@@ -1,0 +1,113 @@
+"""The programs of "Add Postroom to an existing system" do what the guide says."""
+
+import json
+import runpy
+import sqlite3
+import sys
+from contextlib import closing
+from datetime import datetime
+from types import SimpleNamespace
+
+import pika
+import pytest
+
+from postroom import Message
+from postroom.codecs import decode, encode
+from tests.docs.test_docs import blocks, run
+from tests.support.avro_orders import ORDER
+from tests.support.protobuf import protobuf_class
+
+OLD_TABLES = """
+create table old_outbox (id integer, type text, aggregate_id text, body text, sent boolean);
+insert into old_outbox values
+    (1040, 'order.created', '39', '{"eventId": "e-39", "orderNumber": "39"}', true),
+    (1041, 'order.created', '40', '{"eventId": "e-40", "orderNumber": "40"}', false);
+create table old_inbox (message_id text);
+insert into old_inbox values ('e-0');
+"""
+
+
+@pytest.fixture(autouse=True)
+def programs(tmp_path, monkeypatch):
+    for block in blocks("docs/guides/existing-system.md"):
+        (tmp_path / block.title).write_text(block.text)
+    monkeypatch.chdir(tmp_path)
+
+
+def test_json_and_envelopes():
+    formats = SimpleNamespace(**runpy.run_path("formats.py"))
+    paid = formats.OrderPaid(paid_at=datetime.fromisoformat("2026-03-01T10:00"))
+    shipped = formats.OrderShipped(number=7)
+
+    assert encode(paid).payload == b'{"paidAt":"2026-03-01T10:00:00"}'
+    assert encode(shipped).payload == b'{"pattern":"order_shipped","data":{"number":7}}'
+    assert decode(encode(shipped), formats.OrderShipped) == shipped
+
+    @formats.message("Shop:Shipped", codec=formats.masstransit)
+    class Shipped(formats.OrderShipped):
+        pass
+
+    sent = encode(Shipped(number=7), id="m-1")
+    assert json.loads(sent.payload) == {
+        "messageId": "m-1",
+        "messageType": ["urn:message:Shop:Shipped"],
+        "message": {"number": 7},
+    }
+    assert decode(sent, Shipped) == Shipped(number=7)
+
+
+def test_protobuf(monkeypatch):
+    result = protobuf_class("guide.OrderResult", order_id=str)
+    monkeypatch.setitem(sys.modules, "shop_pb2", SimpleNamespace(OrderResult=result))
+    runpy.run_path("results.py")
+
+    sent = encode(result(order_id="42"))
+
+    assert (sent.topic, sent.key, sent.payload) == ("orders", "42", b"\n\x0242")
+
+
+def test_avro(schema_registry, tmp_path, monkeypatch):
+    monkeypatch.setenv("REGISTRY_URL", schema_registry.url)
+    (tmp_path / "order.avsc").write_text(ORDER)
+    ordered = runpy.run_path("pizzas.py")["PizzaOrdered"]
+
+    sent = encode(ordered("42", 1))
+
+    assert list(schema_registry.subjects) == ["pizzas-key", "pizzas-value"]
+    assert (sent.key, sent.broker_fields.key) == ("42", b"\0\0\0\0\1\x0442")
+    assert sent.payload == b"\0\0\0\0\2\x0442\2"
+    assert decode(Message(type="t", topic="pizzas", payload=sent.payload), ordered).step == 1
+
+
+@pytest.mark.soak
+@pytest.mark.filterwarnings("ignore:.*Connection is deprecated")
+@pytest.mark.timeout(240)
+def test_the_old_tables_the_producer_and_the_consumer(rabbitmq, tmp_path):
+    def shell(command):
+        return run(f"POSTROOM_BROKER='{rabbitmq}' {command}", tmp_path)
+
+    billing = tmp_path / "billing.py"
+    billing.write_text(billing.read_text().replace("billing.db", "orders.db"))
+    with closing(sqlite3.connect("orders.db")) as database:
+        database.executescript(OLD_TABLES)
+    with pika.BlockingConnection(pika.URLParameters(rabbitmq.partition("?")[0])) as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.exchange_declare("shop", "topic", durable=True)
+        channel.queue_declare("billing.orders", durable=True)
+        channel.queue_bind("billing.orders", "shop", "order.*")
+        shell("postroom --app orders:app init")
+        shell("python move.py")
+        shell("python move.py")
+        shell("postroom --app orders:app relay --until-empty")
+        _, moved, _ = channel.basic_get("billing.orders", auto_ack=True)
+        handled = pika.BasicProperties(headers={"__TypeId__": "com.example.OrderCreated"})
+        body = '{"eventId": "e-0", "orderNumber": "1"}'
+        channel.basic_publish("shop", "order.created", body, handled)
+    shell("python orders.py")
+    shell("postroom --app orders:app relay --until-empty")
+
+    printed = shell("postroom --app billing:app consume --until-empty")
+
+    assert moved.message_id == "1041"
+    assert [line for line in printed.splitlines() if line.isdecimal()] == ["42"]
