@@ -1,12 +1,14 @@
 """Helpers for converting between messages and the formats of brokers."""
 
 import re
+from collections.abc import Mapping
 from datetime import datetime
 
 from postroom._internal.clock import nearest_moment
+from postroom.broker_fields import BrokerFields, Value
 from postroom.chain import OUTBOX
 from postroom.errors import RefusedForGood
-from postroom.message import Message
+from postroom.message import FIELDS, NO_HEADERS, Message
 
 INT64 = range(-(2**63), 2**63)
 _RANDOM_UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[47][0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{12}")
@@ -37,6 +39,25 @@ def invalid_unicode(field: str = "one of its fields") -> RefusedForGood:
 def decode_text(data: bytes) -> str:
     """Decode UTF-8, with backslash escapes for invalid bytes."""
     return data.decode("utf-8", "backslashreplace")
+
+
+def is_binary(data: bytes) -> bool:
+    """Return whether the data would be changed if it were stored as text."""
+    return b"\0" in data or not (data.isascii() or decode_text(data).encode() == data)
+
+
+def set_received_fields(
+    headers: dict[str, str],
+    typed_headers: Mapping[str, Value],
+    properties: Mapping[str, Value] = NO_HEADERS,
+) -> None:
+    """Store these broker fields in the headers, in place of any that the sender has put there."""
+    headers.pop(FIELDS, None)
+    if FIELDS in typed_headers:
+        typed_headers = {name: value for name, value in typed_headers.items() if name != FIELDS}
+    if typed_headers or properties:
+        fields = BrokerFields(headers=typed_headers, properties=properties, is_received=True)
+        headers[FIELDS] = fields.to_header()
 
 
 def parse_int64(text: str | bytes | None) -> int | None:

@@ -10,6 +10,7 @@ from postroom.broker import ALL_TOPICS, Delivery
 from postroom.brokers.redis import RedisBroker
 from postroom.errors import BrokerUnavailable
 from postroom.testing.conformance.broker_stage import drain
+from tests.brokers.producing import text_headers
 from tests.brokers.redis.fixtures import (
     SOON,
     TOPIC,
@@ -82,7 +83,7 @@ async def test_an_entry_without_an_id_has_the_empty_id_and_its_topic_for_a_type(
         found = (await receive(box)).message
 
     assert (found.id, found.type, found.content_type) == ("", TOPIC, "application/octet-stream")
-    assert (found.payload, found.headers) == (b"", {"order": "42", "\\xff": "\\x80"})
+    assert (found.payload, text_headers(found)) == (b"", {"order": "42", "\\xff": "\\x80"})
 
 
 async def test_names_of_headers_that_mean_something_to_us_are_carried_all_the_same(

@@ -16,6 +16,7 @@ from postroom.broker import (
     BrokerFeatures,
     DeadLetter,
     Delivery,
+    Destination,
     QueueStatus,
     Sample,
     Source,
@@ -31,9 +32,10 @@ from postroom.brokers.client import (
     opened,
     publish_deadline,
 )
+from postroom.brokers.destinations import topics_by_name
 from postroom.brokers.partitioned import PartitionedSubscription
 from postroom.brokers.partitions import MOVE, Move, check_partitions, mismatch
-from postroom.brokers.redis import foreign, topology
+from postroom.brokers.redis import foreign, sending, topology
 from postroom.brokers.redis.admin import Admin
 from postroom.brokers.redis.client import Client, Options
 from postroom.brokers.redis.consumer import Consumer, GroupMissing, KnownGroups
@@ -211,12 +213,49 @@ class RedisBroker:
 
         After a refusal, the later messages of the same key are not sent.
         """
+        return await self._publish(messages, timeout)
+
+    def check_fields(self, message: Message) -> None:
+        """Raise RefusedForGood for any broker field but binary headers and `maxlen`."""
+        sending.check_fields(message)
+
+    def add_destination(self, destination: Destination) -> None:
+        """Raise SettingsError unless the destination is a stream."""
+        destination.require_only("Redis", "stream", "payload_field")
+
+    async def publish_to(
+        self,
+        destination: Destination,
+        messages: Sequence[Message],
+        *,
+        timeout: timedelta,
+        pipelined: bool,  # noqa: ARG002 - a transaction never waits between messages
+    ) -> Sequence[BrokerError | None]:
+        """Publish to a named stream, to which `prefix`, `partitions` and `maxlen` do not apply."""
+        return await self._publish(messages, timeout, destination)
+
+    async def inspect_route(
+        self, destination: Destination, topics: Mapping[str, str]
+    ) -> Sequence[TopologyPart]:
+        """Return the named streams of a route, with their state."""
+        may_create = self._publish_options.create
+        return [
+            await foreign.inspect_stream(self._consuming(), name, may_create=may_create)
+            for name in topics_by_name(destination, topics)
+        ]
+
+    async def _publish(
+        self,
+        messages: Sequence[Message],
+        timeout: timedelta,
+        destination: Destination | None = None,
+    ) -> Sequence[BrokerError | None]:
         if not messages:
             return []
         if self._publisher is None:
             return [BrokerUnavailable(NOT_OPEN)] * len(messages)
         until = publish_deadline(timeout)
-        return await self._publisher.publish(messages, until)
+        return await self._publisher.publish(messages, until, destination)
 
     def set_source(self, group: str, source: Source, *, broker_retries: bool) -> None:  # noqa: ARG002 - all modes work
         """Let the group read an existing stream, or start elsewhere. Raises SettingsError."""

@@ -1,9 +1,16 @@
-"""Check and join a stream that others own, whose entries are never added to or deleted."""
+"""Check and join a stream that others own; consuming adds and deletes no entry."""
 
+from dataclasses import replace
+
+from redis.exceptions import NoPermissionError
+
+from postroom.broker import TopologyPart
+from postroom.brokers.destinations import destination_part
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.consumer import Consumer
+from postroom.brokers.redis.protocol import command
 from postroom.brokers.redis.topology import OWN_CONSUMERS, start_id
 from postroom.brokers.sources import group_must_exist, missing_group, missing_stream
 from postroom.diagnostics import Problem
@@ -39,3 +46,20 @@ async def check_readers(client: Client, consumer: Consumer, lease: float) -> lis
         f"{stream!r}; while it runs, keys are not in order, and both may handle an entry"
     )
     return [Problem(problem=problem, fix="stop the old consumer", advisory=True)]
+
+
+async def inspect_stream(client: Client, name: str, *, may_create: bool) -> TopologyPart:
+    """Describe a stream that a route publishes to."""
+    part = destination_part("stream", name)
+    [reply] = await client.run(command("TYPE", name))
+    if isinstance(reply, NoPermissionError):
+        return part
+    kind = decode_text(client.checked(reply))
+    if kind == "stream":
+        return replace(part, state="found")
+    if kind != "none":
+        warning = f"the key {name!r} holds a {kind}, not a stream; correct the route"
+        return replace(part, state="missing", warning=warning)
+    if may_create:
+        return replace(part, detail="created by its first message")
+    return replace(part, state="missing")

@@ -1,20 +1,21 @@
 """Convert between messages and stream entries."""
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
+from itertools import takewhile
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import SPECVERSION, Binding
 from postroom.broker import Source
-from postroom.brokers.mapping import decode_text, invalid_unicode
+from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary, set_received_fields
 from postroom.brokers.redis.protocol import bulk
 from postroom.brokers.sources import DEFAULT_SOURCE
 from postroom.codecs import received
 from postroom.codecs.decoding import TEXT_FIELDS
 from postroom.errors import RefusedForGood
-from postroom.message import NO_HEADERS, Message
+from postroom.message import FIELDS, NO_HEADERS, SENSITIVE, Message
 
 ID, TYPE, CONTENT_TYPE, PAYLOAD = b"id", b"type", b"content_type", b"payload"
 KEY, VERSION = b"key", b"version"
@@ -38,6 +39,9 @@ _DEAD_LETTER_HEADERS = frozenset(
     {TOPIC, ENTRY, REASON, ATTEMPTS, DIED_AT, SOURCE_GROUP, PAYLOAD_FIELD}
 )
 _RESERVED = frozenset({ID, TYPE, CONTENT_TYPE, PAYLOAD, KEY, VERSION, DELIVER_AT, EXPIRES_AT})
+_NOT_HEADERS = _RESERVED | _DEAD_LETTER_HEADERS | {ONLY}
+PREFIXED = {name: b"postroom-" + name.replace(b"_", b"-") for name in _RESERVED - {PAYLOAD}}
+"""The names of our fields in a named stream, whose owner may use the plain ones."""
 _MAX_ENTRY_BYTES = 1_000_000_000
 """Redis's size limit for an entry, in bytes."""
 
@@ -54,8 +58,12 @@ def encode(message: Message, max_bulk_bytes: int | None) -> tuple[int, bytes]:
         parts = [_ID, bulk(message.id.encode()), *_type_headers(message.type, message.content_type)]
         if message.key is not None:
             parts += (_KEY, bulk(message.key.encode()))
-        for name, text in message.headers.items():
-            parts += (_header(name), bulk(text.encode()))
+        if FIELDS in message.headers:
+            headers = header_values(message).items()
+            parts += (part for name, value in headers for part in (_header(name), bulk(value)))
+        else:
+            for name, text in message.headers.items():
+                parts += (_header(name), bulk(text.encode()))
         if SPECVERSION in message.headers:
             parts += (bulk(_EVENT_TYPE), bulk(message.content_type.encode()))
     except UnicodeEncodeError as error:
@@ -68,13 +76,23 @@ def encode(message: Message, max_bulk_bytes: int | None) -> tuple[int, bytes]:
         parts += (_EXPIRES_AT, bulk(b"%d" % to_micros(message.expires_at)))
     parts += (_PAYLOAD, bulk(message.payload))
     data = b"".join(parts)
-    limit = min(max_bulk_bytes or _MAX_ENTRY_BYTES, _MAX_ENTRY_BYTES)
-    if len(data) > limit:
-        _check_parts(parts, limit)
+    if len(data) > min(max_bulk_bytes or _MAX_ENTRY_BYTES, _MAX_ENTRY_BYTES):
+        check_size(parts, max_bulk_bytes)
     return len(parts), data
 
 
-def _check_parts(parts: Iterable[bytes], limit: int) -> None:
+def header_values(message: Message) -> dict[str, bytes]:
+    """Return the bytes of each header that is sent. Raises UnicodeEncodeError."""
+    values = {name: text.encode() for name, text in message.headers.items()}
+    if values.pop(FIELDS, None):
+        typed_headers = message.broker_fields.headers
+        values |= {name: data for name, data in typed_headers.items() if isinstance(data, bytes)}
+    return values
+
+
+def check_size(parts: Sequence[bytes], max_bulk_bytes: int | None) -> None:
+    """Raise RefusedForGood if the server would refuse these XADD arguments."""
+    limit = min(max_bulk_bytes or _MAX_ENTRY_BYTES, _MAX_ENTRY_BYTES)
     longest = max(map(len, parts))
     if longest > limit or sum(map(len, parts)) > _MAX_ENTRY_BYTES:
         raise RefusedForGood(
@@ -104,6 +122,8 @@ def message_of(topic: str, fields: Fields, source: Source = DEFAULT_SOURCE) -> M
     consumer never treats as an id. A CloudEvent's attributes become message fields.
     """
     found = named(fields)
+    if source.stream and PREFIXED[ID] in found and PREFIXED[TYPE] in found:
+        return _routed_message(topic, fields, source.payload_field)
     if source.stream and not (tuple(fields[:6:2]) == (ID, TYPE, CONTENT_TYPE) and PAYLOAD in found):
         return _foreign_message(topic, fields, source.payload_field)  # `encode` did not write it
     theirs = found.pop(_EVENT_TYPE, None)
@@ -117,7 +137,7 @@ def message_of(topic: str, fields: Fields, source: Source = DEFAULT_SOURCE) -> M
         topic=topic,
         key=None if key is None else decode_text(key),
         version=number(found.get(VERSION)),
-        headers=_headers(found),
+        headers=_headers(found, _NOT_HEADERS) or NO_HEADERS,
         deliver_at=moment(found.get(DELIVER_AT)),
         expires_at=moment(found.get(EXPIRES_AT)),
     )
@@ -129,21 +149,66 @@ def _foreign_message(topic: str, fields: Fields, payload_field: str | None) -> M
     values = named(_without(fields, _DEAD_LETTER_HEADERS))
     payload = values.pop(_bytes(payload_field), None) if payload_field else None
     if payload is None:
-        texts = {decode_text(name): decode_text(value) for name, value in values.items()}
-        payload = json.dumps(texts, ensure_ascii=False).encode()
+        payload = _as_json(values)
+        headers = _member_headers(values)
         content_type = TEXT_FIELDS.encode()
     else:
         declared = values.pop(_EVENT_TYPE, None) or values.get(CONTENT_TYPE)
         content_type = declared or b"application/octet-stream"
+        headers = _headers(values)
     message = Message(
         id="",
         type=topic,
         content_type=decode_text(content_type),
         payload=payload,
         topic=topic,
-        headers={_header_of(name): decode_text(value) for name, value in values.items()},
+        headers=headers,
     )
     return received(message, typed=False)
+
+
+def _routed_message(topic: str, fields: Fields, payload_field: str | None) -> Message:
+    """Convert an entry that a route has added to a named stream."""
+    values = named(_without(fields, _DEAD_LETTER_HEADERS))
+    content_names = list(takewhile(lambda name: name != PREFIXED[ID], values))
+    payload = values.get(_bytes(payload_field)) if payload_field else None
+    own = {name: values[prefixed] for name, prefixed in PREFIXED.items() if prefixed in values}
+    omitted = frozenset({*PREFIXED.values(), _EVENT_TYPE, _bytes(payload_field or "")})
+    if payload is None:
+        members = {name: values.pop(name) for name in content_names}
+        payload = _as_json(members)
+        content_type = TEXT_FIELDS
+        headers = _headers(values, omitted)
+        if SENSITIVE not in headers:
+            headers |= _member_headers(members)
+    else:
+        content_type = decode_text(own.get(CONTENT_TYPE) or b"application/octet-stream")
+        headers = _headers(values, omitted)
+    message = Message(
+        id=decode_text(own[ID]),
+        type=decode_text(own[TYPE]),
+        content_type=content_type,
+        payload=payload,
+        topic=topic,
+        key=decode_text(own[KEY]) if KEY in own else None,
+        version=number(own.get(VERSION)),
+        headers=headers,
+        deliver_at=moment(own.get(DELIVER_AT)),
+        expires_at=moment(own.get(EXPIRES_AT)),
+    )
+    return received(message, typed=True)
+
+
+def _as_json(values: Mapping[bytes, bytes]) -> bytes:
+    texts = {decode_text(name): decode_text(value) for name, value in values.items()}
+    return json.dumps(texts, ensure_ascii=False).encode()
+
+
+def _member_headers(members: Mapping[bytes, bytes]) -> dict[str, str]:
+    """Return the payload's fields as text headers; broker fields must not repeat the payload."""
+    headers = {_header_of(name): decode_text(value) for name, value in members.items()}
+    headers.pop(FIELDS, None)
+    return headers
 
 
 def native_id(topic: str, entry: bytes, partition: int | None) -> str:
@@ -209,13 +274,20 @@ def _without(fields: Fields, names: frozenset[bytes]) -> list[bytes]:
     ]
 
 
-def _headers(found: Mapping[bytes, bytes]) -> Mapping[str, str]:
-    mine = {
-        _header_of(name): decode_text(value)
-        for name, value in found.items()
-        if name not in _RESERVED and name not in _DEAD_LETTER_HEADERS and name != ONLY
-    }
-    return mine or NO_HEADERS
+def _headers(
+    values: Mapping[bytes, bytes], omitted: frozenset[bytes] = frozenset()
+) -> dict[str, str]:
+    headers = {}
+    binary_headers = {}
+    for name, value in values.items():
+        if name in omitted:
+            continue
+        text = headers[_header_of(name)] = decode_text(value)
+        if ("\\" in text or "\0" in text) and is_binary(value):  # the first tests are faster
+            binary_headers[_header_of(name)] = value
+    if binary_headers or FIELDS in headers:
+        set_received_fields(headers, binary_headers)
+    return headers
 
 
 @lru_cache(maxsize=4096)

@@ -14,11 +14,12 @@ from typing import NamedTuple
 
 from redis.exceptions import ResponseError
 
-from postroom.broker import APPLY
+from postroom.broker import APPLY, Destination
 from postroom.brokers.client import check_positive, respond_by
+from postroom.brokers.destinations import missing_destination
 from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.brokers.partitions import LAYOUT_MAX_AGE, MAX_PARTITIONS, partition_of
-from postroom.brokers.redis import mapping
+from postroom.brokers.redis import mapping, sending
 from postroom.brokers.redis.client import Client, ConnectionBroken
 from postroom.brokers.redis.layout import Layout, Layouts
 from postroom.brokers.redis.protocol import (
@@ -42,7 +43,7 @@ from postroom.errors import (
     RefusedForGood,
     RefusedForNow,
 )
-from postroom.message import Message
+from postroom.message import FIELDS, Message
 
 _CONFIRMING = 0.9
 """The fraction of the remaining time that is allowed for replica and fsync confirmation."""
@@ -108,6 +109,7 @@ class Outgoing(NamedTuple):
 
     position: int
     topic: str
+    """The topic, or the name of a named stream."""
     key: str | None
     data: bytes
     partition: int = 0
@@ -131,14 +133,19 @@ class Publisher:
         self._preparing = asyncio.Lock()
         """Lets concurrent publishes share a read of the layouts, and keeps them in order."""
 
-    async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
+    async def publish(
+        self, messages: Sequence[Message], until: float, destination: Destination | None = None
+    ) -> list[BrokerError | None]:
         """Send the messages and return one result for each; nothing is sent after `until`."""
         batch, layouts = Batch([message.key for message in messages]), {}
+        batch.destination = destination
         began = asyncio.get_running_loop().time()
         try:
             async with respond_by(self._client.place, until), self._preparing:
                 await self._client.ready(until)
-                layouts = await self._read_layouts({message.topic for message in messages}, began)
+                if destination is None:
+                    topics = {message.topic for message in messages}
+                    layouts = await self._read_layouts(topics, began)
         except BrokerUnavailable as error:
             batch.failure = error
         todo = self._encode_all(messages, batch, layouts)
@@ -146,7 +153,8 @@ class Publisher:
             part, todo = batch.divide(todo, batch.window or self._publish_options.window)
             if not part:
                 break
-            self._last = part[-1].topic
+            if destination is None:
+                self._last = part[-1].topic
             resend, current = await self._send(part, batch, until)
             todo = [*resend, *todo]
             if not current.items() <= layouts.items():
@@ -241,37 +249,64 @@ class Publisher:
             if batch.skip_if_stopped(position):
                 continue
             try:
-                found.append(self._encode(position, message, layouts.get(message.topic)))
+                partitions = layouts.get(message.topic)
+                found.append(self._encode(position, message, partitions, batch.destination))
             except RefusedForGood as error:
                 batch.refuse(position, error)
         return found
 
-    def _encode(self, position: int, message: Message, partitions: int | None) -> Outgoing:
+    def _encode(
+        self,
+        position: int,
+        message: Message,
+        partitions: int | None,
+        destination: Destination | None = None,
+    ) -> Outgoing:
         size = len(message.payload)
         if size > self._publish_options.limit:
             raise too_large(size, self._publish_options.limit)
-        count, fields = mapping.encode(message, self._client.max_bulk_bytes)
-        partition = partition_of(message, partitions) if partitions else 0
-        place = (message.topic, partition, partitions)
-        before, head = self._heads.get(place) or self._head(*place)
+        trimming: Sequence[bytes] = ()
+        if FIELDS in message.headers:
+            sending.check_fields(message)
+            trimming = sending.trimming(message)
+        max_bulk_bytes = self._client.max_bulk_bytes
+        if destination is None:
+            topic = message.topic
+            count, fields = mapping.encode(message, max_bulk_bytes)
+            partition = partition_of(message, partitions) if partitions else 0
+            place = (topic, partition, partitions)
+            before, head = self._heads.get(place) or self._head(*place)
+            if trimming:
+                before, head = self._xadd(self._stream(*place), trimming)
+        else:
+            topic = destination.name_for(message.type, message.topic)
+            count, fields = sending.encode_named(message, destination.payload_field, max_bulk_bytes)
+            partition = 0
+            before, head = self._xadd(topic.encode(errors="backslashreplace"), trimming)
         data = b"*%d\r\n%b%b" % (before + count, head, fields)
-        return Outgoing(position, message.topic, message.key, data, partition)
+        return Outgoing(position, topic, message.key, data, partition)
 
     def _head(self, topic: str, partition: int, partitions: int | None) -> tuple[int, bytes]:
-        """Return the XADD arguments before the fields: their number and their encoded bytes."""
-        try:
-            parts: list[bytes] = [b"XADD", self._names.split(partitions)[partition].stream(topic)]
-        except UnicodeEncodeError as error:
-            raise invalid_unicode("its topic") from error
-        if not self._publish_options.create:
-            parts.append(b"NOMKSTREAM")
-        if self._publish_options.maxlen is not None:
-            parts += (b"MAXLEN", b"~", b"%d" % self._publish_options.maxlen)
-        parts.append(b"*")
+        """Return and cache `_xadd` for one of Postroom's own streams."""
+        maxlen = self._publish_options.maxlen
+        trimming = () if maxlen is None else (b"MAXLEN", b"~", b"%d" % maxlen)
         if len(self._heads) >= _MAX_CACHED_TOPICS:
             self._heads.clear()
-        found = self._heads[topic, partition, partitions] = len(parts), b"".join(map(bulk, parts))
-        return found
+        head = self._xadd(self._stream(topic, partition, partitions), trimming)
+        self._heads[topic, partition, partitions] = head
+        return head
+
+    def _stream(self, topic: str, partition: int, partitions: int | None) -> bytes:
+        try:
+            return self._names.split(partitions)[partition].stream(topic)
+        except UnicodeEncodeError as error:
+            raise invalid_unicode("its topic") from error
+
+    def _xadd(self, stream: bytes, trimming: Sequence[bytes]) -> tuple[int, bytes]:
+        """Return the XADD arguments before the fields: their number and their encoded bytes."""
+        creation = () if self._publish_options.create else (b"NOMKSTREAM",)
+        parts = (b"XADD", stream, *creation, *trimming, b"*")
+        return len(parts), b"".join(map(bulk, parts))
 
     async def _send(
         self, part: list[Outgoing], batch: "Batch", until: float
@@ -285,7 +320,8 @@ class Publisher:
         if self._publish_options.confirmed:
             data.append(self._publish_options.confirm(max(1, int(left * 1000 * _CONFIRMING))))
             count += 1
-        queries = self._layouts.queries({entry.topic for entry in part if entry.key is not None})
+        keyed_topics = {entry.topic for entry in part if entry.key is not None}
+        queries = {} if batch.destination else self._layouts.queries(keyed_topics)
         data += queries.values()
         try:
             replies = await self._client.exchange(b"".join(data), count + len(queries), until=until)
@@ -356,6 +392,10 @@ class Publisher:
     def _record_result(self, one: Outgoing, reply: Reply, batch: "Batch", missing: str) -> None:
         if isinstance(reply, bytes) and b"-" in reply:
             batch.sent(one, missing)
+        elif reply is None and batch.destination:
+            problem = f"there is no stream {one.topic!r}"
+            fix = "add missing_stream=create to the broker's URL to create it as XADD does"
+            batch.refuse(one.position, missing_destination(problem, fix))
         elif reply is None and one.partition:
             reason = f"partition {one.partition} of its topic has no stream; {APPLY}"
             batch.refuse(one.position, RefusedForNow(reason))
@@ -402,6 +442,8 @@ class Publisher:
 class Batch(BatchResults):
     """The results of one publish call, and its division into transactions."""
 
+    destination: Destination | None = None
+    """Set if the messages go to named streams."""
     failure: BrokerError | None = None
     """What ended the call; the result of each message that has no other."""
     window: int | None = None
