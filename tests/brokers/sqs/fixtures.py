@@ -2,6 +2,7 @@
 
 import json
 from collections import defaultdict
+from copy import deepcopy
 from datetime import timedelta
 from functools import cache
 from types import SimpleNamespace
@@ -44,7 +45,7 @@ class Account:
         self.session.events.register("after-call", self._change)
 
     def _record(self, params, model, context, **_):
-        self.requests[model.name].append(json.loads(json.dumps(params)))
+        self.requests[model.name].append(deepcopy(params))
         context["answer"] = self.before.get(model.name, lambda _: None)(params)
 
     def _answer(self, context, **_):

@@ -8,6 +8,7 @@ import pytest
 
 from postroom.errors import BrokerUnavailable, DeliveryLost, SettingsError, TopologyMissing
 from postroom.testing.conformance.broker_stage import drain, receive
+from tests.brokers.producing import text_headers
 from tests.brokers.sqs.fixtures import (
     SECOND,
     cut,
@@ -199,7 +200,8 @@ async def test_a_queue_of_another_sender_needs_no_topology(sqs):
     reply = sqs.sqs.send_message(QueueUrl=url, MessageBody="hi", MessageAttributes=attributes)
 
     async with subscribe(await sqs.broker(fifo=False)) as deliveries:
-        assert (await receive(deliveries)).message == message(
+        received = (await receive(deliveries)).message
+        assert received.with_headers(text_headers(received)) == message(
             reply["MessageId"],
             type="orders",
             payload=b"hi",
@@ -226,7 +228,7 @@ async def test_each_group_gets_own_and_foreign_messages_of_a_topic(sns, fifo, ra
         async with subscribe(broker, group) as deliveries:
             received = [(await receive(deliveries)).message for _ in range(2)]
         received.remove(own)
-        assert received == [
+        assert [other.with_headers(text_headers(other)) for other in received] == [
             message(
                 received[0].id,
                 "k" if fifo else None,

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from postroom.brokers.sqs import mapping
 from postroom.brokers.sqs.names import Names
 from postroom.errors import RefusedForGood
+from tests.brokers.producing import text_headers
 from tests.brokers.sqs.fixtures import message, text_attributes
 
 NAMES = Names(prefix="", queues=(), fifo=True)
@@ -89,7 +90,7 @@ def test_an_envelope_gives_the_id_topic_and_attributes():
     received = decode(json.dumps({**ENVELOPE, "Subject": "s", "MessageAttributes": attributes}))
 
     assert (received.id, received.type, received.payload) == ("sns-1", "shop.paid", b"{}")
-    assert received.headers == {"sns-subject": "s", "b": "hi", "n": "1"}
+    assert text_headers(received) == {"sns-subject": "s", "b": "hi", "n": "1"}
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,15 @@ from datetime import timedelta
 from functools import partial
 
 from postroom._internal.tasks import for_each
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, Sample, TopologyPart
+from postroom.broker import (
+    BrokerFeatures,
+    DeadLetter,
+    Delivery,
+    Destination,
+    QueueStatus,
+    Sample,
+    TopologyPart,
+)
 from postroom.broker import Source as ConsumerSource
 from postroom.brokers.client import (
     CLOSED,
@@ -19,8 +27,10 @@ from postroom.brokers.client import (
     opened,
     publish_deadline,
 )
+from postroom.brokers.destinations import destination_part, example_name, topics_by_name
 from postroom.brokers.mapping import too_large
-from postroom.brokers.sqs import dead_letters, mapping
+from postroom.brokers.sources import with_state
+from postroom.brokers.sqs import dead_letters, fields, mapping
 from postroom.brokers.sqs.catalog import Catalog, Known
 from postroom.brokers.sqs.client import SOURCE_FIX, Client, Options
 from postroom.brokers.sqs.diagnostics import (
@@ -30,11 +40,11 @@ from postroom.brokers.sqs.diagnostics import (
     missing_queue,
 )
 from postroom.brokers.sqs.filters import SentAttributes
-from postroom.brokers.sqs.names import Names, Source
+from postroom.brokers.sqs.names import FIFO, Names, Source
 from postroom.brokers.sqs.publisher import Publisher
 from postroom.brokers.sqs.subscription import Subscription, sample
 from postroom.brokers.sqs.topology import Builder, Layout
-from postroom.brokers.sqs.url import check_queue, parse
+from postroom.brokers.sqs.url import check_queue, is_queue_address, parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import (
@@ -126,6 +136,7 @@ class SqsBroker:
         self._known = Known(self._names)
         self._attributes = SentAttributes(attributes, self._layout.filters.values())
         self._declare = declare
+        self._has_destinations = False
         self._max_requests = max_requests
         self._limit = max_message_bytes
         self._forks = ForkDetector()
@@ -189,11 +200,58 @@ class SqsBroker:
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
         """Send the messages in batches, and return one result for each."""
+        return await self._publish(messages, timeout)
+
+    def check_fields(self, message: Message) -> None:
+        """Raise RefusedForGood for a broker field that SQS cannot carry."""
+        fields.check(message)
+        # A named queue may be of another kind than our own. Forwarded fields must fit both.
+        if not self._has_destinations or message.broker_fields.is_received:
+            self._encode(message, None)
+
+    def add_destination(self, destination: Destination) -> None:
+        """Note that a route publishes to an existing queue. Raises SettingsError."""
+        destination.require_only("SQS", "queue")
+        check_queue(example_name(destination), self._options.address.region, "`queue`")
+        self._has_destinations = True
+
+    async def publish_to(
+        self,
+        destination: Destination,
+        messages: Sequence[Message],
+        *,
+        timeout: timedelta,
+        pipelined: bool,  # noqa: ARG002 - concurrent requests would reorder a key
+    ) -> Sequence[BrokerError | None]:
+        """Send to a named queue, to which `prefix`, `queues` and `fifo` do not apply."""
+        return await self._publish(messages, timeout, destination)
+
+    async def inspect_route(
+        self, destination: Destination, topics: Mapping[str, str]
+    ) -> Sequence[TopologyPart]:
+        """Return the named queues of a route, with their state."""
+        return await for_each(list(topics_by_name(destination, topics)), self._inspect_queue)
+
+    async def _inspect_queue(self, queue: str) -> TopologyPart:
+        part = destination_part("queue", queue)
+        if not is_queue_address(queue):
+            return with_state(part, exists=False)
+        with suppress(ListingUnavailable):
+            attributes = await opened(self._client).queue_attributes(queue)
+            return with_state(part, exists=attributes is not None)
+        return part
+
+    async def _publish(
+        self,
+        messages: Sequence[Message],
+        timeout: timedelta,
+        destination: Destination | None = None,
+    ) -> Sequence[BrokerError | None]:
         try:
             publisher = opened(self._publisher)
         except BrokerUnavailable as error:
             return [error] * len(messages)
-        return await publisher.publish(messages, publish_deadline(timeout))
+        return await publisher.publish(messages, publish_deadline(timeout), destination)
 
     def set_source(self, group: str, source: ConsumerSource, *, broker_retries: bool) -> None:
         """Let the group read an existing queue. Raises SettingsError."""
@@ -411,19 +469,25 @@ class SqsBroker:
             finally:
                 self._subscriptions.discard(subscription)
 
-    def _encode(self, message: Message) -> mapping.Encoded:
+    def _encode(self, message: Message, named_queue: str | None) -> mapping.Encoded:
         if self._limit is not None and len(message.payload) > self._limit:
             raise too_large(len(message.payload), self._limit)
-        encoded = mapping.encode(
-            message,
-            fifo=self._names.fifo,
-            attributes=self._attributes.headers,
-            numbers=self._attributes.numbers,
-        )
+        if named_queue is None:
+            encoded = mapping.encode(
+                message,
+                fifo=self._names.fifo,
+                attributes=self._attributes.headers,
+                numbers=self._attributes.numbers,
+                is_queue=self._names.is_queue(message.topic),
+            )
+        elif is_queue_address(named_queue):
+            encoded = mapping.encode_named(message, fifo=named_queue.endswith(FIFO))
+        else:
+            raise RefusedForGood(f"{named_queue!r} cannot name an SQS queue; correct the route")
         if encoded.size > mapping.QUEUE_BYTES:
             raise RefusedForGood(
                 f"it has {encoded.size} bytes with its headers and encoding, which is over the "
-                f"limit of {mapping.QUEUE_BYTES} for {message.topic}"
+                f"limit of {mapping.QUEUE_BYTES} for {named_queue or message.topic}"
             )
         return encoded
 

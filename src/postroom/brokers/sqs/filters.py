@@ -8,7 +8,8 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any
 
-from postroom.brokers.sqs.mapping import NUMBER, STRING, TYPE
+from postroom.brokers.sqs.fields import NUMBER, STRING
+from postroom.brokers.sqs.mapping import TYPE
 from postroom.diagnostics import Problem
 
 Policy = Mapping[str, Any]

@@ -16,13 +16,24 @@ import msgspec
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import Binding
 from postroom.broker import ALL_TOPICS
-from postroom.brokers.mapping import INT64, decode_text, invalid_unicode, sender_of
+from postroom.broker_fields import BrokerFields
+from postroom.brokers.mapping import (
+    INT64,
+    decode_text,
+    invalid_unicode,
+    sender_of,
+    set_received_fields,
+)
+from postroom.brokers.sqs import fields
 from postroom.brokers.sqs.client import Fields
+from postroom.brokers.sqs.fields import BINARY, NUMBER, STRING, is_allowed
 from postroom.brokers.sqs.names import FIFO, Source
+from postroom.chain import CAUSATION, CORRELATION, TRACEPARENT, TRACESTATE
 from postroom.codecs import received
 from postroom.codecs.foreign import SERVICE_ID, sender_id
+from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
-from postroom.message import NO_HEADERS, REPLAY, Message
+from postroom.message import FIELDS, NO_HEADERS, REPLAY, Message
 
 METADATA, TYPE = "postroom", "postroom-type"
 """The attributes of every message. The type is a copy, for filter policies."""
@@ -31,16 +42,17 @@ QUEUE_BYTES = MAX_BYTES - 8 * 1024
 """The limit for a publish, which leaves room for the reason of a dead letter."""
 TOPIC_BYTES = 256 * 1024
 """SNS's default limit, which a topic's MaximumMessageSize can raise to 1 MiB."""
-STRING, NUMBER = "String", "Number"
 
 _MAX_COPIED = 7
 _ENVELOPE_BYTES = 4096
 """Room for the ARNs, URLs and signature that SNS adds."""
 _NUMERIC = re.compile(r"-?\d{1,19}(\.\d{1,19})?([eE][-+]?\d\d?)?", re.ASCII)
 """Numbers within the service's range and its 38 digits."""
-_ATTRIBUTE_NAME = re.compile(r"(?!aws\.|amazon\.|postroom(-type)?$)[\w-]+(\.[\w-]+)*", re.ASCII)
-_MAX_ATTRIBUTE_NAME = 256
-_FORBIDDEN = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
+_CONTEXT_HEADERS = (
+    *(CORRELATION, TRACEPARENT, CAUSATION, TRACESTATE),
+    *("ce-correlationid", "ce-traceparent", "ce-causationid", "ce-tracestate"),
+)
+"""Postroom adds these by itself, so they become attributes only while there is room."""
 _GROUP_ID = re.compile(r"(?!postroom-)[!-~]{1,128}")
 _EVENTS = Binding("ce-", "ce_")
 _DECODE_ERRORS = (ValueError, msgspec.MsgspecError, RecursionError, zlib.error)
@@ -69,6 +81,8 @@ class _Metadata(msgspec.Struct, omit_defaults=True, kw_only=True):
     headers: dict[str, str] = {}
     encoding: Literal["text", "base64", "empty", "zlib-base85"] = "text"
     rejection: Rejection | None = None
+    fields: str | None = None
+    """The broker fields; a dead letter has no other attributes, and SQS returns few parameters."""
 
 
 class _Notification(msgspec.Struct, rename="pascal"):
@@ -95,12 +109,17 @@ def check_attributes(names: Collection[str]) -> None:
     if isinstance(names, str) or len(names) > _MAX_COPIED:
         raise ValueError(f"attributes must be a list of up to {_MAX_COPIED} header names")
     for name in names:
-        if len(name) > _MAX_ATTRIBUTE_NAME or not _ATTRIBUTE_NAME.fullmatch(name.lower()):
+        if not fields.is_attribute_name(name):
             raise ValueError(f"attributes: {name[:80]!r} is reserved, or not a valid name in SQS")
 
 
 def encode(
-    message: Message, *, fifo: bool, attributes: Collection[str] = (), numbers: Collection[str] = ()
+    message: Message,
+    *,
+    fifo: bool,
+    attributes: Collection[str] = (),
+    numbers: Collection[str] = (),
+    is_queue: bool = True,
 ) -> Encoded:
     """Return a message to publish, with copies of these headers. Raises RefusedForGood.
 
@@ -118,12 +137,65 @@ def encode(
     for name in numbers:
         if _NUMERIC.fullmatch(copies[name]):
             encoded.fields["MessageAttributes"][name]["DataType"] = NUMBER
-    return encoded
+    if FIELDS not in message.headers:
+        return encoded
+    fields.check(message)
+    encoded.fields.update(fields.parameters(message, fifo=fifo, is_queue=is_queue))
+    sent = encoded.fields["MessageAttributes"]
+    for name, value in message.broker_fields.headers.items():
+        sent[name] = fields.attribute(name, value)
+    fields.check_count(len(sent))
+    return _measured(encoded.fields)
+
+
+def encode_named(message: Message, *, fifo: bool) -> Encoded:
+    """Return a message for a named queue: its body as it is, and its headers as attributes."""
+    fields.check(message)
+    if not is_allowed(_utf8_or_empty(message.payload)):
+        raise RefusedForGood(
+            "SQS cannot carry its payload, which is blank, binary or has a control character; "
+            "give the class a codec that returns the text that the queue's consumers expect"
+        )
+    try:
+        entry = _encode(message, _metadata_of(message), {}).fields
+    except UnicodeEncodeError as error:
+        raise invalid_unicode() from error
+    entry["MessageAttributes"].update(_attributes_for(message))
+    if fifo:
+        entry.update(fifo_fields(None, _deduplication_id(message)))
+    if fifo and message.key is not None:
+        if not fields.VALID_ID.fullmatch(message.key):
+            raise RefusedForGood(f"its key is the MessageGroupId, and must be {fields.ID_RULE}")
+        entry[fields.GROUP_ID] = message.key
+    entry.update(fields.parameters(message, fifo=fifo, is_queue=True))
+    return _measured(entry)
+
+
+def _attributes_for(message: Message) -> Fields:
+    """Return the user's headers as attributes, leaving room for the metadata."""
+    typed_headers = message.broker_fields.headers
+    text_headers = {
+        name: text
+        for name, text in message.headers.items()
+        if not name.startswith(RESERVED) and name not in _CONTEXT_HEADERS
+    }
+    headers = {**text_headers, **typed_headers}
+    fields.check_count(len(headers) + 1)
+    for name in _CONTEXT_HEADERS:
+        if len(headers) + 1 < fields.MAX_ATTRIBUTES and is_allowed(message.headers.get(name, "")):
+            headers.setdefault(name, message.headers[name])
+    return {name: fields.attribute(name, value) for name, value in headers.items()}
+
+
+def _measured(entry: Fields) -> Encoded:
+    size = len(entry["MessageBody"].encode()) + fields.size_of(entry["MessageAttributes"])
+    return Encoded(entry, size)
 
 
 def size_in_envelope(encoded: Encoded) -> int:
     """Return the most that a queue receives from SNS, which escapes the message as JSON."""
-    return len(json.dumps(encoded.fields)) + _ENVELOPE_BYTES
+    escaped = json.dumps(encoded.fields, default=lambda data: base64.b64encode(data).decode())
+    return len(escaped) + _ENVELOPE_BYTES
 
 
 def encode_copy(message: Message, rejection: Rejection | None, *, compress: bool) -> Fields:
@@ -154,6 +226,8 @@ def _deduplication_id(message: Message) -> str:
 
 
 def _metadata_of(message: Message) -> _Metadata:
+    headers = dict(message.headers)
+    broker_fields = headers.pop(FIELDS, None)
     return _Metadata(
         id=message.id,
         type=message.type,
@@ -163,7 +237,8 @@ def _metadata_of(message: Message) -> _Metadata:
         version=message.version,
         deliver_at=to_micros(message.deliver_at) if message.deliver_at else None,
         expires_at=to_micros(message.expires_at) if message.expires_at else None,
-        headers=dict(message.headers),
+        headers=headers,
+        fields=broker_fields,
     )
 
 
@@ -172,7 +247,7 @@ def _encode(message: Message, metadata: _Metadata, copies: Mapping[str, str]) ->
         body = base64.b85encode(zlib.compress(message.payload)).decode()
     elif not message.payload:
         metadata.encoding, body = "empty", "-"
-    elif not _is_allowed(body := _utf8_or_empty(message.payload)):
+    elif not is_allowed(body := _utf8_or_empty(message.payload)):
         metadata.encoding, body = "base64", base64.b64encode(message.payload).decode()
     packed = msgspec.json.encode(metadata).decode()
     if not packed.isascii():
@@ -180,7 +255,7 @@ def _encode(message: Message, metadata: _Metadata, copies: Mapping[str, str]) ->
     size = len(message.payload) if metadata.encoding == "text" else len(body)
     attributes = {}
     for name, text in ((METADATA, packed), *copies.items()):
-        if _is_allowed(text):
+        if is_allowed(text):
             attributes[name] = {"DataType": STRING, "StringValue": text}
             size += len(name) + len(STRING) + len(text.encode())
     return Encoded({"MessageBody": body, "MessageAttributes": attributes}, size)
@@ -193,34 +268,31 @@ def _utf8_or_empty(payload: bytes) -> str:
         return ""
 
 
-def _is_allowed(text: str) -> bool:
-    return bool(text) and not text.isspace() and _FORBIDDEN.search(text) is None
-
-
 def decode(raw: Fields, source: Source) -> tuple[Message, Rejection | None]:
     """Convert a message from any sender, whatever it contains, with or without SNS's envelope."""
     body, message_id, sns_topic = _valid_unicode(raw.get("Body", "")), raw["MessageId"], None
-    attributes = {
-        name: _valid_unicode(value.get("StringValue") or decode_text(value.get("BinaryValue", b"")))
-        for name, value in raw.get("MessageAttributes", {}).items()
-    }
+    attributes = raw.get("MessageAttributes", {})
     if METADATA not in attributes and (notification := _notification(body)):
         body, message_id = notification.message, notification.message_id
         sns_topic = notification.topic_arn.rpartition(":")[2]
-        attributes |= _attributes_of(notification)
+        attributes = attributes | _attributes_of(notification)
     topic = _topic(source, sns_topic)
     if METADATA in attributes:
         try:
-            metadata = msgspec.json.decode(attributes[METADATA], type=_Metadata)
+            metadata = msgspec.json.decode(_text_of(attributes[METADATA]), type=_Metadata)
             if source.topic == ALL_TOPICS:
                 topic = metadata.topic or topic
             return received(_own_message(metadata, body, topic), typed=True), metadata.rejection
         except _DECODE_ERRORS:
             _log.warning("message %s has an unreadable attribute `postroom`", raw["MessageId"])
             message_id = ""  # a consumer dead-letters it; the service's id would hide duplicates
-    # On a standard queue, a message group is a tenant and not a unit of order.
-    key = raw.get("Attributes", {}).get("MessageGroupId") if source.fifo else None
-    return _foreign_message(message_id, body, attributes, topic, key), None
+    system = raw.get("Attributes", {})
+    return _foreign_message(message_id, body, attributes, topic, system, fifo=source.fifo), None
+
+
+def _text_of(attribute: Fields) -> str:
+    text = attribute.get("StringValue") or decode_text(attribute.get("BinaryValue", b""))
+    return _valid_unicode(text)
 
 
 def _topic(source: Source, sns_topic: str | None) -> str:
@@ -235,6 +307,10 @@ def _topic(source: Source, sns_topic: str | None) -> str:
 
 
 def _own_message(metadata: _Metadata, body: str, topic: str) -> Message:
+    metadata.headers.pop(FIELDS, None)
+    if metadata.fields is not None:
+        sent = BrokerFields.from_header(metadata.fields)
+        set_received_fields(metadata.headers, sent.headers, sent.properties)
     return Message(
         id=metadata.id,
         type=metadata.type,
@@ -262,12 +338,21 @@ def _payload(body: str, encoding: str) -> bytes:
 
 
 def _foreign_message(
-    message_id: str, body: str, attributes: Mapping[str, str], topic: str, key: str | None
+    message_id: str, body: str, attributes: Fields, topic: str, system: Fields, *, fifo: bool
 ) -> Message:
-    headers = {_EVENTS.received(name) or name: text for name, text in attributes.items()}
+    headers = {}
+    typed_headers = {}
+    for wire_name, attribute in attributes.items():
+        name = _EVENTS.received(wire_name) or wire_name
+        headers[name] = _text_of(attribute)
+        if (value := fields.typed_value(attribute)) is not None and not name.startswith(RESERVED):
+            typed_headers[name] = value
+    set_received_fields(headers, typed_headers, fields.received_properties(system, body, fifo=fifo))
     content_types = (
-        text for name, text in attributes.items() if re.fullmatch("(?i)content[-_]?type", name)
+        headers[name] for name in attributes if re.fullmatch("(?i)content[-_]?type", name)
     )
+    # On a standard queue, a message group is a tenant and not a unit of order.
+    key = system.get(fields.GROUP_ID) if fifo else None
     message = Message(
         id=headers.pop("postroom-id", message_id),
         type=headers.pop(TYPE, topic),
@@ -290,14 +375,18 @@ def _notification(body: str) -> _Notification | None:
         return None
 
 
-def _attributes_of(notification: _Notification) -> dict[str, str]:
-    attributes = {"sns-subject": notification.subject} if notification.subject else {}
+def _attributes_of(notification: _Notification) -> Fields:
+    """Return the envelope's subject and attributes in the form that SQS uses."""
+    attributes: Fields = {}
+    if notification.subject:
+        attributes["sns-subject"] = {"StringValue": notification.subject}
     for name, attribute in (notification.message_attributes or {}).items():
         value = attribute.get("Value")
-        attributes[name] = value if isinstance(value, str) else json.dumps(value)
-        if attribute.get("Type") == "Binary":
+        text = value if isinstance(value, str) else json.dumps(value)
+        attributes[name] = {"DataType": str(attribute.get("Type")), "StringValue": text}
+        if attribute.get("Type") == BINARY:
             with suppress(ValueError):
-                attributes[name] = decode_text(base64.b64decode(attributes[name], validate=True))
+                attributes[name] = {"BinaryValue": base64.b64decode(text, validate=True)}
     return attributes
 
 

@@ -10,6 +10,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 
 from postroom._internal.tasks import task_group, timeout_at
+from postroom.broker import Destination
+from postroom.brokers.destinations import missing_destination
 from postroom.brokers.results import BatchResults
 from postroom.brokers.sqs import errors
 from postroom.brokers.sqs.client import BATCH, Client, Fields, missing
@@ -34,12 +36,24 @@ _BUSY = (errors.Throttled, errors.ServerError)
 
 Batch = dict[int, Encoded]
 """Messages of one topic, by their positions in the call."""
+Encode = Callable[[Message, str | None], Encoded]
+"""Takes a message and, if its route names one, the queue. Raises RefusedForGood."""
 
 
 class _Call:
     """The state of one call of `publish`: which messages may be sent next, and the results."""
 
-    def __init__(self, messages: Sequence[Message], encode: Callable[[Message], Encoded]) -> None:
+    def __init__(
+        self, messages: Sequence[Message], encode: Encode, destination: Destination | None
+    ) -> None:
+        self.is_named = destination is not None
+        self._topics = [
+            message.topic
+            if destination is None
+            else destination.name_for(message.type, message.topic)
+            for message in messages
+        ]
+        """For each message, its topic or else its named queue."""
         self._messages, self._encode = messages, encode
         self._results = BatchResults([message.key for message in messages])
         self._ready: dict[str, deque[int]] = {}
@@ -61,15 +75,16 @@ class _Call:
                 continue
             if message.key is not None:
                 self.successors[message.key] = deque()
-            self._ready.setdefault(message.topic, deque()).append(position)
+            self._ready.setdefault(self._topics[position], deque()).append(position)
 
     def next_batch(self) -> tuple[str, Batch] | None:
         while self._ready and self.outage is None:
             topic = next(iter(self._ready))
             positions, batch, size = self._ready.pop(topic), Batch(), 0
+            named_queue = topic if self.is_named else None
             while positions and len(batch) < BATCH:
                 try:
-                    encoded = self._encode(self._messages[positions[0]])
+                    encoded = self._encode(self._messages[positions[0]], named_queue)
                 except RefusedForGood as refusal:
                     self._results.record(positions.popleft(), refusal)
                     continue
@@ -87,12 +102,12 @@ class _Call:
         self.answered = True
         self._results.record(position, result)
         if result is None:
-            self.confirmed.add(self._messages[position].topic)
+            self.confirmed.add(self._topics[position])
         if isinstance(result, BrokerUnavailable | OutcomeUnknown):
             self.outage = result
         elif result is None and (waiting := self.successors.get(self._messages[position].key)):
             following = waiting.popleft()
-            self._ready.setdefault(self._messages[following].topic, deque()).append(following)
+            self._ready.setdefault(self._topics[following], deque()).append(following)
 
     def results(self, timeout_reason: str) -> list[BrokerError | None]:
         for position in self.in_flight:
@@ -109,9 +124,7 @@ class _Call:
 class Publisher:
     """Sends to queues and topics."""
 
-    def __init__(
-        self, client: Client, names: Names, encode: Callable[[Message], Encoded], max_requests: int
-    ) -> None:
+    def __init__(self, client: Client, names: Names, encode: Encode, max_requests: int) -> None:
         self._client, self._names, self._encode = client, names, encode
         self._max_requests = max_requests
         self._requests = asyncio.Semaphore(max_requests)
@@ -131,9 +144,11 @@ class Publisher:
             else:
                 await self._client.queue_url(name, cached=False)
 
-    async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
+    async def publish(
+        self, messages: Sequence[Message], until: float, destination: Destination | None = None
+    ) -> list[BrokerError | None]:
         """Return one result per message by this event loop time."""
-        call = _Call(messages, self._encode)
+        call = _Call(messages, self._encode, destination)
         earlier = [other for other in self._calls if other.successors.keys() & call.successors]
         self._calls.add(call)
         try:
@@ -169,7 +184,7 @@ class Publisher:
     async def _send(self, call: _Call, topic: str, batch: Batch) -> None:
         target = await call.lookups[topic]
         if isinstance(target, str) and len(batch) == 1:  # a large message is always alone
-            target = await self._check_size(topic, *batch.values()) or target
+            target = await self._check_size(call, topic, *batch.values()) or target
         if isinstance(target, BrokerError):
             for position in batch:
                 call.record(position, target)
@@ -196,7 +211,7 @@ class Publisher:
         # Only throttling proves that nothing was sent, which an at-most-once route depends on.
         # Retries for an isolated topic would delay the others.
         retry = () if topic in call.isolated else (errors.Throttled,)
-        if self._names.is_queue(topic):
+        if self._is_queue(call, topic):
             return await send("sqs:SendMessageBatch", entries, retry=retry, QueueUrl=target)
         entries = [
             {"Message" if name == "MessageBody" else name: value for name, value in entry.items()}
@@ -210,9 +225,10 @@ class Publisher:
             if self._busy_calls[topic] >= _LASTING:
                 await self.ping()  # if this fails too, it is an outage
                 call.isolated.add(topic)
-            if self._names.is_queue(topic):
+            if self._is_queue(call, topic):
                 self._uses_sns = False
-                return await self._client.queue_url(self._names.queue(topic))
+                queue = topic if call.is_named else self._names.queue(topic)
+                return await self._client.queue_url(queue)
             name = self._names.sns_topic(topic)
             arn = await self._client.topic_arn(name)
             self._uses_sns = True
@@ -222,8 +238,20 @@ class Publisher:
         except BrokerUnavailable as error:
             return BrokerUnavailable(error.reason)
 
-    async def _check_size(self, topic: str, message: Encoded) -> BrokerError | None:
+    def _is_queue(self, call: _Call, topic: str) -> bool:
+        return call.is_named or self._names.is_queue(topic)
+
+    def _not_found(self, call: _Call, topic: str) -> RefusedForNow:
+        if call.is_named:
+            return missing_destination(f"there is no queue {topic}, or no access to it")
         if self._names.is_queue(topic):
+            # Never `no_subscribers`: SQS says the same of a queue that may not be accessed.
+            return RefusedForNow(missing("queue", self._names.queue(topic)).reason)
+        reason = missing("topic", self._names.sns_topic(topic)).reason
+        return RefusedForNow(reason, no_subscribers=True)
+
+    async def _check_size(self, call: _Call, topic: str, message: Encoded) -> BrokerError | None:
+        if self._is_queue(call, topic):
             return None
         try:
             return await self.topics.check_size(self._names.sns_topic(topic), message)
@@ -236,12 +264,8 @@ class Publisher:
             if topic in call.isolated:
                 error = errors.DestinationUnusable(error.reason)
         match error:
-            case errors.NotFound() if self._names.is_queue(topic):
-                # Never `no_subscribers`: SQS says the same of a queue that may not be accessed.
-                return RefusedForNow(missing("queue", self._names.queue(topic)).reason)
             case errors.NotFound():
-                reason = missing("topic", self._names.sns_topic(topic)).reason
-                return RefusedForNow(reason, no_subscribers=True)
+                return self._not_found(call, topic)
             case errors.InvalidMessage():
                 return RefusedForGood(error.reason)
             case errors.InvalidRequest() | errors.AccessDenied() | errors.DestinationUnusable():

@@ -28,16 +28,19 @@ class Address:
         return self.endpoint or f"AWS region {self.region}"
 
 
-def check_queue(queue: str, region: str) -> None:
+def check_queue(queue: str, region: str, option: str = "Source(queue=...)") -> None:
     """Raise SettingsError unless this is the name or URL of a queue in the region."""
     if not _QUEUE.fullmatch(queue):
-        raise SettingsError(
-            "Source(queue=...) must be the name or URL of an SQS queue, not its ARN"
-        )
+        raise SettingsError(f"{option} must be the name or URL of an SQS queue, not its ARN")
     if (match := _QUEUE_REGION.match(queue)) and match[1] != region:
         raise SettingsError(
-            f"Source(queue=...) is in {match[1]}, but the broker in {region}; use sqs://{match[1]}"
+            f"{option} is in {match[1]}, but the broker in {region}; use sqs://{match[1]}"
         )
+
+
+def is_queue_address(text: str) -> bool:
+    """Return whether the text is a valid name or URL of a queue."""
+    return _QUEUE.fullmatch(text) is not None
 
 
 def parse(url: str, endpoint: str | None = None) -> Address:
