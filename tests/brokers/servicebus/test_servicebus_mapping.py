@@ -10,6 +10,7 @@ from postroom.brokers.servicebus import rejection
 from postroom.brokers.servicebus.mapping import decode, encode
 from postroom.errors import RefusedForGood
 from postroom.message import Message
+from tests.brokers.producing import text_headers
 from tests.support.servers import missing
 
 GUID = "0f8fad5b-d9cb-469f-a165-70867728950e"
@@ -113,7 +114,7 @@ def test_a_message_of_a_dotnet_sender_is_understood(message_id):
     found = foreign(id=message_id, subject="OrderPlaced", body=body, properties=properties)
 
     assert (found.id, found.type, found.payload, found.key) == (GUID, "OrderPlaced", body, None)
-    assert found.headers == {"traceparent": TRACE, "Priority": "5", "Urgent": "true"}
+    assert text_headers(found) == {"traceparent": TRACE, "Priority": "5", "Urgent": "true"}
 
 
 def test_missing_and_invalid_fields_have_defaults():
@@ -123,7 +124,7 @@ def test_missing_and_invalid_fields_have_defaults():
 
     assert (found.id, found.type, found.payload, found.key) == ("", "orders", b"", "order-7")
     assert (found.version, found.expires_at) == (None, None)
-    assert found.headers == {"b": r"\xff", "correlation-id": "12"}
+    assert text_headers(found) == {"b": r"\xff", "correlation-id": "12"}
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,15 @@ from itertools import chain, islice, zip_longest
 from azure.servicebus import ServiceBusMessage
 
 from postroom._internal.tasks import for_each
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, Sample, TopologyPart
+from postroom.broker import (
+    BrokerFeatures,
+    DeadLetter,
+    Delivery,
+    Destination,
+    QueueStatus,
+    Sample,
+    TopologyPart,
+)
 from postroom.broker import Source as ConsumerSource
 from postroom.brokers.client import (
     CLOSED,
@@ -19,13 +27,18 @@ from postroom.brokers.client import (
     opened,
     publish_deadline,
 )
+from postroom.brokers.destinations import example_name, missing_destination, topics_by_name
 from postroom.brokers.mapping import too_large
 from postroom.brokers.partitions import Move
 from postroom.brokers.servicebus import dead_letters
 from postroom.brokers.servicebus.catalog import Catalog, Known
 from postroom.brokers.servicebus.client import Namespace, Options
 from postroom.brokers.servicebus.credentials import as_secret
-from postroom.brokers.servicebus.diagnostics import Diagnostics, without_sessions
+from postroom.brokers.servicebus.diagnostics import (
+    Diagnostics,
+    inspect_destination,
+    without_sessions,
+)
 from postroom.brokers.servicebus.layouts import Layouts
 from postroom.brokers.servicebus.management import Management
 from postroom.brokers.servicebus.mapping import encode
@@ -50,6 +63,7 @@ from postroom.errors import (
     BrokerUnavailable,
     ListingUnavailable,
     RefusedForGood,
+    RefusedForNow,
     SettingsError,
 )
 from postroom.message import Message
@@ -139,6 +153,7 @@ class ServiceBusBroker:
         self._known = Known(self._names)
         self._max_sessions = max_sessions if sessions else 0
         self._declare = declare
+        self._has_destinations = False
         self._forks = ForkDetector()
         self._limit = max_message_bytes
         self._namespace: Namespace | None = None
@@ -211,11 +226,65 @@ class ServiceBusBroker:
     ) -> Sequence[BrokerError | None]:
         """Send the messages in batches, and return one result for each."""
         until = publish_deadline(timeout, 0.95)
+        outgoing = [
+            Outgoing(message.topic, message.key, self._encode(message, message.topic))
+            for message in messages
+        ]
+        return await self._publish(outgoing, until)
+
+    def check_fields(self, message: Message) -> None:
+        """Raise RefusedForGood for a broker field that Service Bus cannot carry."""
+        needs_destination = "partition_key" in message.broker_fields.properties
+        encode(message, exact=needs_destination and self._has_destinations)
+
+    def add_destination(self, destination: Destination) -> None:
+        """Note that a route publishes to an existing queue or topic. Raises SettingsError."""
+        destination.require_only("Service Bus", "queue")
+        try:
+            check_entity(example_name(destination))
+        except ValueError as error:
+            raise SettingsError(str(error)) from error
+        self._has_destinations = True
+
+    async def publish_to(
+        self,
+        destination: Destination,
+        messages: Sequence[Message],
+        *,
+        timeout: timedelta,
+        pipelined: bool,  # noqa: ARG002 - a batch already holds many messages of a key
+    ) -> Sequence[BrokerError | None]:
+        """Send to a named queue or topic, to which `partitions` does not apply."""
+        until = publish_deadline(timeout, 0.95)
+        outgoing = []
+        for message in messages:
+            name = destination.name_for(message.type, message.topic)
+            encoded = self._encode(message, name, exact=True)
+            outgoing.append(Outgoing(name, message.key, encoded, keeps_session=True))
+        results = await self._publish(outgoing, until)
+        return [
+            missing_destination(f"there is no queue or topic {sent.topic}")
+            if isinstance(result, RefusedForNow) and result.no_subscribers
+            else result
+            for sent, result in zip(outgoing, results, strict=True)
+        ]
+
+    async def inspect_route(
+        self, destination: Destination, topics: Mapping[str, str]
+    ) -> Sequence[TopologyPart]:
+        """Return the named entities of a route; their state is unknown without the right Manage."""
+        names = list(topics_by_name(destination, topics))
+        return await for_each(
+            names, lambda name: inspect_destination(opened(self._management), name)
+        )
+
+    async def _publish(
+        self, outgoing: Sequence[Outgoing], until: float
+    ) -> Sequence[BrokerError | None]:
         try:
             publisher = opened(self._publisher)
         except BrokerUnavailable as error:
-            return [error] * len(messages)
-        outgoing = [Outgoing(one.topic, one.key, self._encode(one)) for one in messages]
+            return [error] * len(outgoing)
         return await publisher.publish(outgoing, until)
 
     def set_source(self, group: str, source: ConsumerSource, *, broker_retries: bool) -> None:
@@ -414,14 +483,16 @@ class ServiceBusBroker:
             self._subscriptions.discard(subscription)
             await subscription.leave()
 
-    def _encode(self, message: Message) -> ServiceBusMessage | RefusedForGood:
+    def _encode(
+        self, message: Message, entity: str, *, exact: bool = False
+    ) -> ServiceBusMessage | RefusedForGood:
         size = len(message.payload)
         if self._limit is not None and size > self._limit:
             return too_large(size, self._limit)
         try:
-            check_entity(message.topic)
-            return encode(message)
+            check_entity(entity)
+            return encode(message, exact=exact)
         except ValueError as error:
-            return RefusedForGood(f"its topic {error}")
+            return RefusedForGood(f"its {'queue' if exact else 'topic'} {error}")
         except RefusedForGood as error:
             return error

@@ -8,11 +8,13 @@ from typing import Any
 
 from postroom._internal.clock import span
 from postroom._internal.tasks import for_each, timeout_after
+from postroom.broker import TopologyPart
+from postroom.brokers.destinations import destination_part
 from postroom.brokers.partitions import MOVE, mismatch
 from postroom.brokers.servicebus.catalog import Catalog, Known
 from postroom.brokers.servicebus.management import BASIC, Entity, Management
 from postroom.brokers.servicebus.mapping import GROUP
-from postroom.brokers.servicebus.names import ASK_OWNER, Source
+from postroom.brokers.servicebus.names import ASK_OWNER, Source, check_entity
 from postroom.brokers.servicebus.topology import (
     MAX_DELIVERIES,
     Builder,
@@ -375,3 +377,24 @@ def _losses(source: Source, settings: Any, lifetime: timedelta) -> Iterator[Prob
 def _lifetime(*settings: Any) -> timedelta:
     """Return the time to live that applies: the lower of a topic's and its subscription's."""
     return min(one.default_message_time_to_live or timedelta.max for one in settings)
+
+
+async def inspect_destination(management: Management, name: str) -> TopologyPart:
+    """Describe the queue or topic that a route names. Raises BrokerUnavailable."""
+    part = destination_part("queue", name)
+    try:
+        entity = await management.entity(check_entity(name), is_queue=True)
+        if entity is None:
+            return replace(part, state="missing")
+        if entity.is_queue:
+            return replace(part, state="found")
+        subscriptions = await management.subscriptions(name)
+    except ListingUnavailable:
+        return part
+    except ValueError as error:
+        return replace(part, state="missing", warning=str(error))
+    warning = (
+        f"topic {name} has no subscriptions, so it confirms and drops every message; ask its owner "
+        "to add one"
+    )
+    return replace(part, kind="topic", state="found", warning="" if subscriptions else warning)

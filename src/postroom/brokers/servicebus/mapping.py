@@ -11,15 +11,28 @@ from azure.servicebus import ServiceBusMessage, ServiceBusReceivedMessage
 from azure.servicebus.amqp import AmqpAnnotatedMessage, AmqpMessageBodyType, AmqpMessageProperties
 
 from postroom._internal.clock import to_micros
-from postroom._internal.cloudevents import Binding
-from postroom.brokers.mapping import INT64, decode_text, invalid_unicode, parse_int64, parse_moment
+from postroom._internal.cloudevents import OURS, Binding
+from postroom.broker_fields import Value
+from postroom.brokers.mapping import (
+    INT64,
+    decode_text,
+    invalid_unicode,
+    is_binary,
+    parse_int64,
+    parse_moment,
+    set_received_fields,
+)
+from postroom.brokers.servicebus import fields
+from postroom.brokers.servicebus.fields import fits
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.lane import lane_of
-from postroom.message import NO_HEADERS, REPLAY, Message
+from postroom.message import FIELDS, NO_HEADERS, REPLAY, Message
 
 ID, KEY = "postroom-id", "postroom-key"
 """Hold the id and the key if `MessageId` and `SessionId` differ from them."""
+TYPE = "postroom-type"
+"""Holds the type if `Subject` does not."""
 CONTENT_TYPE, VERSION = "postroom-content-type", "postroom-version"
 DELIVER_AT, EXPIRES_AT = "postroom-deliver-at", "postroom-expires-at"
 GROUP = "postroom-group"
@@ -30,16 +43,16 @@ _SEQ = "postroom-seq"
 _DIAGNOSTIC_ID = "Diagnostic-Id"
 """Where Azure's SDKs look for the trace context."""
 _RESERVED = frozenset(
-    {ID, KEY, CONTENT_TYPE, VERSION, DELIVER_AT, EXPIRES_AT, GROUP, _DIAGNOSTIC_ID}
+    {ID, KEY, TYPE, CONTENT_TYPE, VERSION, DELIVER_AT, EXPIRES_AT, GROUP, _DIAGNOSTIC_ID}
 ).union(DEAD_LETTER_PROPERTIES)
 _ESCAPE = "postroom-x-"
 _EVENTS = Binding("cloudEvents_", "cloudEvents:", "ce-")
 
-_MAX_ID = 128
 _MAX_PROPERTY = 32 * 1024
 _MAX_PROPERTIES = 63 * 1024
 """Of the limit of 64 KB, this leaves room for the system properties."""
 _PROPERTY_OVERHEAD = 10
+_MAX_SCALAR_BYTES = 16
 _PARTITION = "postroom-partition-"
 _UNKEYED = "postroom-unkeyed-"
 _UNKEYED_SESSIONS = 16
@@ -47,35 +60,69 @@ _UNKEYED_RUN = 10
 _TRACEPARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 
 
-def encode(message: Message) -> ServiceBusMessage:
-    """Return the message for the SDK. Raises RefusedForGood."""
+def encode(message: Message, *, exact: bool = False) -> ServiceBusMessage:
+    """Return the message for the SDK. Raises RefusedForGood.
+
+    With `exact`, as for a named queue, nothing is shortened, renamed or given a default.
+    """
     try:
-        message_id, session_id = _message_id(message), _session_id(message)
-        properties = _properties(message)
-        if message_id != message.id:
-            properties[ID] = message.id
-        if message.key is not None and session_id != message.key:
-            properties[KEY] = message.key
-        # AMQP allows only ASCII here. The property also keeps an envelope from being unwrapped.
-        plain_type = message.content_type.isascii()
-        if (
-            not (plain_type and message.content_type)
-            or "cloudevents" in message.content_type.lower()
-        ):
-            properties[CONTENT_TYPE] = message.content_type
-        _check_size(properties, _utf8_length(message.type))
-        correlation = message.headers.get("correlation-id")
-        return ServiceBusMessage(
-            message.payload,
-            message_id=message_id,
-            session_id=session_id,
-            subject=message.type,
-            content_type=message.content_type if plain_type else None,
-            correlation_id=correlation if correlation and _fits(correlation) else None,
-            application_properties=properties,
-        )
+        system = _exact_system_properties(message) if exact else _system_properties(message)
+        headers: Mapping[str, object] = message.headers
+        system_bytes = _utf8_length(message.type)
+        if FIELDS in headers:
+            typed_headers, given = fields.for_sdk(message)
+            if given.get("partition_key") and not exact:
+                raise RefusedForGood("the property partition_key needs a route with `queue`")
+            headers = {
+                name: text for name, text in headers.items() if name != FIELDS
+            } | typed_headers
+            system |= given
+            system_bytes += sum(map(_size_of, given.values()))
+        properties = _properties(message, headers, exact=exact)
+        _add_missing_fields(properties, message, system)
+        _check_size(properties, system_bytes)
+        return ServiceBusMessage(message.payload, application_properties=properties, **system)
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
+
+
+def _system_properties(message: Message) -> dict[str, Any]:
+    correlation = message.headers.get("correlation-id")
+    return {
+        "message_id": _message_id(message),
+        "session_id": _session_id(message),
+        "subject": message.type,
+        # AMQP allows only ASCII here.
+        "content_type": message.content_type if message.content_type.isascii() else None,
+        "correlation_id": correlation if correlation and fits(correlation) else None,
+    }
+
+
+def _exact_system_properties(message: Message) -> dict[str, Any]:
+    for name, text in (("id", message.id), ("key", message.key)):
+        if text is not None and not fits(text):
+            raise RefusedForGood(
+                f"its {name} has over {fields.MAX_ID} characters, which Service Bus cannot carry"
+            )
+    exact = {"session_id": message.key, "subject": None, "correlation_id": None}
+    return _system_properties(message) | exact
+
+
+def _add_missing_fields(
+    properties: dict[str, object], message: Message, system: Mapping[str, Any]
+) -> None:
+    """Add an application property for each field that its system property does not hold."""
+    if system["message_id"] != message.id:
+        properties[ID] = message.id
+    if message.key is not None and system["session_id"] != message.key:
+        properties[KEY] = message.key
+    if system["subject"] != message.type:
+        properties[TYPE] = message.type
+    content_type = message.content_type
+    is_sent = content_type and system["content_type"] == content_type
+    # The property also keeps an envelope from being unwrapped.
+    if not is_sent or "cloudevents" in content_type.lower():
+        properties[CONTENT_TYPE] = content_type
 
 
 def short_form(text: str, *variant: str) -> str:
@@ -88,7 +135,7 @@ def _message_id(message: Message) -> str:
     """Return the id, or a variant of it where duplicate detection must see a different message."""
     if (replay := message.headers.get(REPLAY)) is not None:
         return short_form(message.id, replay)
-    return message.id if _fits(message.id) else short_form(message.id)
+    return message.id if fits(message.id) else short_form(message.id)
 
 
 def _session_id(message: Message) -> str:
@@ -104,7 +151,7 @@ def session_of(key: str, partitions: int | None) -> str:
     """Return a key's session. Part of the wire format: all releases must agree."""
     if partitions is not None:
         return f"{_PARTITION}{lane_of(key, '') % partitions}"
-    return key if _fits(key) and not key.startswith(_UNKEYED) else short_form(key)
+    return key if fits(key) and not key.startswith(_UNKEYED) else short_form(key)
 
 
 def set_session(
@@ -131,15 +178,15 @@ def is_foreign(raw: ServiceBusReceivedMessage) -> bool:
     return not (_SEQ.encode() in (raw.application_properties or {}) or in_partition(raw))
 
 
-def _fits(text: str) -> bool:
-    """Return whether the text is a valid id; the service counts UTF-16 code units."""
-    return 0 < (len(text) if text.isascii() else len(text.encode("utf-16-le")) // 2) <= _MAX_ID
-
-
-def _properties(message: Message) -> dict[Any, Any]:
-    found: dict[str, object] = {_wire_name(name): text for name, text in message.headers.items()}
+def _properties(message: Message, headers: Mapping[str, object], *, exact: bool) -> dict[Any, Any]:
+    if not exact:
+        found = {_wire_name(name): value for name, value in headers.items()}
+    elif OURS in headers:
+        found = {_EVENTS.sent(name) or name: value for name, value in headers.items()}
+    else:
+        found = dict(headers)
     if (traceparent := message.headers.get("traceparent")) is not None:
-        found[_DIAGNOSTIC_ID] = traceparent
+        found.setdefault(_DIAGNOSTIC_ID, traceparent)
     # As text: the SDK would choose a different integer type for each size.
     if message.version is not None:
         if message.version not in INT64:
@@ -152,10 +199,10 @@ def _properties(message: Message) -> dict[Any, Any]:
     return found
 
 
-def _check_size(properties: Mapping[str, str], total: int) -> None:
+def _check_size(properties: Mapping[str, object], total: int) -> None:
     """Check what the service would report in the same way as a full queue."""
-    for name, text in properties.items():
-        size = _utf8_length(name) + _utf8_length(text) + _PROPERTY_OVERHEAD
+    for name, value in properties.items():
+        size = _utf8_length(name) + _size_of(value) + _PROPERTY_OVERHEAD
         if size > _MAX_PROPERTY:
             raise RefusedForGood(
                 f"its header {name[:80]!r} has {size} bytes, but Service Bus allows 32 KB"
@@ -163,6 +210,12 @@ def _check_size(properties: Mapping[str, str], total: int) -> None:
         total += size
     if total > _MAX_PROPERTIES:
         raise RefusedForGood(f"its headers have {total} bytes, but Service Bus allows 64 KB")
+
+
+def _size_of(value: object) -> int:
+    if isinstance(value, str):
+        return _utf8_length(value)
+    return len(value) if isinstance(value, bytearray) else _MAX_SCALAR_BYTES
 
 
 def _utf8_length(text: str) -> int:
@@ -187,9 +240,11 @@ def decode(raw: ServiceBusReceivedMessage, topic: str) -> Message:
     properties = properties_of(raw)
     session = _text(system.group_id)
     key = None if not session or session.startswith(_UNKEYED) else session
+    headers = _headers(properties, system)
+    _add_broker_fields(headers, raw, system, properties)
     message = Message(
         id=properties.get(ID, _text(system.message_id)),
-        type=topic if system.subject is None else _text(system.subject),
+        type=properties.get(TYPE, topic if system.subject is None else _text(system.subject)),
         content_type=properties.get(
             CONTENT_TYPE, _text(system.content_type) or "application/octet-stream"
         ),
@@ -197,7 +252,7 @@ def decode(raw: ServiceBusReceivedMessage, topic: str) -> Message:
         topic=topic,
         key=properties.get(KEY, key),
         version=parse_int64(properties.get(VERSION)),
-        headers=_headers(properties, system) or NO_HEADERS,
+        headers=headers or NO_HEADERS,
         deliver_at=parse_moment(properties.get(DELIVER_AT)),
         expires_at=parse_moment(properties.get(EXPIRES_AT)),
     )
@@ -222,13 +277,7 @@ def properties_of(raw: ServiceBusReceivedMessage) -> dict[str, str]:
 
 
 def _headers(properties: Mapping[str, str], system: AmqpMessageProperties) -> dict[str, str]:
-    found = {
-        name.removeprefix(_ESCAPE)
-        if name.startswith(_ESCAPE)
-        else _EVENTS.received(name) or name: text
-        for name, text in properties.items()
-        if name not in _RESERVED
-    }
+    found = {_header_name(name): text for name, text in properties.items() if name not in _RESERVED}
     if _TRACEPARENT.fullmatch(properties.get(_DIAGNOSTIC_ID, "")):
         found.setdefault("traceparent", properties[_DIAGNOSTIC_ID])
     if system.correlation_id:
@@ -236,6 +285,45 @@ def _headers(properties: Mapping[str, str], system: AmqpMessageProperties) -> di
     if system.content_encoding:
         found["content-encoding"] = _text(system.content_encoding)
     return found
+
+
+@lru_cache(maxsize=4096)
+def _header_name(wire_name: str) -> str:
+    if wire_name.startswith(_ESCAPE):
+        return wire_name.removeprefix(_ESCAPE)
+    return _EVENTS.received(wire_name) or wire_name
+
+
+def _add_broker_fields(
+    headers: dict[str, str],
+    raw: ServiceBusReceivedMessage,
+    system: AmqpMessageProperties,
+    texts: Mapping[str, str],
+) -> None:
+    """Keep what an ordinary message lacks; `texts` are the application properties."""
+    typed_headers: dict[str, Value] = {
+        _header_name(_text(name)): value
+        for name, value in (raw.application_properties or {}).items()
+        if _is_typed(value) and _text(name) not in _RESERVED
+    }
+    properties = {
+        name: _text(value)
+        for name, amqp_name in fields.RECEIVED_PROPERTIES.items()
+        if (value := getattr(system, amqp_name)) is not None
+    }
+    is_ordinary = not properties or properties == {"correlation_id": texts.get("correlation-id")}
+    if is_ordinary and not typed_headers and TYPE not in texts:
+        properties = {}
+    elif system.subject is not None:
+        properties["subject"] = _text(system.subject)
+    set_received_fields(headers, typed_headers, properties)
+
+
+def _is_typed(value: object) -> bool:
+    """Return whether a property is not text, which the SDK also returns as bytes."""
+    return (
+        is_binary(value) if isinstance(value, bytes) else isinstance(value, fields.RECEIVED_TYPES)
+    )
 
 
 def _payload(raw: ServiceBusReceivedMessage) -> bytes:

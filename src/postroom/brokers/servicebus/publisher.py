@@ -59,7 +59,7 @@ class Outgoing:
     key: str | None
     encoded: ServiceBusMessage | RefusedForGood
     keeps_session: bool = False
-    """Whether partitions do not apply, because another producer chose the session."""
+    """Whether partitions do not apply, as for a named queue or another producer's session."""
 
 
 class _Batching(IntEnum):
