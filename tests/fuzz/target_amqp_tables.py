@@ -10,6 +10,7 @@ from postroom.brokers.rabbitmq.channel import Channel, RawMessage
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.dead_letters import FetchedLetter
 from postroom.brokers.rabbitmq.url import parse
+from postroom.message import FIELDS
 
 
 def sized(kind: bytes, data: bytes) -> bytes:
@@ -45,7 +46,9 @@ def check(data: bytes) -> None:
     for header in (data, bytes(12) + sized(frames.HEADERS.to_bytes(2), data)):
         with suppress(frames.Malformed):
             message = mapping.message_of(frames.read_header(header)[1], b"queue", b"", ["queue"])
-            assert sum(map(len, message.headers.values())) <= 10 * len(header)
+            texts = dict(message.headers)
+            assert message.broker_fields.is_received == bool(texts.pop(FIELDS, None))
+            assert sum(map(len, texts.values())) <= 10 * len(header)
         content = RawMessage(method=frames.GET_OK, routing_key=b"queue", header=header, body=b"")
         held = FetchedLetter(content, "group", ["queue"])
         assert held.letter.died_at.tzinfo is not None

@@ -21,6 +21,7 @@ from postroom.brokers.rabbitmq.connection import Connection, open_connection
 from postroom.brokers.rabbitmq.publisher import Outgoing, Publisher
 from postroom.brokers.rabbitmq.topology import QueueType
 from postroom.brokers.rabbitmq.url import parse
+from postroom.codecs import encoding
 from postroom.errors import BrokerError
 from postroom.message import Message
 from tests.support.rabbitmq import Sandbox
@@ -50,6 +51,11 @@ async def clients(url: str, **options: Any) -> AsyncIterator[Client]:
 def message(name: str, *, topic: str = TOPIC, key: str | None = None, **more: Any) -> Message:
     """Return a message of this id."""
     return Message(id=name, type=TOPIC, topic=topic, payload=b"{}", key=key, **more)
+
+
+def with_fields(given: Message, **properties: Any) -> Message:
+    """Return the message as `put` stores it."""
+    return encoding.normalized(given, properties)
 
 
 def at_port(url: str, port: int, *, user: str | None = None) -> str:

@@ -126,7 +126,10 @@ async def test_a_letter_whose_headers_fill_a_frame_survives(broker, rabbit, exch
     [first] = await until(lambda: broker.dead_letters("billing"))
     [second] = await broker.dead_letters("billing")
 
-    assert (second.message, second.position) == (first.message, first.position)
+    assert second.position == first.position
+    assert second.message.headers["filler"] == first.message.headers["filler"]
+    assert second.message.with_headers(first.message.headers) == first.message
+    assert second.message.broker_fields.properties == {"delivery_mode": 2}
 
 
 @pytest.mark.parametrize("overflow", ["drop-head", "reject-publish"])

@@ -4,6 +4,7 @@ import pytest
 
 from postroom.brokers.rabbitmq import RabbitmqBroker, frames
 from postroom.brokers.rabbitmq.frames import number_value, short, text_value
+from postroom.message import FIELDS
 from tests.brokers.rabbitmq.fixtures import (
     SOON,
     TOPIC,
@@ -23,6 +24,10 @@ from tests.support.rabbitmq import Sandbox
 from tests.support.waiting import until
 
 __all__ = ["broker", "client", "exchange", "queue_type"]
+
+
+def text_headers(received):
+    return {name: text for name, text in received.headers.items() if name != FIELDS}
 
 
 _FOREIGN: dict[str, tuple[dict[int, bytes], frames.Table, bytes]] = {
@@ -101,7 +106,7 @@ async def test_header_values_that_are_no_text_become_text(
     await put(rabbit.url, exchange, TOPIC, b"{}", headers=headers)
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
-        found = (await receive(box)).message.headers
+        found = text_headers((await receive(box)).message)
 
     assert found == {
         "text": "as it is",
@@ -126,7 +131,7 @@ async def test_a_retry_and_a_dead_letter_keep_what_others_put_in(
         await (await receive(box)).retry(SOON, "not yet")
         again = await receive(box)
         assert again.attempt == 2
-        assert again.message.headers == {"correlation-id": "req-1", "n": "1"}
+        assert text_headers(again.message) == {"correlation-id": "req-1", "n": "1"}
         await again.reject("never")
 
     content = await get(rabbit.url, f"{exchange}.billing.dead")
@@ -170,7 +175,7 @@ async def test_a_void_header_is_absent(broker, rabbit, exchange):
 
     found = await through_every_copy(broker)
 
-    assert (found.headers, found.key, found.topic) == ({}, None, TOPIC)
+    assert (text_headers(found), found.key, found.topic) == ({}, None, TOPIC)
 
 
 async def test_copies_of_a_structured_cloudevent_keep_the_envelope(broker, rabbit, exchange):
@@ -191,7 +196,7 @@ async def test_the_content_encoding_is_a_header_on_every_copy(broker, rabbit, ex
 
     found = await through_every_copy(broker)
 
-    assert found.headers == {"content-encoding": "gzip"}
+    assert text_headers(found) == {"content-encoding": "gzip"}
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
         assert (await receive(box)).message == found
 

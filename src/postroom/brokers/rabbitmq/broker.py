@@ -11,6 +11,7 @@ from postroom.broker import (
     BrokerFeatures,
     DeadLetter,
     Delivery,
+    Destination,
     QueueStatus,
     Sample,
     Source,
@@ -28,7 +29,7 @@ from postroom.brokers.client import (
     respond_within,
 )
 from postroom.brokers.partitions import Move, check_partitions
-from postroom.brokers.rabbitmq import admin, sampling
+from postroom.brokers.rabbitmq import admin, frames, sampling
 from postroom.brokers.rabbitmq.bindings import Bindings
 from postroom.brokers.rabbitmq.client import (
     ASK_OWNER,
@@ -46,7 +47,7 @@ from postroom.brokers.rabbitmq.foreign_queue import ForeignSubscription
 from postroom.brokers.rabbitmq.inspection import Inspector
 from postroom.brokers.rabbitmq.layouts import Layouts
 from postroom.brokers.rabbitmq.management import Management
-from postroom.brokers.rabbitmq.mapping import Copy
+from postroom.brokers.rabbitmq.mapping import Copy, custom_properties
 from postroom.brokers.rabbitmq.membership import Unseen
 from postroom.brokers.rabbitmq.partitioned import PartitionedSubscription
 from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
@@ -171,6 +172,7 @@ class RabbitmqBroker:
         self._bindings = Bindings(self._names, self._connect, api)
         self._inspector = Inspector(self._names, self._connect, api, self._bindings)
         self._has_published = False
+        self._has_destinations = False
         self._prepared: Connection | None = None
 
     def __repr__(self) -> str:
@@ -221,6 +223,11 @@ class RabbitmqBroker:
 
     async def ping(self) -> None:
         """Check that the exchange, if it is needed, accepts messages. Raises BrokerUnavailable."""
+        if self._has_destinations:
+            # All routes pause if this fails, so it must not depend on any one exchange.
+            async with respond_within(self.place, self._options.failover_seconds * 2):
+                await call_all(await self._publishing().unblocked())
+            return
         if not self._needs_exchange:
             await self.ping_passively()
             return
@@ -242,20 +249,77 @@ class RabbitmqBroker:
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
         """Publish the messages, wait for their confirms and return one result for each."""
+        self._has_published |= bool(messages)
+        destination = Destination() if self._has_destinations else None
+        return await self._publish(messages, timeout, destination)
+
+    def check_fields(self, message: Message) -> None:
+        """Raise RefusedForGood, naming a broker field that RabbitMQ cannot carry."""
+        custom_properties(message, message.broker_fields, bytes(8), is_foreign=False)
+
+    def add_destination(self, destination: Destination) -> None:
+        """Note that a route publishes to an existing exchange or queue. Raises SettingsError."""
+        destination.require_only("RabbitMQ", "exchange", "queue")
+        try:
+            frames.short(destination.name_for("", ""))
+        except ValueError as error:
+            raise SettingsError(f"its exchange or queue has an unusable name: {error}") from error
+        self._has_destinations = True
+
+    async def publish_to(
+        self,
+        destination: Destination,
+        messages: Sequence[Message],
+        *,
+        timeout: timedelta,
+        pipelined: bool,
+    ) -> Sequence[BrokerError | None]:
+        """Like `publish`, to an existing exchange or queue."""
+        del pipelined  # a refusal never stops a key here
+        return await self._publish(messages, timeout, destination)
+
+    async def inspect_route(
+        self, destination: Destination, topics: Mapping[str, str]
+    ) -> Sequence[TopologyPart]:
+        """Return the existing exchanges or queues to which a route publishes, with their state."""
+        if not destination:
+            return []
+        connection = await self._publishing().unblocked()
+        return await self._inspector.route_parts(connection, destination, topics)
+
+    async def _publish(
+        self, messages: Sequence[Message], timeout: timedelta, destination: Destination | None
+    ) -> Sequence[BrokerError | None]:
+        """With a destination, even Postroom's own, a missing exchange is no outage."""
         if not messages:
             return []
-        self._has_published = True
         until = publish_deadline(timeout)
         try:
             client = self._publishing()
             async with respond_by(self.place, until):
-                await self._prepare(client)
-                channel = await client.confirms(copies=False)
+                if not destination:
+                    await self._prepare(client)
+                channel = await client.confirms(copies=False, destination=destination)
+                packed: Sequence[Outgoing | BrokerError] = self._encoder.pack(
+                    messages,
+                    channel=channel.number,
+                    frame_max=channel.connection.frame_max,
+                    destination=destination,
+                )
+                targets = {
+                    each.target
+                    for each in packed
+                    if isinstance(each, Outgoing)
+                    and (destination is not None or each.user_id is not None)
+                }
+                refusals = await client.refusals(channel, targets)
         except BrokerError as error:
             return [error] * len(messages)
-        packed = self._encoder.pack(
-            messages, channel=channel.number, frame_max=channel.connection.frame_max
-        )
+        if refusals:
+            packed = [
+                refusals.get(each.target, each) if isinstance(each, Outgoing) else each
+                for each in packed
+            ]
         outgoing = [each for each in packed if isinstance(each, Outgoing)]
         answers = iter(await channel.publish(outgoing, until=until) if outgoing else ())
         return [each if isinstance(each, BrokerError) else next(answers) for each in packed]
@@ -528,7 +592,9 @@ class RabbitmqBroker:
 
     @property
     def _needs_exchange(self) -> bool:
-        """False for a service that only consumes from the queues and exchanges of others."""
+        """False for a service that may only use the queues and exchanges of others."""
+        if self._has_destinations:
+            return False
         return self._has_published or self._names.needs_exchange(self._names.sources)
 
 

@@ -63,6 +63,11 @@ class Closed:
         return self.reason.endswith("in exclusive use")
 
     @property
+    def is_topic_refused(self) -> bool:
+        """Whether the user may write to the exchange, but not with this routing key."""
+        return "access to topic" in self.reason
+
+    @property
     def error_reply(self) -> str | None:
         """The broker's error text, if a published message caused the close."""
         if self.code in {_NO_CODE, *_NOT_MESSAGE_CODES}:
@@ -92,6 +97,8 @@ class RawMessage:
     code: int = 0
     """The reply code of `basic.return`."""
     text: str = ""
+    exchange: bytes = b""
+    """Set only for `basic.return`."""
     routing_key: bytes
     header: bytes
     """The unparsed content header, which holds the properties."""
@@ -281,11 +288,17 @@ def _arrived(index: int, data: memoryview, *, header: bytes, body: bytes) -> Raw
     if index == frames.RETURN:
         code = int.from_bytes(data[4:6])
         text, at = _short(data, 6)
-        _, at = _short(data, at)
+        exchange, at = _short(data, at)
         key, _ = _short(data, at)
         reply_text = decode_text(text)
         return RawMessage(
-            method=index, code=code, text=reply_text, routing_key=key, header=header, body=body
+            method=index,
+            code=code,
+            text=reply_text,
+            exchange=exchange,
+            routing_key=key,
+            header=header,
+            body=body,
         )
     at = 4
     if index == frames.DELIVER:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -10,12 +10,12 @@ from typing import Any
 from pamqp import commands
 from pamqp.base import Frame
 
-from postroom.broker import APPLY
+from postroom.broker import APPLY, Destination
 from postroom.brokers.client import Reconnecting, respond_within
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
-from postroom.brokers.rabbitmq.publisher import Publisher
+from postroom.brokers.rabbitmq.publisher import FIX_ROUTE, MAX_CACHED_TOPICS, Publisher, Target
 from postroom.brokers.rabbitmq.topology import (
     DELIVERY_LIMIT,
     Declaration,
@@ -25,7 +25,7 @@ from postroom.brokers.rabbitmq.topology import (
 )
 from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
-from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
+from postroom.errors import BrokerUnavailable, RefusedForNow, SettingsError, TopologyMissing
 
 MISSING, REFUSED, DIFFERENT = 404, 403, 406
 ASK_OWNER = "have its owner create it, or correct the consumer's Source or the URL's virtual host"
@@ -104,64 +104,136 @@ class PublishingClient(Client):
         self._exchange = exchange
         self._window = window
         self._opening = asyncio.Lock()
-        self._confirms: dict[bool, Publisher] = {}
+        self._confirms: dict[tuple[bool, Destination | None], Publisher] = {}
         self._failover_until = 0.0
 
-    async def confirms(self, *, copies: bool) -> Publisher:
-        """Return the confirm channel for messages, or the one for copies.
-
-        They are separate so that a message that closes its channel cannot fail a retry. Raises
-        BrokerUnavailable.
-        """
+    async def unblocked(self) -> Connection:
+        """Return the connection. Raises BrokerUnavailable, also if it is blocked."""
         connection = await self.connection()
         if connection.blocked is not None:
             raise _blocked(connection.blocked)
+        return connection
+
+    async def confirms(self, *, copies: bool, destination: Destination | None = None) -> Publisher:
+        """Return the confirm channel for messages, for copies, or for a destination.
+
+        They are separate so that a message that closes its channel cannot fail a retry or another
+        route. Raises BrokerUnavailable.
+        """
+        connection = await self.unblocked()
         async with self._opening:
-            found = self._confirms.get(copies)
+            found = self._confirms.get((copies, destination))
             if found is None or not found.usable or found.connection is not connection:
-                if not copies:
-                    await self._check(connection, self._exchange)
+                if not copies and destination is None:
+                    await _require_writable(connection, self._exchange)
                 if found is not None and (found.timed_out or found.connection is not connection):
                     self._failover_until = asyncio.get_running_loop().time() + _FAILOVER_SECONDS
                 found = Publisher(
-                    connection, window=self._window, failover_until=self._failover_until
+                    connection,
+                    window=self._window,
+                    failover_until=self._failover_until,
+                    destination=destination,
                 )
                 await found.open()
-                self._confirms[copies] = found
+                self._confirms[copies, destination] = found
             return found
 
     async def probe(self, exchange: str | None = None) -> None:
         """Check that the exchange accepts messages. Raises BrokerUnavailable."""
-        connection = await self.connection()
+        await _require_writable(
+            await self.unblocked(), self._exchange if exchange is None else exchange
+        )
+
+    async def refusals(
+        self, channel: Publisher, targets: set[Target]
+    ) -> dict[Target, RefusedForNow]:
+        """Return the error of each target that would close the channel for all messages."""
+        if len(channel.permitted) >= MAX_CACHED_TOPICS:
+            channel.permitted.clear()
+        refused = await refused_targets(channel.connection, targets - channel.permitted)
+        channel.permitted |= targets - refused.keys()
+        return {target: self._refusal(target, closed) for target, closed in refused.items()}
+
+    def _refusal(self, target: Target, closed: Closed) -> RefusedForNow:
+        if closed.code == DIFFERENT:
+            fix = "leave out user_id, or give the relay's user the tag impersonator"
+            return RefusedForNow(f"{closed.reason}; {fix}")
+        fix = APPLY if target.exchange == self._exchange else FIX_ROUTE
+        error = translate(closed, _exchange_title(target.exchange), fix)
+        return RefusedForNow(error.reason, count_attempt=False)
+
+
+async def _require_writable(connection: Connection, exchange: str) -> None:
+    for closed in (await refused_targets(connection, [Target(exchange)])).values():
+        raise translate(closed, _exchange_title(exchange))
+
+
+def _exchange_title(exchange: str) -> str:
+    return f"the exchange {exchange or 'amq.default'!r}"
+
+
+async def refused_targets(
+    connection: Connection, targets: Iterable[Target]
+) -> dict[Target, Closed]:
+    """Return those to which a publish fails, with the reply. Raises BrokerUnavailable."""
+    refused = {}
+    pending = list(targets)
+    while pending and (failure := await _first_refusal(connection, pending)):
+        position, closed = failure
+        for target in pending[position:]:
+            if _shares_refusal(target, pending[position], closed):
+                refused[target] = closed
+        pending = [target for target in pending[position:] if target not in refused]
+    return refused
+
+
+def _shares_refusal(target: Target, refused: Target, closed: Closed) -> bool:
+    if closed.code == DIFFERENT:
+        return target.user_id == refused.user_id
+    return target == refused if closed.is_topic_refused else target.exchange == refused.exchange
+
+
+async def _first_refusal(
+    connection: Connection, targets: Sequence[Target]
+) -> tuple[int, Closed] | None:
+    """Publish an empty message to each target in a transaction, and roll it back.
+
+    This is the only way in AMQP to check, without side effects, that the exchange exists, that
+    the user may write to it, and that the broker is not blocking publishers.
+    """
+    channel = await connection.channel()
+    blocked = asyncio.ensure_future(connection.blocked_changed.wait())
+    passed = 0
+    try:
+        channel.begin(commands.Tx.Select())
+        replies = []
+        for target in targets:
+            channel.write(_probe_frames(target, channel.number, connection.frame_max))
+            replies.append(channel.begin(commands.Tx.Rollback()))
+        waits: list[asyncio.Future[Any]] = [replies[-1], blocked]
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         if connection.blocked is not None:
             raise _blocked(connection.blocked)
-        await self._check(connection, self._exchange if exchange is None else exchange)
+        for reply in replies:
+            await reply
+            passed += 1
+    except ChannelLost as lost:
+        if lost.closed.code not in {MISSING, REFUSED, DIFFERENT}:
+            raise BrokerUnavailable(lost.reason) from lost
+        return passed, lost.closed
+    finally:
+        blocked.cancel()
+        channel.drop()
+    return None
 
-    async def _check(self, connection: Connection, exchange: str) -> None:
-        """Publish an empty message in a transaction, and roll it back.
 
-        This is the only way in AMQP to check, without side effects, that the exchange exists, that
-        the user may write to it, and that the broker is not blocking publishers.
-        """
-        channel = await connection.channel()
-        blocked = asyncio.ensure_future(connection.blocked_changed.wait())
-        try:
-            replies = [channel.begin(commands.Tx.Select())]
-            channel.write(
-                frames.publish_method(channel.number, exchange, "", mandatory=False)
-                + frames.content_frames(channel.number, b"", 0, b"", connection.frame_max)
-            )
-            replies.append(channel.begin(commands.Tx.Rollback()))
-            waits: list[asyncio.Future[Any]] = [replies[-1], blocked]
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            if connection.blocked is not None:
-                raise _blocked(connection.blocked)
-            await replies[-1]
-        except ChannelLost as lost:
-            raise translate(lost.closed, f"the exchange {exchange or 'amq.default'!r}") from lost
-        finally:
-            blocked.cancel()
-            channel.drop()
+def _probe_frames(target: Target, channel: int, frame_max: int) -> bytes:
+    method = frames.publish_method(channel, target.exchange, target.routing_key, mandatory=False)
+    fields = {} if target.user_id is None else {frames.USER_ID: frames.short(target.user_id)}
+    # A recent-history exchange would keep the message despite the rollback.
+    headers = {b"x-recent-history-no-store": b"t\1"}
+    flags, packed = frames.Properties(fields=fields, headers=headers).packed()
+    return method + frames.content_frames(channel, packed, flags, b"", frame_max)
 
 
 async def apply(connection: Connection, wanted: Sequence[Declaration]) -> None:
@@ -303,11 +375,11 @@ async def consume(channel: Channel, queue: str, prefetch: int, *, exclusive: boo
         raise translate(lost.closed, f"the queue {queue!r}") from lost
 
 
-def translate(closed: Closed, what: str) -> BrokerUnavailable:
+def translate(closed: Closed, what: str, fix: str = APPLY) -> BrokerUnavailable:
     """Return the error for a channel that was closed while `what` was used."""
     match closed.code:
         case 404:
-            return TopologyMissing(f"{what} does not exist ({closed.reason}); {APPLY}")
+            return TopologyMissing(f"{what} does not exist ({closed.reason}); {fix}")
         case 403 if closed.is_in_use:
             return QueueInUse(f"{what} has another consumer: {closed.reason}")
         case 403:

@@ -25,7 +25,7 @@ from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.publisher import Outgoing, Publisher, encode_copy
 from postroom.brokers.rabbitmq.topology import Names
 from postroom.errors import BrokerUnavailable, OutcomeUnknown, RefusedForGood
-from postroom.message import Message
+from postroom.message import FIELDS, Message
 
 _log = logging.getLogger(__name__)
 
@@ -104,7 +104,8 @@ def _letter(
 
 def _fingerprint(message: Message) -> int:
     """Return a position for a letter that RabbitMQ dead-lettered; the same at every read."""
-    fields = (message.id, message.type, message.topic, message.key, sorted(message.headers.items()))
+    headers = sorted((name, text) for name, text in message.headers.items() if name != FIELDS)
+    fields = (message.id, message.type, message.topic, message.key, headers)
     return int.from_bytes(sha256(ascii(fields).encode() + message.payload).digest()[:6])
 
 

@@ -9,10 +9,12 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 from functools import lru_cache
 from struct import Struct
 from struct import error as StructError  # noqa: N812 - it is a class
 
+from postroom.broker_fields import Value
 from postroom.brokers.mapping import decode_text
 
 METHOD, HEADER, BODY, HEARTBEAT = 1, 2, 3, 8
@@ -25,6 +27,7 @@ METHOD_ID = Struct(">I")
 LONG = Struct(">I")
 LONGLONG = Struct(">Q")
 SIGNED = Struct(">q")
+DOUBLE = Struct(">d")
 _HEAD = Struct(">BHIHHQH")
 _CONTENT = Struct(">HHQH")
 _SHORT = [bytes((size,)) for size in range(256)]
@@ -35,7 +38,8 @@ ACK, REJECT, NACK = 0x3C0050, 0x3C005A, 0x3C0078
 CONTENT_TYPE, HEADERS, DELIVERY_MODE = 1 << 15, 1 << 13, 1 << 12
 MESSAGE_ID, TIMESTAMP, TYPE = 1 << 7, 1 << 6, 1 << 5
 CORRELATION_ID, EXPIRATION, USER_ID = 1 << 10, 1 << 8, 1 << 4
-CONTENT_ENCODING = 1 << 14
+CONTENT_ENCODING, PRIORITY, REPLY_TO = 1 << 14, 1 << 11, 1 << 9
+APP_ID, CLUSTER_ID = 1 << 3, 1 << 2
 # Property types by flag, in wire order: s = short string, t = table, o = octet, m = timestamp.
 _PROPERTIES = dict(
     zip((1 << bit for bit in range(15, 1, -1)), "sstoossssmssss", strict=True),
@@ -46,7 +50,7 @@ Table = dict[bytes, bytes]
 NO_PROPERTIES = b"\0\x3c" + bytes(12)
 """A content header without properties."""
 VOID = b"V"
-_MAX_DEPTH = 64
+MAX_DEPTH = 64
 """Tables and arrays that are nested deeper are read as an ellipsis."""
 
 
@@ -56,7 +60,11 @@ class Malformed(ValueError):
 
 def short(text: str) -> bytes:
     """Encode a short string. Raises ValueError if it exceeds 255 bytes."""
-    data = text.encode()
+    return short_bytes(text.encode())
+
+
+def short_bytes(data: bytes) -> bytes:
+    """Like `short`, for bytes."""
     if len(data) > 255:  # noqa: PLR2004 - one byte holds the length
         raise ValueError(f"has {len(data)} bytes, but the limit is 255")
     return _SHORT[len(data)] + data
@@ -252,27 +260,45 @@ def _value_end(data: bytes, at: int) -> int:
     raise Malformed(f"a value of the unknown type {chr(kind)!r}")
 
 
-def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one return per type
-    """Decode a table value to a Python object. Raises Malformed."""
+def decoded(value: bytes, depth: int = 0, *, exact: bool = False) -> Value:  # noqa: PLR0911 - per type
+    """Decode a table value. Raises Malformed.
+
+    Without `exact`, bytes, times and decimals become the nearest types of JSON.
+    """
     kind = value[0]
     if kind in _NUMBERS:
         number = _NUMBERS[kind].unpack_from(value, 1)[0]
-        return _moment(number) if kind == ord("T") else number
+        return _moment(number, exact=exact) if kind == ord("T") else number
     match chr(kind):
-        case "S" | "x":
+        case "S" | "x" if not exact:
             return decode_text(value[5:])
-        case "F" | "A" if depth >= _MAX_DEPTH:
+        case "S":
+            return text_or_bytes(value[5:])
+        case "x":
+            return value[5:]
+        case "F" | "A" if depth >= MAX_DEPTH:
             return "..."
         case "F":
-            table = read_table(value[5:])
-            return {decode_text(name): decoded(item, depth + 1) for name, item in table.items()}
+            return {
+                decode_text(name): decoded(item, depth + 1, exact=exact)
+                for name, item in read_table(value[5:]).items()
+            }
         case "A":
-            return [decoded(item, depth + 1) for item in _items(value[5:])]
+            return [decoded(item, depth + 1, exact=exact) for item in _items(value[5:])]
         case "D":
             scale, unscaled = value[1], int.from_bytes(value[2:6], signed=True)
-            return unscaled / 10**scale
+            decimal = Decimal(f"{unscaled}E-{scale}")
+            return decimal if exact else float(decimal)
         case _:
             return None
+
+
+def text_or_bytes(data: bytes) -> str | bytes:
+    """Decode a string, unless it is not UTF-8."""
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data
 
 
 def as_text(value: bytes) -> str:
@@ -293,12 +319,12 @@ def _items(data: bytes) -> Iterator[bytes]:
         at = end
 
 
-def _moment(seconds: int) -> str:
+def _moment(seconds: int, *, exact: bool) -> Value:
     try:
         moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=seconds)
     except OverflowError:
-        return str(seconds)
-    return moment.isoformat().replace("+00:00", "Z")
+        return seconds if exact else str(seconds)
+    return moment if exact else moment.isoformat().replace("+00:00", "Z")
 
 
 def _plain(value: object) -> object:

@@ -9,12 +9,20 @@ from typing import Any
 from pamqp import commands
 from pamqp.base import Frame
 
-from postroom.broker import TopologyPart
+from postroom.broker import Destination, TopologyPart
 from postroom.brokers.rabbitmq.bindings import Bindings
 from postroom.brokers.rabbitmq.channel import ChannelLost
-from postroom.brokers.rabbitmq.client import DIFFERENT, MISSING, REFUSED, call_all, exists
+from postroom.brokers.rabbitmq.client import (
+    DIFFERENT,
+    MISSING,
+    REFUSED,
+    call_all,
+    exists,
+    refused_targets,
+)
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.management import ENABLE, Management
+from postroom.brokers.rabbitmq.publisher import Target, target_of
 from postroom.brokers.rabbitmq.topology import Names, declarations, lookup, route
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable
@@ -39,7 +47,7 @@ _DEFAULT_DELIVERY_LIMIT = 20
 
 
 class Inspector:
-    """Reads the queues and exchanges of the groups, and changes nothing."""
+    """Reads the queues and exchanges of groups and routes, and changes nothing."""
 
     def __init__(
         self,
@@ -90,6 +98,45 @@ class Inspector:
             unused = await self._bindings.unused(group, topics, other_topics)
             parts += (replace(route(names, group, each).part, state="unused") for each in unused)
         return parts
+
+    async def route_parts(
+        self, connection: Connection, destination: Destination, topics: Mapping[str, str]
+    ) -> list[TopologyPart]:
+        """Return a route's exchanges or queues; `connection` is the one for publishing."""
+        kind = "exchange" if destination.queue is None else "queue"
+        targets: dict[str, list[Target]] = {}
+        for message_type, topic in topics.items():
+            name = destination.name_for(message_type, topic)
+            targets.setdefault(name, []).append(target_of(destination, message_type, topic))
+        name = destination.name_for("", "")
+        if name in {destination.exchange, destination.queue}:  # it has no placeholder
+            targets.setdefault(name, [target_of(destination, "", "")])
+        return [await self._route_part(connection, kind, name, targets[name]) for name in targets]
+
+    async def _route_part(
+        self, connection: Connection, kind: str, name: str, targets: Sequence[Target]
+    ) -> TopologyPart:
+        part = TopologyPart(
+            kind=kind, name=name or "amq.default", detail="used as it is", foreign=True
+        )
+        try:
+            lookup(kind, name)
+            refused = await refused_targets(connection, targets)
+        except ValueError:  # pamqp accepts fewer names than RabbitMQ
+            return part
+        warnings = [
+            f"this user may not publish there ({closed.reason}); grant the relay's user write"
+            for target, closed in refused.items()
+            # The empty key is only a substitute for unknown topics.
+            if closed.code == REFUSED and (target.routing_key or not closed.is_topic_refused)
+        ][:1]
+        is_present = (kind == "exchange" and not refused) or await exists(connection, kind, name)
+        if is_present and name and self._management is not None:
+            problems = await self._check_settings(kind, name)
+            warnings += (f"{problem.problem}; {problem.fix}" for problem in problems)
+        if is_present is not None:
+            part = replace(part, state="found" if is_present else "missing")
+        return replace(part, warning=". ".join(warnings))
 
     async def _is_foreign(self, part: TopologyPart) -> bool:
         return part.kind == "queue" or await self._type_of(part.name) not in {"direct", None}

@@ -6,34 +6,50 @@ from datetime import datetime
 from functools import lru_cache
 
 from postroom._internal.clock import nearest_moment, to_micros
-from postroom._internal.cloudevents import Binding
-from postroom.brokers.mapping import decode_text, invalid_unicode
+from postroom._internal.cloudevents import OURS, Binding
+from postroom.broker_fields import BrokerFields, Value
+from postroom.brokers.mapping import decode_text, invalid_unicode, parse_int64
 from postroom.brokers.rabbitmq import frames
+from postroom.brokers.rabbitmq.fields import decode_properties, encode_properties, encode_value
 from postroom.brokers.rabbitmq.frames import Properties, Table, number_value, text_value
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.lane import LANES, lane_of
-from postroom.message import NO_HEADERS, Message
+from postroom.message import FIELDS, NO_HEADERS, Message
 
 PREFIX = "postroom-"
 KEY, VERSION = b"postroom-key", b"postroom-version"
 DELIVER_AT, EXPIRES_AT = b"postroom-deliver-at", b"postroom-expires-at"
 LANE = b"postroom-lane"
 """The lane as text, by which a partitioned group's exchange selects the queue."""
+_SEQ = b"postroom-seq"
+_HAS_FIELDS = b"postroom-has-fields"
+"""Tells a consumer that the sender chose properties or typed headers."""
+_DISPLACED = {
+    frames.MESSAGE_ID: b"postroom-message-id",
+    frames.TYPE: b"postroom-message-type",
+    frames.CONTENT_TYPE: b"postroom-message-content-type",
+}
+"""The headers for Postroom's values, if the sender has replaced or removed their properties.
+
+They differ from the other drivers' names, which a bridged message has as ordinary headers.
+"""
 
 # Headers of the copies that the driver publishes for retries and dead letters.
 TOPIC = b"postroom-topic"
-"""The original topic, because a copy has a different routing key."""
+"""The original topic, if the routing key differs, as that of a copy does."""
 ATTEMPTS = b"postroom-attempts"
 """Failed attempts so far."""
 DUE_AT = b"postroom-due-at"
 REASON, DIED_AT, POSITION = b"postroom-reason", b"postroom-died-at", b"postroom-position"
 _AS_HEADERS = {frames.EXPIRATION: b"postroom-expiration", frames.USER_ID: b"postroom-user-id"}
 """Properties that a copy keeps as headers: it would expire, or fail the check of the user id."""
+_DELIVERY_MODE = b"postroom-delivery-mode"
+"""That of an original that was not persistent, or 0 if it had none."""
 
 RESERVED = frozenset(
     {KEY, VERSION, DELIVER_AT, EXPIRES_AT, TOPIC, ATTEMPTS, DUE_AT, REASON, DIED_AT, POSITION}
-    | {LANE, *_AS_HEADERS.values()}
+    | {LANE, _HAS_FIELDS, _DELIVERY_MODE, *_AS_HEADERS.values(), *_DISPLACED.values()}
 )
 _ESCAPE = b"postroom-header-"
 """Prefix for header names that the driver or RabbitMQ reserves."""
@@ -46,9 +62,10 @@ DELIVERY_COUNTS = frozenset({b"x-delivery-count", b"x-acquired-count"})
 """Headers that a quorum queue adds to a delivery."""
 _EVENTS = Binding("cloudEvents:", "cloudEvents_", "ce-")
 _ROUTING = frozenset({b"CC", b"BCC"})
-_FLAGS = (
-    frames.CONTENT_TYPE | frames.DELIVERY_MODE | frames.MESSAGE_ID | frames.TIMESTAMP | frames.TYPE
+_USUAL = frozenset(
+    {frames.CONTENT_TYPE, frames.DELIVERY_MODE, frames.MESSAGE_ID, frames.TIMESTAMP, frames.TYPE}
 )
+_FLAGS = sum(_USUAL)
 _PERSISTENT = b"\x02"
 _MAX_NAME_BYTES = 255
 _INT64_LIMIT = 2**63
@@ -74,6 +91,59 @@ def properties_of(message: Message, stamp: bytes) -> tuple[int, tuple[bytes, ...
         return _FLAGS, (kind, _PERSISTENT, message_id, stamp, name)
     size = frames.LONG.pack(len(table))
     return _FLAGS | frames.HEADERS, (kind, size, table, _PERSISTENT, message_id, stamp, name)
+
+
+def custom_properties(
+    message: Message, fields: BrokerFields, stamp: bytes, *, is_foreign: bool
+) -> Properties:
+    """Like `properties_of`, for a message with broker fields or a foreign destination."""
+    given = encode_properties(fields)
+    flags, pieces = properties_of(message.with_headers(NO_HEADERS), stamp)
+    usual = frames.read_header(bytes(12) + flags.to_bytes(2) + b"".join(pieces))[1]
+    headers = _custom_headers(message, fields, is_foreign=is_foreign)
+    for name, value in usual.headers.items():
+        # Some consumers fail on any header that is not text.
+        headers[name] = text_value(frames.as_text(value)) if is_foreign else value
+    if fields:
+        headers[_HAS_FIELDS] = text_value("1")
+    merged = {**usual.fields, **given}
+    for flag, name in _DISPLACED.items():
+        if merged[flag] != usual.fields[flag]:
+            headers[name] = text_value(usual.text(flag) or "")
+    present = {flag: data for flag, data in merged.items() if data is not None}
+    return Properties(fields=present, headers=headers)
+
+
+def _custom_headers(message: Message, fields: BrokerFields, *, is_foreign: bool) -> Table:
+    headers = Table()
+    for name, value in {**message.headers, **fields.headers}.items():
+        if name == FIELDS:
+            continue
+        try:
+            wire_name = _name(name)[1:-1]
+            if _keeps_name(name, value, message, is_foreign=is_foreign):
+                wire_name = name.encode()
+            headers[wire_name] = encode_value(value)
+        except ValueError as error:
+            raise RefusedForGood(f"RabbitMQ cannot carry the header {name!r}: {error}") from None
+    return headers
+
+
+def _keeps_name(name: str, value: Value, message: Message, *, is_foreign: bool) -> bool:
+    """Return whether a header is exempt from escaping, so that it has its effect."""
+    data = name.encode()
+    if name.startswith(PREFIX):
+        return False
+    if _EVENTS.received(name):
+        return is_foreign and OURS not in message.headers
+    if isinstance(value, str):
+        return is_foreign and data not in _ROUTING and not _is_history(data)
+    if _is_history(data):
+        raise ValueError("the server writes it")
+    is_text_list = isinstance(value, list) and all(isinstance(key, str) for key in value)
+    if data in _ROUTING and not is_text_list:
+        raise ValueError("use a list of routing keys")
+    return True
 
 
 def _table(message: Message) -> bytes:
@@ -134,20 +204,33 @@ def message_of(
     receiving group's queues.
     """
     topic = _topic_of(properties, decode_text(routing_key), queues)
-    kind = properties.text(frames.TYPE)
+    kind = own_value(properties, frames.TYPE)
     message = Message(
-        id=properties.text(frames.MESSAGE_ID) or "",
+        id=own_value(properties, frames.MESSAGE_ID) or "",
         type=topic if kind is None else kind,
-        content_type=properties.text(frames.CONTENT_TYPE) or "application/octet-stream",
+        content_type=own_value(properties, frames.CONTENT_TYPE) or "application/octet-stream",
         payload=payload,
         topic=topic,
         key=properties.header(KEY),
-        version=properties.number(VERSION),
+        version=_integer(properties, VERSION),
         headers=_user_headers(properties),
         deliver_at=moment_of(properties, DELIVER_AT),
         expires_at=moment_of(properties, EXPIRES_AT),
     )
     return received(message, typed=kind is not None)
+
+
+def own_value(properties: Properties, flag: int) -> str | None:
+    """Return the id, type or content type of the `Message`."""
+    name = _DISPLACED[flag]
+    return properties.header(name) if name in properties.headers else properties.text(flag)
+
+
+def _integer(properties: Properties, name: bytes) -> int | None:
+    value = properties.headers.get(name)
+    if value is None:
+        return None
+    return parse_int64(value[5:]) if value.startswith(b"S") else properties.number(name)
 
 
 def _topic_of(properties: Properties, routing_key: str, queues: Collection[str]) -> str:
@@ -180,7 +263,7 @@ def delivery_count(properties: Properties, version: tuple[int, int]) -> int:
 
 def moment_of(properties: Properties, name: bytes) -> datetime | None:
     """Return a header in microseconds as a datetime, or None if it is absent or not an integer."""
-    micros = properties.number(name)
+    micros = _integer(properties, name)
     return None if micros is None else nearest_moment(micros)
 
 
@@ -195,7 +278,39 @@ def _user_headers(properties: Properties) -> Mapping[str, str]:
         found.setdefault("correlation-id", correlation)
     if encoding := properties.text(frames.CONTENT_ENCODING):
         found["content-encoding"] = encoding
+    found.pop(FIELDS, None)
+    if not _is_ordinary(properties) and (fields := _received_fields(properties)):
+        found[FIELDS] = fields.to_header()
     return found or NO_HEADERS
+
+
+def _is_ordinary(properties: Properties) -> bool:
+    """Whether Postroom sent it without broker fields. Release 0.2 did not always send the lane."""
+    headers = properties.headers
+    is_ours = LANE in headers or _SEQ in headers
+    return is_ours and _HAS_FIELDS not in headers and properties.fields.keys() == _USUAL
+
+
+def _received_fields(properties: Properties) -> BrokerFields:
+    """Return the typed headers and the properties; of a copy, those of its original."""
+    headers = {}
+    for name, data in sorted(properties.headers.items()):  # RabbitMQ may reorder them
+        # With its type, a forwarded `CC` would route the message again.
+        if name in RESERVED or _is_broker_header(name) or name.removeprefix(_ESCAPE) in _ROUTING:
+            continue
+        value = frames.decoded(data, exact=True)
+        if not isinstance(value, str):
+            headers[_header_of(name)] = value
+    encoded = dict(properties.fields)
+    for flag, name in _AS_HEADERS.items():
+        if (text := properties.header(name)) is not None:
+            encoded.setdefault(flag, frames.short_bytes(text.encode()[:_MAX_NAME_BYTES]))
+    values = decode_properties(encoded)
+    if mode := _integer(properties, _DELIVERY_MODE):
+        values["delivery_mode"] = mode
+    elif mode is not None:
+        values.pop("delivery_mode", None)
+    return BrokerFields(headers=headers, properties=values, is_received=True)
 
 
 @lru_cache(maxsize=4096)
@@ -259,7 +374,13 @@ def republished(properties: Properties, body: bytes) -> Copy:
             headers[name] = text_value(text)
     fields = {**properties.fields, frames.DELIVERY_MODE: _PERSISTENT}
     flags, packed = Properties(fields=fields, headers=headers).packed(without=sum(_AS_HEADERS))
-    return Copy(properties.text(frames.MESSAGE_ID) or "", flags, packed, body)
+    return Copy(own_value(properties, frames.MESSAGE_ID) or "", flags, packed, body)
+
+
+def original_delivery_mode(properties: Properties) -> Table:
+    """Return the header by which a persistent copy records another delivery mode."""
+    mode = properties.fields.get(frames.DELIVERY_MODE, b"\0")
+    return {} if mode == _PERSISTENT else {_DELIVERY_MODE: text_value(str(mode[0]))}
 
 
 def extras(**values: str | int | None) -> Table:

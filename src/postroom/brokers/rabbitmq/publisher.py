@@ -9,11 +9,12 @@ from typing import NamedTuple
 from pamqp import commands
 
 from postroom._internal.tasks import timeout_at
-from postroom.broker import APPLY
+from postroom.broker import APPLY, Destination
 from postroom.brokers.mapping import decode_text, invalid_unicode, too_large
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.connection import Connection
+from postroom.brokers.rabbitmq.fields import DIRECT_REPLY, ROUTING_KEY
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.errors import (
     BrokerError,
@@ -22,19 +23,35 @@ from postroom.errors import (
     RefusedForGood,
     RefusedForNow,
 )
-from postroom.message import Message
+from postroom.message import FIELDS, Message
 
 _PENDING = object()
-_MAX_CACHED_TOPICS = 10_000
+MAX_CACHED_TOPICS = 10_000
+FIX_ROUTE = "have its owner create it, or correct the route or the URL's virtual host"
+
+
+class Target(NamedTuple):
+    """What decides whether RabbitMQ permits a publish, or closes the channel."""
+
+    exchange: str
+    routing_key: str = ""
+    user_id: str | None = None
 
 
 class Outgoing(NamedTuple):  # built per message, in a third of a dataclass's time
-    """An encoded message, with the id and routing key that identify it if it is returned."""
+    """An encoded message, with the names that identify it if it is returned."""
 
     data: bytes
     id: str
     routing_key: str
     body_size: int = 0
+    exchange: str = ""
+    user_id: str | None = None
+
+    @property
+    def target(self) -> Target:
+        """Its target; the default exchange has no permissions by routing key."""
+        return Target(self.exchange, self.routing_key if self.exchange else "", self.user_id)
 
 
 class _Batch:
@@ -52,7 +69,7 @@ class _Batch:
         self.results: list[BrokerError | object | None] = [_PENDING] * len(outgoing)
         self.low = 0
         self.returned: dict[int, BrokerError] = {}
-        self._index: dict[tuple[str, str], deque[int]] | None = None
+        self._index: dict[tuple[str, str, str], deque[int]] | None = None
 
     def settle(self, position: int, *, positive: bool) -> None:
         if self.results[position] is _PENDING:
@@ -75,39 +92,58 @@ class _Batch:
                 self.settle(each, positive=positive)
         self.low = max(self.low, end)
 
-    def record_return(self, content: RawMessage) -> bool:
+    def record_return(self, content: RawMessage, error: BrokerError) -> bool:
         """Record a returned message; return whether it belongs to this batch.
 
-        It is matched by id and routing key, because AMQP omits its delivery tag.
+        It is matched by id, exchange and routing key, because AMQP omits its delivery tag.
         """
         try:
-            message_id = frames.read_header(content.header)[1].text(frames.MESSAGE_ID) or ""
+            _, properties = frames.read_header(content.header)
+            message_id = mapping.own_value(properties, frames.MESSAGE_ID) or ""
         except frames.Malformed:
             return False
-        name = message_id, decode_text(content.routing_key)
+        name = message_id, decode_text(content.exchange), decode_text(content.routing_key)
         if self._index is None:
             self._index = {}
             for position, each in enumerate(self.outgoing):
-                key = each.id, each.routing_key
+                key = each.id, each.exchange, each.routing_key
                 self._index.setdefault(key, deque()).append(position)
         waiting = self._index.get(name)
         while waiting:
             position = waiting.popleft()
             if self.results[position] is _PENDING:
-                self.returned[position] = RefusedForNow(
-                    f"no queue is bound to the topic {name[1]!r} "
-                    f"({content.code} {content.text}); {APPLY}. If no subscriber is needed, "
-                    "set allow_no_subscribers on the route",
-                    no_subscribers=True,
-                )
+                self.returned[position] = error
                 return True
         return False
+
+
+def _unroutable(content: RawMessage, destination: Destination | None) -> RefusedForNow:
+    key = decode_text(content.routing_key)
+    reply = f"({content.code} {content.text})"
+    if not destination:
+        reason = f"no queue is bound to the topic {key!r} {reply}; {APPLY}"
+    elif destination.exchange:
+        exchange = decode_text(content.exchange)
+        reason = f"no queue is bound to the exchange {exchange!r} for the key {key!r} {reply}"
+    else:
+        reason = f"the queue {key!r} does not exist {reply}"
+        if destination.queue is not None:
+            return RefusedForNow(f"{reason}; {FIX_ROUTE}", count_attempt=False)
+    fix = "If no subscriber is needed, set allow_no_subscribers on the route"
+    return RefusedForNow(f"{reason}. {fix}", no_subscribers=True)
 
 
 class Publisher:
     """A channel in confirm mode that allows concurrent `publish` calls."""
 
-    def __init__(self, connection: Connection, *, window: int, failover_until: float = 0) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        *,
+        window: int,
+        failover_until: float = 0,
+        destination: Destination | None = None,
+    ) -> None:
         """Allow at most `window` unconfirmed messages.
 
         Until the event loop time `failover_until`, a negative confirm counts as an outage.
@@ -115,6 +151,9 @@ class Publisher:
         self.connection = connection
         self.timed_out = False
         """Whether a call has timed out."""
+        self.permitted: set[Target] = set()
+        """The targets that have passed a probe since the channel was opened."""
+        self._destination = destination
         self._failover_until = failover_until
         self._window = window
         self._batches: deque[_Batch] = deque()
@@ -206,7 +245,8 @@ class Publisher:
 
     def arrived(self, content: RawMessage) -> None:
         """Record an unroutable message; its confirm follows."""
-        any(batch.record_return(content) for batch in self._batches)
+        error = _unroutable(content, self._destination)
+        any(batch.record_return(content, error) for batch in self._batches)
 
     def cancelled(self) -> None:
         """Do nothing: this channel has no consumer."""
@@ -275,7 +315,9 @@ class Publisher:
 
     def _refusal(self, error: BrokerError) -> BrokerError:
         """Excuse a negative confirm during a failover: a queue without a leader sends it too."""
-        nacked = isinstance(error, RefusedForNow) and not error.no_subscribers
+        nacked = (
+            isinstance(error, RefusedForNow) and error.count_attempt and not error.no_subscribers
+        )
         if nacked and self._now() < self._failover_until:
             return BrokerUnavailable(f"{error.reason}, as while a queue elects a new leader")
         return error
@@ -295,7 +337,7 @@ class Publisher:
 
 
 class Encoder:
-    """Encodes messages for one exchange, and caches the method frame per channel and topic."""
+    """Encodes messages, and caches the method frames for Postroom's exchange."""
 
     def __init__(self, exchange: str, limit: int) -> None:
         """Refuse payloads over `limit` bytes."""
@@ -304,40 +346,89 @@ class Encoder:
         self._methods: dict[tuple[int, str], bytes] = {}
 
     def pack(
-        self, messages: Sequence[Message], *, channel: int, frame_max: int
+        self,
+        messages: Sequence[Message],
+        *,
+        channel: int,
+        frame_max: int,
+        destination: Destination | None = None,
     ) -> list[Outgoing | RefusedForGood]:
         """Encode each message as frames of at most `frame_max` bytes, or return its refusal."""
         stamp = frames.LONGLONG.pack(int(time.time()))
-        return [self._packed(each, channel, stamp, frame_max) for each in messages]
+        foreign = destination or None
+        return [self._packed(each, channel, stamp, frame_max, foreign) for each in messages]
 
     def _packed(
-        self, message: Message, channel: int, stamp: bytes, frame_max: int
+        self,
+        message: Message,
+        channel: int,
+        stamp: bytes,
+        frame_max: int,
+        destination: Destination | None,
     ) -> Outgoing | RefusedForGood:
         payload, topic = message.payload, message.topic
         if len(payload) > self._limit:
             return too_large(len(payload), self._limit)
         try:
+            if destination is not None or FIELDS in message.headers:
+                return self._custom(message, channel, stamp, frame_max, destination)
             flags, properties = mapping.properties_of(message, stamp)
             method = self._methods.get((channel, topic)) or self._method(channel, topic)
+            data = frames.message_frames(method, channel, properties, flags, payload, frame_max)
         except RefusedForGood as error:
             return error
-        try:
-            data = frames.message_frames(method, channel, properties, flags, payload, frame_max)
         except ValueError:
             return RefusedForGood(f"its headers do not fit into one frame of {frame_max} bytes")
-        return Outgoing(data, message.id, topic, len(payload))
+        return Outgoing(data, message.id, topic, len(payload), self._exchange)
+
+    def _custom(
+        self,
+        message: Message,
+        channel: int,
+        stamp: bytes,
+        frame_max: int,
+        destination: Destination | None,
+    ) -> Outgoing:
+        fields = message.broker_fields
+        properties = mapping.custom_properties(message, fields, stamp, is_foreign=bool(destination))
+        exchange, key = self._exchange, message.topic
+        if destination is not None:
+            exchange, key, _ = target_of(destination, message.type, message.topic)
+        if isinstance(given_key := fields.properties.get(ROUTING_KEY), str):
+            if destination is not None and destination.queue is not None and given_key != key:
+                raise RefusedForGood("its route names a queue, so it cannot have a routing_key")
+            key = given_key
+        method = _publish_method(channel, exchange, key, "exchange, queue or topic")
+        if key != message.topic:
+            properties.headers[mapping.TOPIC] = frames.text_value(message.topic)
+        flags, packed = properties.packed()
+        data = frames.message_frames(method, channel, (packed,), flags, message.payload, frame_max)
+        user_id = properties.text(frames.USER_ID)
+        return Outgoing(data, message.id, key, len(message.payload), exchange, user_id)
 
     def _method(self, channel: int, topic: str) -> bytes:
-        try:
-            found = frames.publish_method(channel, self._exchange, topic, mandatory=True)
-        except UnicodeEncodeError as error:
-            raise invalid_unicode("its topic") from error
-        except ValueError as error:
-            raise RefusedForGood(f"its topic {error}") from error
-        if len(self._methods) >= _MAX_CACHED_TOPICS:
+        method = _publish_method(channel, self._exchange, topic, "topic")
+        if len(self._methods) >= MAX_CACHED_TOPICS:
             self._methods.clear()
-        self._methods[channel, topic] = found
-        return found
+        self._methods[channel, topic] = method
+        return method
+
+
+def target_of(destination: Destination, message_type: str, topic: str) -> Target:
+    """Return the exchange and the routing key of a route's message."""
+    name = destination.name_for(message_type, topic)
+    return Target(name, topic) if destination.queue is None else Target("", name)
+
+
+def _publish_method(channel: int, exchange: str, key: str, label: str) -> bytes:
+    # RabbitMQ returns a mandatory direct reply even if it has delivered it.
+    is_direct_reply = not exchange and key.startswith(DIRECT_REPLY)
+    try:
+        return frames.publish_method(channel, exchange, key, mandatory=not is_direct_reply)
+    except UnicodeEncodeError as error:
+        raise invalid_unicode(f"its {label}") from error
+    except ValueError as error:
+        raise RefusedForGood(f"its {label} {error}") from error
 
 
 def encode_copy(
@@ -351,4 +442,4 @@ def encode_copy(
         )
     except ValueError:
         return None
-    return Outgoing(data, copy.id, routing_key, len(copy.body))
+    return Outgoing(data, copy.id, routing_key, len(copy.body), exchange)

@@ -386,6 +386,7 @@ class RabbitmqDelivery:
 
     async def _replace(self, exchange: str, key: str, headers: Table, reason: str | None) -> None:
         """Publish a copy with these headers, and acknowledge the original after the confirm."""
+        headers = headers | mapping.original_delivery_mode(self.properties)
         copy = mapping.copy_of(self.properties, self._content.body, headers)
         self._end()
         try:
