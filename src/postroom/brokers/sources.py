@@ -42,6 +42,11 @@ class StreamSources:
         """Whether there are groups, and none of them reads Postroom's own streams."""
         return 0 < len(self.foreign) == len(self._sources)
 
+    @property
+    def any_own(self) -> bool:
+        """Whether a group reads Postroom's own streams."""
+        return len(self.foreign) < len(self._sources)
+
     def own(self, groups: Mapping[str, Sequence[str]]) -> dict[str, Sequence[str]]:
         """Return those of these groups that read Postroom's own streams."""
         return {group: topics for group, topics in groups.items() if not self.of(group).stream}

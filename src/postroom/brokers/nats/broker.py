@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapp
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
+from functools import lru_cache
 from itertools import count, starmap
 from typing import TypeVar
 from uuid import uuid4
@@ -14,6 +15,7 @@ from postroom.broker import (
     BrokerFeatures,
     DeadLetter,
     Delivery,
+    Destination,
     QueueStatus,
     Sample,
     Source,
@@ -28,15 +30,17 @@ from postroom.brokers.client import (
     respond_by,
     respond_within,
 )
+from postroom.brokers.destinations import example_name, topics_by_name
 from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.brokers.membership import MemberStore, NoMemberStore
 from postroom.brokers.nats import admin, diagnostics, layout, sampling, topology
 from postroom.brokers.nats.client import Client, PublishingClient
 from postroom.brokers.nats.connection import NotPermitted, Options
+from postroom.brokers.nats.destinations import NamedStream
 from postroom.brokers.nats.duplicates import Duplicates
 from postroom.brokers.nats.foreign import ForeignGroup, check_source
 from postroom.brokers.nats.jetstream import JetStream, any_covers
-from postroom.brokers.nats.mapping import EncodedMessage, encode
+from postroom.brokers.nats.mapping import EncodedMessage, encode, repeated_lines
 from postroom.brokers.nats.partition import ActivityMonitor, Members, Partition
 from postroom.brokers.nats.publisher import Outgoing, Unrouted
 from postroom.brokers.nats.subscription import NatsDelivery, Subscription, required_consumer
@@ -54,6 +58,7 @@ from postroom.errors import (
     OutcomeUnknown,
     RefusedForGood,
     RefusedForNow,
+    SettingsError,
 )
 from postroom.lane import lane_of
 from postroom.message import Message
@@ -157,6 +162,8 @@ class NatsBroker:
         """JetStream updates a stream as a whole, so concurrent updates would lose subjects."""
         self._sources = StreamSources()
         self._publishes = False
+        self._has_destinations = False
+        self._named_stream = lru_cache(maxsize=1024)(NamedStream)
         self._admin = admin.Admin(self._names, lambda: self._consuming().api())
 
     def __repr__(self) -> str:
@@ -209,19 +216,24 @@ class NatsBroker:
                 await client.close()
 
     async def ping(self) -> None:
-        """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""
-        if not self._uses_own_stream:
+        """Check JetStream and, if no route names another, our stream. Raises BrokerUnavailable."""
+        if not (self._uses_own_stream or self._has_destinations):
             await self.ping_passively()
             return
         client = self._publishing()
         async with respond_within(self.place, self._options.connect_timeout.total_seconds() * 2):
-            await client.probe()
+            if self._has_destinations:  # their routes must resume even without our own stream
+                await _ping_jetstream(await client.api())
+            else:
+                await client.probe()
 
     async def ping_passively(self) -> None:
         """Check JetStream, and that the stream exists unless `declare` would create it."""
         async with respond_within(self.place, self._options.connect_timeout.total_seconds() * 2):
             api = await self._consuming().api()
-            if not self._uses_own_stream:
+            if self._has_destinations and not self._uses_own_stream:
+                await _ping_jetstream(api)
+            elif not self._uses_own_stream:
                 await self._foreign_groups()[0].consumer(api)
             elif self._declare:
                 await api.stream(self._names.stream)
@@ -266,17 +278,75 @@ class NatsBroker:
 
         async def on_duplicate(position: int, sequence: int) -> EncodedMessage | BrokerError | None:
             message = messages[position]
-            try:
-                if await self._duplicates.is_resend(await client.api(), message, sequence):
-                    return None
-            except BrokerError as error:
-                return OutcomeUnknown(f"the stream has its id, but cannot be read: {error.reason}")
-            return self._encode(message, limit, laned=message.topic in laned, scoped=True)
+            scoped = self._encode(message, limit, laned=message.topic in laned, scoped=True)
+            return await _resolve_duplicate(client, self._duplicates, message, sequence, scoped)
 
         results = await publisher.publish(outgoing, until=until, on_duplicate=on_duplicate)
         if any(isinstance(each, Unrouted) for each in results):
             return await self._classify(results, client, until)
         return results
+
+    def check_fields(self, message: Message) -> None:
+        """Raise RefusedForGood for any broker field but repeated headers."""
+        repeated_lines(message)
+
+    def add_destination(self, destination: Destination) -> None:
+        """Note that a route publishes to an existing stream. Raises SettingsError."""
+        destination.require_only("NATS", "stream")
+        if not NamedStream(example_name(destination)).is_valid:
+            raise SettingsError(
+                f"{destination.stream!r} cannot name a NATS stream; the subject goes in `topic`"
+            )
+        self._has_destinations = True
+
+    async def publish_to(
+        self,
+        destination: Destination,
+        messages: Sequence[Message],
+        *,
+        timeout: timedelta,
+        pipelined: bool,
+    ) -> Sequence[BrokerError | None]:
+        """Publish to an existing stream, with each topic as the exact subject."""
+        until = publish_deadline(timeout, 0.95)
+        names = (destination.name_for(message.type, message.topic) for message in messages)
+        streams = list(map(self._named_stream, names))
+        try:
+            client = self._publishing()
+            async with respond_by(self.place, until):
+                publisher = await client.unchecked_publisher()
+                for stream in set(streams):
+                    await stream.refresh(await client.api())
+        except BrokerError as error:
+            return [error] * len(messages)
+        limit = publisher.connection.max_payload
+
+        async def on_duplicate(position: int, sequence: int) -> EncodedMessage | BrokerError | None:
+            message, stream = messages[position], streams[position]
+            scoped = self._encode_for(stream, message, limit, scoped=True)
+            return await _resolve_duplicate(client, stream.duplicates, message, sequence, scoped)
+
+        outgoing = [
+            (self._encode_for(stream, message, limit), None if pipelined else message.key)
+            for stream, message in zip(streams, messages, strict=True)
+        ]
+        parsers = [stream.parser for stream in streams]
+        results = await publisher.publish(
+            outgoing, until=until, on_duplicate=on_duplicate, parsers=parsers
+        )
+        return [
+            stream.no_responders(result.subject) if isinstance(result, Unrouted) else result
+            for stream, result in zip(streams, results, strict=True)
+        ]
+
+    async def inspect_route(
+        self, destination: Destination, topics: Mapping[str, str]
+    ) -> Sequence[TopologyPart]:
+        """Return the named streams of a route, and warn of a subject that one lacks."""
+        return [
+            await NamedStream(name).inspect(await self._consuming().api(), subjects)
+            for name, subjects in topics_by_name(destination, topics).items()
+        ]
 
     async def _laned(self, client: PublishingClient, topics: set[str]) -> set[str]:
         """Return the topics that the stream takes by lane, whatever our own `partitions` is."""
@@ -347,7 +417,8 @@ class NatsBroker:
         if not self._uses_own_stream:
             return []
         api, stream = await self._consuming().api(), self._names.stream
-        if self._sources.all_foreign and not self._declare and await api.stream(stream) is None:
+        is_optional = self._sources.all_foreign or self._has_destinations
+        if is_optional and not self._declare and await api.stream(stream) is None:
             problem = f"the stream {stream!r} does not exist, so nothing can be published"
             return [
                 Problem(problem=problem, fix="apply the topology of a consumer of those topics")
@@ -430,7 +501,8 @@ class NatsBroker:
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - set per stream
         """Return the longest `max_age` of the consumed streams, or None if they have none."""
         api = await self._consuming().api()
-        streams = [] if self._sources.all_foreign else [await api.stream(self._names.stream)]
+        reads_own = self._uses_own_stream and not self._sources.all_foreign
+        streams = [await api.stream(self._names.stream)] if reads_own else []
         for group in self._sources.foreign:
             with suppress(NotPermitted):
                 streams.append(await api.stream(self._names_of(group).consumed_stream))
@@ -554,7 +626,9 @@ class NatsBroker:
 
     @property
     def _uses_own_stream(self) -> bool:
-        return self._publishes or not self._sources.all_foreign
+        if self._publishes or self._sources.any_own:
+            return True
+        return not (self._sources.all_foreign or self._has_destinations)
 
     async def _if_permitted(self, listing: Awaitable[list[T]]) -> list[T]:
         """List Postroom's own streams, to which a reader of named streams needs no access."""
@@ -581,6 +655,18 @@ class NatsBroker:
             return invalid_unicode()
         except RefusedForGood as error:
             return error
+
+    def _encode_for(
+        self, stream: NamedStream, message: Message, limit: int, *, scoped: bool = False
+    ) -> EncodedMessage | BrokerError:
+        if self._limit is not None and len(message.payload) > self._limit:
+            return too_large(len(message.payload), self._limit)
+        name = stream.name.encode()
+        try:
+            encoded = encode(message, stream=name, limit=limit, scoped=scoped, exact=True)
+        except RefusedForGood as error:
+            return error
+        return stream.refusal(message.topic) or encoded
 
     async def _classify(
         self, results: Sequence[BrokerError | None], client: PublishingClient, until: float
@@ -614,6 +700,26 @@ class NatsBroker:
 
     def _consuming(self) -> Client:
         return opened(self._consuming_client)
+
+
+async def _ping_jetstream(api: JetStream) -> None:
+    with suppress(NotPermitted):  # a denial also shows that the server answers
+        await api.request("INFO")
+
+
+async def _resolve_duplicate(
+    client: Client,
+    duplicates: Duplicates,
+    message: Message,
+    sequence: int,
+    replacement: EncodedMessage | BrokerError,
+) -> EncodedMessage | BrokerError | None:
+    """Return None if the stream has the message, or the replacement if another one has its id."""
+    try:
+        is_resend = await duplicates.is_resend(await client.api(), message, sequence)
+    except BrokerError as error:
+        return OutcomeUnknown(f"the stream has its id, but cannot be read: {error.reason}")
+    return None if is_resend else replacement
 
 
 def _classify_unrouted(

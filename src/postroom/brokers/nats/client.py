@@ -40,7 +40,7 @@ class PublishingClient(Client):
     ) -> None:
         """Publish to `stream`, with at most `window` unconfirmed messages.
 
-        `prepare` is called for each new connection, before anything is published.
+        `prepare` is called for each new connection, before anything is published there.
         """
         super().__init__(options, name)
         self._stream = stream
@@ -48,6 +48,7 @@ class PublishingClient(Client):
         self._prepare = prepare
         self._opening = asyncio.Lock()
         self._publisher: Publisher | None = None
+        self._checked_on: Connection | None = None
         self.known_subjects: frozenset[str] = frozenset()
         """The stream's subjects as last read."""
         self.subjects_read_at = -math.inf
@@ -57,16 +58,21 @@ class PublishingClient(Client):
 
         Raises BrokerUnavailable.
         """
-        connection = await self.connection()
+        publisher = await self.unchecked_publisher()
         async with self._opening:
-            found = self._publisher
-            if found is None or found.connection is not connection:
+            if self._checked_on is not publisher.connection:
                 api = await self.api()
                 await self._prepare(api)
                 await self.subjects(api)
-                found = Publisher(connection, PubAckParser(self._stream), window=self._window)
-                self._publisher = found
-            return found
+                self._checked_on = publisher.connection
+        return publisher
+
+    async def unchecked_publisher(self) -> Publisher:
+        """Return the publisher, also without Postroom's own stream. Raises BrokerUnavailable."""
+        connection = await self.connection()
+        if self._publisher is None or self._publisher.connection is not connection:
+            self._publisher = Publisher(connection, PubAckParser(self._stream), window=self._window)
+        return self._publisher
 
     async def probe(self) -> None:
         """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""

@@ -65,6 +65,21 @@ def user_line(name: str, value: str, reserved: frozenset[str]) -> bytes:
     )
 
 
+def exact_line(name: str, value: object) -> bytes:
+    """Encode a header without escapes. Raises RefusedForGood if NATS cannot carry it like that."""
+    if name.lower().startswith("nats-"):
+        fix = "use put(..., id=...)" if name.lower() == "nats-msg-id" else "remove it"
+        raise RefusedForGood(f"the header {name} is an instruction to the NATS server; {fix}")
+    if not _PLAIN_NAME.fullmatch(name):
+        raise RefusedForGood(f"NATS cannot carry a header named {name[:80]!r}; rename it")
+    if not (isinstance(value, str) and _PLAIN_VALUE.fullmatch(value)):
+        raise RefusedForGood(
+            f"NATS cannot carry the header {name}; use text without control characters and "
+            "surrounding spaces"
+        )
+    return line(name.encode(), value.encode())
+
+
 @lru_cache(maxsize=4096)
 def _plain(name: str, reserved: frozenset[str]) -> bytes | None:
     lower = name.lower()

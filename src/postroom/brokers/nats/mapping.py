@@ -8,7 +8,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from postroom._internal.clock import to_micros
-from postroom._internal.cloudevents import SPECVERSION
+from postroom._internal.cloudevents import OURS, SPECVERSION
 from postroom.brokers.mapping import (
     INT64,
     decode_text,
@@ -16,12 +16,22 @@ from postroom.brokers.mapping import (
     parse_int64,
     parse_moment,
     sender_of,
+    set_received_fields,
 )
 from postroom.brokers.nats import headers
-from postroom.brokers.nats.headers import Lines, block, line, quoted, unquoted, user_line
+from postroom.brokers.nats.headers import (
+    Lines,
+    block,
+    exact_line,
+    line,
+    quoted,
+    unquoted,
+    user_line,
+)
 from postroom.codecs import ENVELOPE, received
+from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
-from postroom.message import NO_HEADERS, REPLAY, Message
+from postroom.message import FIELDS, NO_HEADERS, REPLAY, Message
 
 NATIVE_ID = b"Nats-Msg-Id"
 """Holds the message id; the server deduplicates by it within the stream's `duplicate_window`."""
@@ -66,16 +76,23 @@ class EncodedMessage(NamedTuple):  # built per message, in a third of a dataclas
 
 
 def encode(
-    message: Message, *, stream: bytes, limit: int, subject: str = "", scoped: bool = False
+    message: Message,
+    *,
+    stream: bytes,
+    limit: int,
+    subject: str = "",
+    scoped: bool = False,
+    exact: bool = False,
 ) -> EncodedMessage:
     """Encode a message for `stream`. Raises RefusedForGood, which names the invalid field.
 
     `limit` applies to headers and payload together, in bytes. `subject` replaces the topic as the
-    subject, and the topic becomes a header. `scoped` adds `id_scope` to `Nats-Msg-Id`.
+    subject, and the topic becomes a header. `scoped` adds `id_scope` to `Nats-Msg-Id`. With
+    `exact`, a user's header is refused instead of escaped.
     """
     try:
         before = _command_start(message.topic)
-        lines = b"".join(_lines(message, stream, scoped=scoped))
+        lines = b"".join(_lines(message, stream, scoped=scoped, exact=exact))
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
     if subject:
@@ -126,7 +143,7 @@ def id_scope(message: Message) -> bytes:
     return sha256(scope.encode()).hexdigest()[:32].encode()
 
 
-def _lines(message: Message, stream: bytes, *, scoped: bool) -> list[bytes]:
+def _lines(message: Message, stream: bytes, *, scoped: bool, exact: bool) -> list[bytes]:
     found = [_common_lines(stream, message.type, message.content_type)]
     if message.id:
         found.append(_id_lines(message, scoped=scoped))
@@ -140,11 +157,41 @@ def _lines(message: Message, stream: bytes, *, scoped: bool) -> list[bytes]:
         found.append(line(DELIVER_AT, b"%d" % to_micros(message.deliver_at)))
     if message.expires_at is not None:
         found.append(line(EXPIRES_AT, b"%d" % to_micros(message.expires_at)))
-    for name_, value in message.headers.items():
-        found.append(user_line(name_, value, _RESERVED))
-    if SPECVERSION in message.headers:
+    if exact or FIELDS in message.headers:
+        found += _header_lines(message, exact=exact)
+    else:
+        for name, value in message.headers.items():
+            found.append(user_line(name, value, _RESERVED))
+    if (OURS if exact else SPECVERSION) in message.headers:
         found.append(user_line(_EVENT_TYPE, message.content_type, _RESERVED))
     return found
+
+
+def _header_lines(message: Message, *, exact: bool) -> list[bytes]:
+    repeated = repeated_lines(message) if FIELDS in message.headers else {}
+    added_prefixes = (RESERVED, "ce-") if OURS in message.headers else RESERVED
+    lines = []
+    for name, text in message.headers.items():
+        if name in repeated:
+            lines.append(repeated[name])
+        elif exact and not name.startswith(added_prefixes):
+            if (name.encode(), text) != (NATIVE_ID, message.id):  # `_id_lines` has sent that
+                lines.append(exact_line(name, text))
+        elif name != FIELDS:
+            lines.append(user_line(name, text, _RESERVED))
+    return lines
+
+
+def repeated_lines(message: Message) -> dict[str, bytes]:
+    """Return the lines of each header that is a list. Raises RefusedForGood for other fields."""
+    fields = message.broker_fields
+    fields.require_only("NATS", header_types=(list,))
+    lines = {}
+    for name, values in fields.headers.items():
+        if not (isinstance(values, list) and values):
+            raise RefusedForGood(f"NATS cannot carry the header {name} without a value; omit it")
+        lines[name] = b"".join(exact_line(name, value) for value in values)
+    return lines
 
 
 def _id_lines(message: Message, *, scoped: bool) -> bytes:
@@ -241,18 +288,24 @@ class ParsedMessage:
 
     def _others(self) -> dict[str, str]:
         """Return the headers that belong to neither the driver nor the server."""
-        found: dict[str, str] = {}
-        for name, value in self.lines:
-            if name in _DRIVER_HEADERS or name.lower().startswith(_SERVER_PREFIX):
+        texts: dict[str, str] = {}
+        repeated: dict[str, list[str]] = {}
+        for wire_name, value in self.lines:
+            if wire_name in _DRIVER_HEADERS or wire_name.lower().startswith(_SERVER_PREFIX):
                 continue
-            theirs = headers.user_name(name)
-            if theirs is not None:
-                found[theirs] = unquoted(value)
-            elif (attribute := headers.event_attribute(name, value)) is not None:
-                found[attribute[0]] = attribute[1]
+            name = headers.user_name(wire_name)
+            if name is not None:
+                text = unquoted(value)
+            elif (attribute := headers.event_attribute(wire_name, value)) is not None:
+                name, text = attribute
             else:
-                found[decode_text(name)] = decode_text(value)
-        return found
+                name, text = decode_text(wire_name), decode_text(value)
+            if name in texts and name != _EVENT_TYPE:
+                repeated.setdefault(name, [texts[name]]).append(text)
+            texts[name] = text
+        if repeated or FIELDS in texts:
+            set_received_fields(texts, repeated)
+        return texts
 
 
 class Metadata(NamedTuple):

@@ -128,6 +128,7 @@ class _Call:
             "latest",
             "messages",
             "on_duplicate",
+            "parsers",
             "results",
             "todo",
         ),
@@ -140,7 +141,10 @@ class _Call:
         done: "asyncio.Future[None]",
         latest: float,
         on_duplicate: OnDuplicate,
+        *,
+        parsers: Sequence[PubAckParser],
     ) -> None:
+        self.parsers = parsers
         self.on_duplicate = on_duplicate
         self.checks: dict[int, asyncio.Task[None]] = {}
         """The checks of duplicates, by position."""
@@ -156,7 +160,10 @@ class _Call:
         for position, (message, key) in enumerate(outgoing):
             if isinstance(message, BrokerError):
                 self.messages.append(None)
-                self.results.record(position, message)
+                if isinstance(message, RefusedForGood) or not self.results.skip_if_stopped(
+                    position
+                ):
+                    self.results.record(position, message)
                 continue
             self.messages.append(message)
             if self.results.stopped and self.results.skip_if_stopped(position):
@@ -213,15 +220,23 @@ class Publisher:
         connection.listener = self
 
     async def publish(
-        self, outgoing: Sequence[Outgoing], *, until: float, on_duplicate: OnDuplicate
+        self,
+        outgoing: Sequence[Outgoing],
+        *,
+        until: float,
+        on_duplicate: OnDuplicate,
+        parsers: Sequence[PubAckParser] = (),
     ) -> list[BrokerError | None]:
         """Write the messages and wait for their PubAcks until the event loop time `until`.
 
-        Returns one result per message. Server errors are returned, never raised.
+        Returns one result per message. Server errors are returned, never raised. `parsers` has one
+        for each message, unless they go to Postroom's own stream.
         """
         began = self._loop.time()
         latest = began + (until - began) * _BEGIN_UNTIL
-        call = _Call(self._numbered, outgoing, self._loop.create_future(), latest, on_duplicate)
+        parsers = parsers or [self._parser] * len(outgoing)
+        done = self._loop.create_future()
+        call = _Call(self._numbered, outgoing, done, latest, on_duplicate, parsers=parsers)
         self._numbered += len(outgoing)
         self._calls.append(call)
         timed_out = False
@@ -252,7 +267,7 @@ class Publisher:
             if 0 <= position < len(call.messages) and position in call.in_flight:
                 message = call.messages[position]
                 subject = message.subject if message is not None else ""
-                result = self._parser.read(arrived, subject)
+                result = call.parsers[position].read(arrived, subject)
                 if (
                     result is None
                     and _DUPLICATE.search(arrived.data)
