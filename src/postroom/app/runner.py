@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from contextlib import suppress
 from datetime import timedelta
 from functools import partial
-from secrets import token_hex
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
 from postroom._internal.observers import Observers
@@ -26,6 +25,7 @@ from postroom.events import Committed, Event, Observer, Paused, Published
 from postroom.observe.stalls import report_stalls
 from postroom.outbox import put_count
 from postroom.relay import Relay
+from postroom.relay.names import unique_name
 
 Run = Callable[[asyncio.Event], Coroutine[None, None, None]]
 """Works until the event is set."""
@@ -71,7 +71,7 @@ class Runner:
             routes=resources.routes,
             options=resources.settings.relay,
             observers=observers,
-            name=None if name is None else f"{name}-{token_hex(4)}",
+            name=None if name is None else unique_name(name),
             outbox=resources.name,
         )
 

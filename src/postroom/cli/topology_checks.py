@@ -5,12 +5,13 @@ from collections.abc import Collection, Mapping, Sequence
 from postroom._internal.tasks import timeout_after
 from postroom.broker import APPLY, Broker, Builder, Keeper
 from postroom.brokers.partitions import Move
+from postroom.checks.routes import unsent_rows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.output import eprint
 from postroom.consumer import Consumer
 from postroom.drivers import file_of, store_of
-from postroom.errors import PostroomError
-from postroom.message import State
+from postroom.errors import PostroomError, SchemaMismatch
+from postroom.message import Entry, State
 from postroom.route import Routes
 from postroom.settings import Settings
 from postroom.store import Query, Store, inbox_route
@@ -79,6 +80,26 @@ async def stored_topics(
         reason = error.reason if isinstance(error, PostroomError) else "it did not answer"
         eprint(f"note: the inbox was not searched for topics without a handler: {reason}")
     return frozenset(topics)
+
+
+async def outbox_rows(settings: Settings, store: Store | None) -> Sequence[Entry]:
+    """Return a sample of the unsent rows; none if the outbox cannot be read."""
+    try:
+        store = store or store_of(settings)
+        if (path := file_of(store)) is not None and not path.exists():
+            return ()
+        try:
+            async with timeout_after(_STORE_SECONDS):
+                await store.open()
+                return await unsent_rows(store, Routes(settings.routes))
+        finally:
+            await store.close()
+    except SchemaMismatch:
+        return ()  # a deployment may create the topology before the tables
+    except (PostroomError, TimeoutError) as error:
+        reason = error.reason if isinstance(error, PostroomError) else "it did not answer"
+        eprint(f"note: the outbox was not searched for topics: {reason}")
+        return ()
 
 
 async def _unhandled_topics(store: Store, consumer: str) -> set[str]:

@@ -6,7 +6,6 @@ import os
 import socket
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
-from secrets import token_hex
 from typing import TypeVar
 
 from postroom import events
@@ -17,6 +16,7 @@ from postroom.errors import PostroomError, StoreError, printable
 from postroom.events import Observer
 from postroom.relay.intervals import Intervals
 from postroom.relay.leases import LaneLeases
+from postroom.relay.names import unique_name
 from postroom.relay.options import RelayOptions
 from postroom.relay.outages import Outage, StoreOutageGuard
 from postroom.relay.route_worker import RouteWorker
@@ -50,7 +50,7 @@ class LaneOwner:
         name: str | None = None,
     ) -> None:
         """A subclass then sets `_workers`."""
-        self.name = name or f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
+        self.name = name or unique_name(f"{socket.gethostname()}-{os.getpid()}")
         self._pid = os.getpid()
         self._name_prefix = name or socket.gethostname()
         self._store = store
@@ -139,7 +139,7 @@ class LaneOwner:
         """Take a new name in a forked process: relays with one name would own the same lanes."""
         if self._pid != os.getpid():
             self._pid = os.getpid()
-            self.name = f"{self._name_prefix}-{self._pid}-{token_hex(4)}"
+            self.name = unique_name(f"{self._name_prefix}-{self._pid}")
             self._store_outage.relay = self.name
             self._leases.rename(self.name)
 

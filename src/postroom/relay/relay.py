@@ -50,7 +50,8 @@ class Relay(LaneOwner):
         does not stop the routes of the others.
 
         `name` must be unique among all relays that ever run. The default consists of the host name,
-        the process id and a random suffix. A forked process adds its own id and suffix to either.
+        the process id and a suffix: a random part and the release, which `doctor` reads. A forked
+        process adds its own id and suffix to either.
         `outbox` is sent in the header `postroom-outbox`.
         """
         check_arguments(

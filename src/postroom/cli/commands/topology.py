@@ -8,8 +8,17 @@ import typer
 
 from postroom._internal.redact import redacted
 from postroom._internal.tasks import timeout_after
-from postroom.broker import Broker, Builder, TopologyInspector, TopologyPart, TopologyPruner
+from postroom.app import Postroom
+from postroom.broker import (
+    Broker,
+    Builder,
+    RouteInspector,
+    TopologyInspector,
+    TopologyPart,
+    TopologyPruner,
+)
 from postroom.brokers.partitions import Move, Moving
+from postroom.checks.routes import RouteCheck
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.loader import add_working_directory
 from postroom.cli.outboxes import Results, discovery_failures
@@ -23,7 +32,12 @@ from postroom.cli.runtime import (
     global_options,
     run,
 )
-from postroom.cli.topology_checks import require_no_retries, require_stopped, stored_topics
+from postroom.cli.topology_checks import (
+    outbox_rows,
+    require_no_retries,
+    require_stopped,
+    stored_topics,
+)
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of
 from postroom.errors import PostroomError, SettingsError
@@ -40,6 +54,7 @@ _NO_CONSUMER = (
     "`postroom topology MODULE:CONSUMER --apply` creates its queue"
 )
 _INSPECTION_SECONDS = 5.0
+_ROUTE_INSPECTION_SECONDS = 20.0
 Groups = Mapping[str, Sequence[str]]
 
 
@@ -54,6 +69,8 @@ class _BrokerTopology:
     parts: Sequence[TopologyPart]
     has_route_parts: bool = False
     """Whether a route needs parts that the groups do not, because those read existing queues."""
+    has_only_destinations: bool = False
+    """Whether there is no group, and all routes publish to what others own."""
     stored_topics: frozenset[str] = frozenset()
     unused: Sequence[TopologyPart] = ()
     error: str | None = None
@@ -104,7 +121,8 @@ def topology(
     """Show or create broker resources: exchanges, queues, bindings, streams and consumers.
 
     A consumer adds missing topics to its existing group if it is permitted to. Nothing else is
-    created automatically, unless the broker's URL has declare=true.
+    created automatically, unless the broker's URL has declare=true. The destinations of routes
+    are checked, and never changed.
     """
     settings = global_options(context).settings()
     require_broker(broker, settings.by_broker, "--broker names")
@@ -123,6 +141,9 @@ def topology(
             await _inspect(settings, needed, consumers, required=prune) for needed in topologies
         ]
         moves = await _apply(settings, inspected, force=force, prune=prune) if apply else []
+        if any(isinstance(needed.broker, RouteInspector) for needed in inspected):
+            check = await _route_check(context, consumers, tenants.done)
+            inspected = [await _inspect_routes(needed, check) for needed in inspected]
         return inspected, moves
 
     topologies, moves = run(inspect_and_apply())
@@ -143,7 +164,8 @@ async def create_topology(host: AnyApp, consumers: Sequence[AnyConsumer]) -> Non
     for needed in _topologies(settings, _groups(settings, runs, (), DEFAULT_BROKER), runs, host):
         for move in await _apply_open(settings, needed, force=False):
             eprint(f"moved {move}")
-        eprint(f"{needed.url}: all resources exist")
+        if not needed.has_only_destinations:
+            eprint(f"{needed.url}: all resources exist")
 
 
 async def _tenants(context: typer.Context) -> Results[None]:
@@ -178,15 +200,21 @@ def _topologies(
         for _, consumer in consumers:
             if consumer.broker == name:
                 consumer.within(Routes(settings.routes)).introduce_to(broker)
-        if isinstance(broker, Builder):
-            groups = wanted.get(name, {})
+        routes = [route for route in settings.routes if route.broker == name and route.uses_broker]
+        for route in routes:
+            route.introduce_to(broker)
+        has_own_route = any(not route.destination for route in routes)
+        groups = wanted.get(name, {})
+        if routes and not has_own_route and not groups and isinstance(broker, RouteInspector):
+            topologies.append(
+                _BrokerTopology(name, redacted(url), broker, {}, (), has_only_destinations=True)
+            )
+        elif isinstance(broker, Builder):
             try:
                 parts = broker.topology(groups)
             except ValueError as error:
                 raise InvalidUsage(str(error)) from error
-            route_parts = []
-            if any(route.broker == name and route.uses_broker for route in settings.routes):
-                route_parts = _besides(broker.topology({}), parts)
+            route_parts = _besides(broker.topology({}), parts) if has_own_route else []
             parts = [*route_parts, *parts]
             topologies.append(
                 _BrokerTopology(name, redacted(url), broker, groups, parts, bool(route_parts))
@@ -204,7 +232,7 @@ async def _inspect(
 ) -> _BrokerTopology:
     """Add what exists. Unless that is `required`, a broker that fails only leaves it unknown."""
     broker = needed.broker
-    if not isinstance(broker, TopologyInspector):
+    if needed.has_only_destinations or not isinstance(broker, TopologyInspector):
         return needed
     topics = frozenset[str]()
     if isinstance(broker, TopologyPruner):
@@ -231,6 +259,50 @@ async def _inspect(
     )
 
 
+async def _route_check(
+    context: typer.Context, consumers: Sequence[Consumer], tenants: Iterable[str]
+) -> RouteCheck:
+    options = global_options(context)
+    if covers_all(context):  # there may be thousands of databases
+        routes = Routes(options.settings().routes)
+        return RouteCheck(routes=routes, rows=(), consumers=consumers, outboxes=list(tenants))
+    settings = await chosen_settings(context)
+    store = options.app.store if isinstance(options.app, Postroom) else None
+    return RouteCheck(
+        routes=Routes(settings.routes),
+        rows=await outbox_rows(settings, store),
+        consumers=consumers,
+        outboxes=[settings.outbox_name] if settings.outbox_name else [],
+    )
+
+
+async def _inspect_routes(needed: _BrokerTopology, check: RouteCheck) -> _BrokerTopology:
+    """Add what the routes publish to; a part that is already listed only gets their warnings."""
+    if needed.error:
+        return needed
+    parts = list(needed.parts)
+    positions = {(part.kind, part.name): index for index, part in enumerate(parts)}
+    reason = None
+    try:
+        async with timeout_after(_ROUTE_INSPECTION_SECONDS):
+            await needed.broker.open()
+            async for route_part in check.parts(needed.name, needed.broker):
+                part = route_part.part
+                index = positions.setdefault((part.kind, part.name), len(parts))
+                if index == len(parts):
+                    parts.append(part)
+                elif part.warning not in parts[index].warning:
+                    warning = ". ".join(filter(None, (parts[index].warning, part.warning)))
+                    parts[index] = replace(parts[index], warning=warning)
+    except PostroomError as error:
+        reason = error.reason
+    except TimeoutError:
+        reason = f"checking its routes took more than {_ROUTE_INSPECTION_SECONDS:g} s"
+    finally:
+        await needed.broker.close()
+    return replace(needed, parts=parts, error=reason)
+
+
 async def _apply(
     settings: Settings, topologies: Sequence[_BrokerTopology], *, force: bool, prune: bool
 ) -> list[Move]:
@@ -254,6 +326,8 @@ async def _apply(
 async def _apply_open(
     settings: Settings, needed: _BrokerTopology, *, force: bool
 ) -> Sequence[Move]:
+    if needed.has_only_destinations:
+        return ()
     broker = needed.broker
     moves = await broker.moves(needed.groups) if isinstance(broker, Moving) else ()
     if moves and not force:
@@ -316,6 +390,7 @@ def _print_json(topologies: Sequence[_BrokerTopology], *, applied: bool, pruned:
             "detail": part.detail,
             "foreign": part.foreign,
             "state": _state(needed, part, applied=applied, pruned=pruned),
+            "warning": part.warning,
         }
 
     print_json(
@@ -347,8 +422,15 @@ def _print_tables(topologies: Sequence[_BrokerTopology], *, applied: bool, prune
         title = broker_title(needed.name)
         if needed.error:
             eprint(f"warning: the {title} was not inspected: {needed.error}", "yellow")
-        if not needed.groups:
+        for part in needed.parts:
+            if part.warning:
+                eprint(f"warning: {part.kind} {part.name}: {part.warning}", "yellow")
+        if not needed.groups and not _are_all_foreign(needed):
             eprint(_NO_CONSUMER.format(title), "yellow")
+
+
+def _are_all_foreign(needed: _BrokerTopology) -> bool:
+    return needed.has_only_destinations or {part.foreign for part in needed.parts} == {True}
 
 
 def _summary(needed: _BrokerTopology, *, applied: bool, pruned: bool) -> Iterable[str]:
@@ -357,6 +439,8 @@ def _summary(needed: _BrokerTopology, *, applied: bool, pruned: bool) -> Iterabl
     absent = [part.name for part in needed.parts if part.foreign and part.state == "missing"]
     if absent:
         yield f"only the owner can create {', '.join(absent)}"
+    elif needed.has_only_destinations and {part.state for part in needed.parts} != {"found"}:
+        yield "not all destinations of the routes could be checked"
     elif applied or all(part.state == "found" for part in needed.parts):
         yield "all resources exist"
     if not applied and any(part.state != "found" and not part.foreign for part in needed.parts):

@@ -14,6 +14,7 @@ from postroom.checks import broker as broker_checks
 from postroom.checks import consumer as consumer_checks
 from postroom.checks import store as store_checks
 from postroom.checks.finding import POSTROOM, Finding, Program, diagnosed
+from postroom.checks.routes import RouteCheck, older_relays, own_topology, unsent_rows
 from postroom.connections.outages import too_many_connections
 from postroom.consumer import Consumer
 from postroom.errors import (
@@ -25,6 +26,7 @@ from postroom.errors import (
     StoreUnavailable,
     TopologyMissing,
 )
+from postroom.message import Entry
 from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
 from postroom.operations.history import PruneCutoff, prune_cutoffs
 from postroom.operations.passive import can_browse, ping
@@ -122,6 +124,7 @@ class Checker:
         self._findings: list[Finding] = []
         self._health: Sequence[Finding] = ()
         self._routes_with_rows: Sequence[str] = ()
+        self._unsent_rows: Sequence[Entry] = ()
         self._cutoffs: Sequence[PruneCutoff] = ()
         self._clock = StoreClock()
 
@@ -241,6 +244,11 @@ class Checker:
             async with aclosing(reader):
                 status = (await reader.overview()).shared
             self._routes_with_rows = [route.name for route in status.routes]
+            routes = self._postroom.routes
+            with suppress(StoreError):  # the checks of the store report it
+                with_rows = [route for route in routes if route.name in self._routes_with_rows]
+                self._unsent_rows = await unsent_rows(self._postroom.store, with_rows)
+            self._findings += older_relays(status.relays, routes, self._unsent_rows)
             self._health = [health for health in status.findings if health.severity == "problem"]
             self._findings += [health for health in status.findings if health.severity != "problem"]
             for notice in status.warnings:
@@ -317,10 +325,23 @@ class Checker:
         yield await broker_checks.compacted(name, broker, topics)
         note, readable = None, not self._passive or can_browse(broker)
         old_letters = broker_checks.old_letters(broker, settings.retention, self._pruned_before())
+        route_check = RouteCheck(
+            routes=self._postroom.routes,
+            rows=self._unsent_rows,
+            consumers=consumers,
+            outboxes=[self._postroom.name] if self._postroom.name else [],
+        )
+        routes_in_use = [
+            route
+            for route in self._postroom.routes
+            if route in settings.routes or route.name in self._routes_with_rows
+        ]
         for check in (
             _missing_queues(broker, consumers),
             *(consumer_checks.subscription(consumer, broker) for consumer in consumers),
             diagnosed(about, broker),
+            route_check.findings(name, broker),
+            own_topology(name, broker, routes_in_use),
             *([old_letters] if readable else ()),
         ):
             try:
@@ -339,6 +360,7 @@ class Checker:
             one.name: one
             for one in postroom.routes
             if one.broker == broker and one.uses_broker and not one.allow_no_subscribers
+            if not one.destination
         }
         found = {(name, one.topic) for name, one in routes.items() if one.topic}
         with suppress(StoreError):  # the checks of the store report it
