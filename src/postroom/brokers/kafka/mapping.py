@@ -248,8 +248,9 @@ def message_of(
     consumers treat as no id. A tombstone has an empty payload, and a header with a null value is
     omitted; `broker_fields` has both. A CloudEvent is read from its own attributes.
     """
-    found = {name: data for name, data in dict(headers).items() if data is not None}
-    has_null_or_repeated = len(found) < len(headers)
+    found = {name: data for name, data in headers if data is not None}
+    if has_null_or_repeated := len(found) < len(headers):
+        found = {name: data for name, data in dict(headers).items() if data is not None}
     reserved = {name: found.pop(name) for name in RESERVED.intersection(found)}
     if _ESCAPE in "".join(found):
         found = {name: data for name, data in found.items() if not _is_copy(name, found)}
@@ -265,10 +266,10 @@ def message_of(
         payload=value or b"",
         topic=decode_text(reserved[TOPIC]) if TOPIC in reserved else topic,
         key=None if key is None else decode_text(key),
-        version=_number(reserved.get(VERSION)),
+        version=_number(reserved[VERSION]) if VERSION in reserved else None,
         headers=_user_headers(found) if HEADERS not in reserved else _unpacked(reserved, found),
-        deliver_at=_moment(reserved.get(DELIVER_AT)),
-        expires_at=_moment(reserved.get(EXPIRES_AT)),
+        deliver_at=_moment(reserved[DELIVER_AT]) if DELIVER_AT in reserved else None,
+        expires_at=_moment(reserved[EXPIRES_AT]) if EXPIRES_AT in reserved else None,
     )
     # A stored message has only the beginning of a long key.
     binary_key = key if key and (len(key) > MAX_KEY_BYTES or not _is_text(key)) else None
@@ -381,13 +382,13 @@ def _bytes(value: object) -> bytes | None:
     return value if isinstance(value, bytes) or value is None else str(value).encode()
 
 
-def _number(data: bytes | None) -> int | None:
+def _number(data: bytes) -> int | None:
     try:
-        return None if data is None else int(data)
+        return int(data)
     except ValueError:
         return None
 
 
-def _moment(data: bytes | None) -> datetime | None:
+def _moment(data: bytes) -> datetime | None:
     micros = _number(data)
     return None if micros is None else nearest_moment(micros)
