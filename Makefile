@@ -154,12 +154,14 @@ soak-lab:
 	@$(SOAK_LAB); shared=$$?; $(SOAK_EXCLUSIVE) && exit $$shared
 
 soak-tests:
+	@.ci/apicurio
 	@.ci/debezium
 	@.ci/spring-amqp
 	@$(SOAK_TESTS) -m "soak and not lab and not background"
 
 # pytest exits with 5 if it selects no test.
 soak-matching:
+	@.ci/apicurio
 	@.ci/debezium
 	@.ci/spring-amqp
 	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
