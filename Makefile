@@ -157,6 +157,7 @@ soak-tests:
 	@.ci/apicurio
 	@.ci/debezium
 	@.ci/spring-amqp
+	@.ci/nestjs
 	@$(SOAK_TESTS) -m "soak and not lab and not background"
 
 # pytest exits with 5 if it selects no test.
@@ -164,6 +165,7 @@ soak-matching:
 	@.ci/apicurio
 	@.ci/debezium
 	@.ci/spring-amqp
+	@.ci/nestjs
 	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
 	$(SOAK_EXCLUSIVE) -k "$(ONLY)"; codes=$$codes$$?; \
 	$(SOAK_TESTS) -m "soak and not lab" -k "$(ONLY)"; \
