@@ -73,6 +73,31 @@ def test_put_refuses_by_name_without_a_connection(broker, options, named):
         prepared({}, broker, type="t", **options)
 
 
+@pytest.mark.parametrize(
+    ("broker", "route", "fields", "named"),
+    [
+        ("sqs://us-east-1", Route(queue="q"), {"payload": b"\xff"}, "payload"),
+        ("redis://127.0.0.1:1", Route(stream="s"), {"payload": b'{"lines":[]}'}, "lines"),
+        ("nats://127.0.0.1:1", Route(stream="S"), {"headers": {"Nats-Rollup": "all"}}, "Rollup"),
+        ("servicebus://shop", Route(queue="q"), {"id": "x" * 129}, "128"),
+    ],
+)
+def test_put_refuses_what_the_destination_cannot_take(broker, route, fields, named):
+    outbox = Postroom(Settings(store="memory:", broker=broker, routes=(route,))).sync_outbox
+    valid = Message(type="t", topic="t", payload=b'{"n":1}')
+
+    assert outbox.prepare(valid) == (valid,)
+    with pytest.raises(InvalidMessage, match=named):
+        outbox.prepare(replace(valid, **fields))
+
+
+def test_a_forwarded_header_stays_repeated():
+    fields = BrokerFields(headers={"hop": [b"a", b"b"]}, is_received=True)
+    received = Message(type="t", payload=b"", headers={"hop": "b", FIELDS: fields.to_header()})
+
+    assert prepared(received, KAFKA).broker_fields == fields
+
+
 def test_none_with_a_type_name_is_still_json():
     assert encode(None, type="t", key="a").payload == b"null"
 

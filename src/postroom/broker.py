@@ -254,18 +254,21 @@ class SourceReader(Protocol):
 class FieldCarrier(Protocol):
     """For a broker that can send some of `Message.broker_fields` (optional)."""
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: "Destination | None" = None) -> None:
         """Raise RefusedForGood, naming a field that it cannot send as given.
 
+        With a destination, that includes the payload and the text headers.
         Does no I/O, and may be called from any thread, also before `open`.
         """
         ...
 
 
-def check_broker_fields(broker: object, message: Message) -> None:
+def check_broker_fields(
+    broker: object, message: Message, destination: "Destination | None" = None
+) -> None:
     """Raise RefusedForGood unless the broker can send the message's `broker_fields`."""
     if isinstance(broker, FieldCarrier):
-        broker.check_fields(message)
+        broker.check_fields(message, destination)
     else:
         message.broker_fields.require_only(getattr(broker, "name", "this broker"))
 

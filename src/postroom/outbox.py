@@ -41,7 +41,7 @@ from postroom.connections.tenants import tenant_check
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, RefusedForGood, SettingsError
 from postroom.message import FIELDS, SENSITIVE, Limits, Message
-from postroom.route import Routes, type_title
+from postroom.route import Route, Routes, type_title
 from postroom.statement import Statement
 from postroom.store import Addressed, DueCheck, Local, UniqueClaims, Writer, consumer_of, driver_of
 from postroom.tracing import tracer
@@ -558,6 +558,7 @@ class _Encoder:
         self.tenant = tenant_check(store)
         self._limits = limits
         self._routes = routes
+        self._has_destinations = any(route.destination for route in routes)
         self._destination_of = _by_type(routes)
         self._fan_out_places = sorted(
             {place for route in routes if len(route.places) > 1 for place in route.places}
@@ -716,30 +717,35 @@ class _Encoder:
             warn_if_random(message)
             if not message.topic:
                 message = replace(message, topic=self._topic_of(message.type))
-        has_fields = message.headers and FIELDS in message.headers
-        return self._with_checked_fields(message) if has_fields else message
+        if self._has_destinations or (message.headers and FIELDS in message.headers):
+            return self._fit_to_broker(message)
+        return message
 
-    def _with_checked_fields(self, message: Message) -> Message:
-        """Refuse the fields that the broker cannot carry, unless they are only forwarded."""
+    def _fit_to_broker(self, message: Message) -> Message:
+        """Refuse what the broker cannot carry; fields that are only forwarded are left out."""
         route = self._routes.of_type(message.type)
         if route is None or not route.uses_broker:
             return message
-        fields = message.broker_fields
+        refusal = self._refusal(route, message)
+        is_broker_known = route.broker in self._routes.brokers
+        if (refusal or not is_broker_known) and message.broker_fields.is_received:
+            headers = {name: text for name, text in message.headers.items() if name != FIELDS}
+            message = message.with_headers(headers)
+            refusal = self._refusal(route, message)
+        if refusal:
+            raise InvalidMessage(f"{message.type}: {refusal}")
+        return message
+
+    def _refusal(self, route: Route, message: Message) -> str | None:
         broker = self._routes.brokers.get(route.broker)
         try:
             if route.external:
-                fields.require_only(f"the connector of the external route {route.name!r}")
-            elif broker is not None:
-                check_broker_fields(broker, message)
+                message.broker_fields.require_only(f"the connector of the route {route.name!r}")
+            elif broker is not None and (route.destination or FIELDS in message.headers):
+                check_broker_fields(broker, message, route.destination)
         except RefusedForGood as error:
-            if not fields.is_received:
-                raise InvalidMessage(f"{message.type}: {error.reason}") from None
-        else:
-            if broker is not None or not fields.is_received:
-                return message
-        return message.with_headers(
-            {name: text for name, text in message.headers.items() if name != FIELDS}
-        )
+            return error.reason
+        return None
 
     def _topic_of(self, name: str) -> str:
         return self._destination_of(name).topic

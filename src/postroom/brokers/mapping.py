@@ -3,12 +3,15 @@
 import re
 from collections.abc import Mapping
 from datetime import datetime
+from typing import TYPE_CHECKING
 
 from postroom._internal.clock import nearest_moment
-from postroom.broker_fields import BrokerFields, Value
 from postroom.chain import OUTBOX
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, Message
+
+if TYPE_CHECKING:
+    from postroom.broker_fields import Value
 
 INT64 = range(-(2**63), 2**63)
 _RANDOM_UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[47][0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{12}")
@@ -48,14 +51,16 @@ def is_binary(data: bytes) -> bool:
 
 def set_received_fields(
     headers: dict[str, str],
-    typed_headers: Mapping[str, Value],
-    properties: Mapping[str, Value] = NO_HEADERS,
+    typed_headers: Mapping[str, "Value"],
+    properties: Mapping[str, "Value"] = NO_HEADERS,
 ) -> None:
     """Store these broker fields in the headers, in place of any that the sender has put there."""
     headers.pop(FIELDS, None)
     if FIELDS in typed_headers:
         typed_headers = {name: value for name, value in typed_headers.items() if name != FIELDS}
     if typed_headers or properties:
+        from postroom.broker_fields import BrokerFields  # noqa: PLC0415 - rarely needed
+
         fields = BrokerFields(headers=typed_headers, properties=properties, is_received=True)
         headers[FIELDS] = fields.to_header()
 

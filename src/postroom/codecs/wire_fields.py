@@ -88,7 +88,7 @@ def _unchanged_part(fields: BrokerFields, message: Message) -> BrokerFields:
     headers = {
         name: value
         for name, value in fields.headers.items()
-        if message.headers.get(name) == (None if value is None else _text_of(name, value))
+        if _is_text_of(message.headers.get(name), name, value)
     }
     key = fields.key
     has_same_key = key is not None and message.key == (fields.decoded_key or key_text(key))
@@ -100,6 +100,13 @@ def _unchanged_part(fields: BrokerFields, message: Message) -> BrokerFields:
         # Properties such as `expiration` and `user_id` concern only the first hop.
         properties={} if fields.is_received else fields.properties,
     )
+
+
+def _is_text_of(text: str | None, name: str, value: object) -> bool:
+    if text == (None if value is None else _text_of(name, value)):
+        return True
+    # Of a repeated header, a driver gives only the last value as text.
+    return isinstance(value, list) and bool(value) and _is_text_of(text, name, value[-1])
 
 
 def _merged(earlier: BrokerFields, requested: BrokerFields) -> BrokerFields:

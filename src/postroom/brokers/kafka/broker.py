@@ -252,8 +252,9 @@ class KafkaBroker:
                     await self._declare_topics({message.topic for message in messages})
         return await publisher.publish(messages, deadline)
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood, naming a broker field that a record cannot have."""
+        del destination  # a Kafka route has only a topic
         check_fields(message.broker_fields)
 
     async def inspect_route(

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from itertools import count
 
 from postroom._internal.clock import Clock, SystemClock
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
+from postroom.broker import BrokerFeatures, DeadLetter, Delivery, Destination, QueueStatus
 from postroom.brokers.client import check_positive, oldest_first, selection
 from postroom.brokers.mapping import too_large
 from postroom.brokers.memory.group import Group, Pending
@@ -79,7 +79,7 @@ class MemoryBroker:
         if self._closed:
             raise BrokerUnavailable("the memory broker is closed")
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Accept all broker fields, which stay in their header."""
 
     async def publish(

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import sys
 from collections.abc import AsyncIterator, Awaitable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
@@ -286,9 +287,11 @@ class NatsBroker:
             return await self._classify(results, client, until)
         return results
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood for any broker field but repeated headers."""
         repeated_lines(message)
+        if destination:
+            encode(message, stream=b"", limit=sys.maxsize, scoped=False, exact=True)
 
     def add_destination(self, destination: Destination) -> None:
         """Note that a route publishes to an existing stream. Raises SettingsError."""

@@ -253,9 +253,9 @@ class RabbitmqBroker:
         destination = Destination() if self._has_destinations else None
         return await self._publish(messages, timeout, destination)
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood, naming a broker field that RabbitMQ cannot carry."""
-        custom_properties(message, message.broker_fields, bytes(8), is_foreign=False)
+        custom_properties(message, message.broker_fields, bytes(8), is_foreign=bool(destination))
 
     def add_destination(self, destination: Destination) -> None:
         """Note that a route publishes to an existing exchange or queue. Raises SettingsError."""

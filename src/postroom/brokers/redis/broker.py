@@ -215,9 +215,11 @@ class RedisBroker:
         """
         return await self._publish(messages, timeout)
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood for any broker field but binary headers and `maxlen`."""
         sending.check_fields(message)
+        if destination:
+            sending.encode_named(message, destination.payload_field, None)
 
     def add_destination(self, destination: Destination) -> None:
         """Raise SettingsError unless the destination is a stream."""

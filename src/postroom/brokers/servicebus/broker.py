@@ -153,7 +153,6 @@ class ServiceBusBroker:
         self._known = Known(self._names)
         self._max_sessions = max_sessions if sessions else 0
         self._declare = declare
-        self._has_destinations = False
         self._forks = ForkDetector()
         self._limit = max_message_bytes
         self._namespace: Namespace | None = None
@@ -232,10 +231,9 @@ class ServiceBusBroker:
         ]
         return await self._publish(outgoing, until)
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood for a broker field that Service Bus cannot carry."""
-        needs_destination = "partition_key" in message.broker_fields.properties
-        encode(message, exact=needs_destination and self._has_destinations)
+        encode(message, exact=bool(destination))
 
     def add_destination(self, destination: Destination) -> None:
         """Note that a route publishes to an existing queue or topic. Raises SettingsError."""
@@ -244,7 +242,6 @@ class ServiceBusBroker:
             check_entity(example_name(destination))
         except ValueError as error:
             raise SettingsError(str(error)) from error
-        self._has_destinations = True
 
     async def publish_to(
         self,

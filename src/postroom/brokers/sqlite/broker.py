@@ -15,7 +15,7 @@ from uuid import uuid4
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom.abilities.erasing import BrokerCopy, Subject
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
+from postroom.broker import BrokerFeatures, DeadLetter, Delivery, Destination, QueueStatus
 from postroom.brokers.client import check_positive, retrieve_exception
 from postroom.brokers.results import attempt_in_order
 from postroom.brokers.sqlite import admin, deliveries, erasing, publisher
@@ -145,7 +145,7 @@ class EmbeddedBroker:
         if not await self._is_unused(os.W_OK | os.X_OK):
             await self._change(_test_write)
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Accept all broker fields, which stay in their header."""
 
     async def publish(

@@ -136,7 +136,6 @@ class SqsBroker:
         self._known = Known(self._names)
         self._attributes = SentAttributes(attributes, self._layout.filters.values())
         self._declare = declare
-        self._has_destinations = False
         self._max_requests = max_requests
         self._limit = max_message_bytes
         self._forks = ForkDetector()
@@ -202,18 +201,16 @@ class SqsBroker:
         """Send the messages in batches, and return one result for each."""
         return await self._publish(messages, timeout)
 
-    def check_fields(self, message: Message) -> None:
+    def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood for a broker field that SQS cannot carry."""
         fields.check(message)
-        # A named queue may be of another kind than our own. Forwarded fields must fit both.
-        if not self._has_destinations or message.broker_fields.is_received:
-            self._encode(message, None)
+        queue = destination.name_for(message.type, message.topic) if destination else None
+        self._encode(message, queue)
 
     def add_destination(self, destination: Destination) -> None:
         """Note that a route publishes to an existing queue. Raises SettingsError."""
         destination.require_only("SQS", "queue")
         check_queue(example_name(destination), self._options.address.region, "`queue`")
-        self._has_destinations = True
 
     async def publish_to(
         self,
