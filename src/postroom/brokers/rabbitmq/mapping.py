@@ -3,7 +3,7 @@
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import OURS, Binding
@@ -87,8 +87,6 @@ def properties_of(message: Message, stamp: bytes) -> tuple[int, tuple[bytes, ...
         raise invalid_unicode() from error
     except ValueError as error:
         raise RefusedForGood(f"its type, id or content type {error}") from error
-    if not table:
-        return _FLAGS, (kind, _PERSISTENT, message_id, stamp, name)
     size = frames.LONG.pack(len(table))
     return _FLAGS | frames.HEADERS, (kind, size, table, _PERSISTENT, message_id, stamp, name)
 
@@ -97,21 +95,29 @@ def custom_properties(
     message: Message, fields: BrokerFields, stamp: bytes, *, is_foreign: bool
 ) -> Properties:
     """Like `properties_of`, for a message with broker fields or a foreign destination."""
-    given = encode_properties(fields)
-    flags, pieces = properties_of(message.with_headers(NO_HEADERS), stamp)
-    usual = frames.read_header(bytes(12) + flags.to_bytes(2) + b"".join(pieces))[1]
+    _, pieces = properties_of(message.with_headers(NO_HEADERS), stamp)
+    content_type, _, table, _, message_id, _, message_type = pieces
+    encoded = {
+        frames.CONTENT_TYPE: content_type,
+        frames.DELIVERY_MODE: _PERSISTENT,
+        frames.MESSAGE_ID: message_id,
+        frames.TIMESTAMP: stamp,
+        frames.TYPE: message_type,
+    }
     headers = _custom_headers(message, fields, is_foreign=is_foreign)
-    for name, value in usual.headers.items():
+    for name, value in frames.read_table(table).items():
         # Some consumers fail on any header that is not text.
-        headers[name] = text_value(frames.as_text(value)) if is_foreign else value
+        needs_text = is_foreign and not value.startswith(b"S")
+        headers[name] = text_value(frames.as_text(value)) if needs_text else value
     if fields:
         headers[_HAS_FIELDS] = text_value("1")
-    merged = {**usual.fields, **given}
-    for flag, name in _DISPLACED.items():
-        if merged[flag] != usual.fields[flag]:
-            headers[name] = text_value(usual.text(flag) or "")
-    present = {flag: data for flag, data in merged.items() if data is not None}
-    return Properties(fields=present, headers=headers)
+        for flag, given in encode_properties(fields).items():
+            own = encoded.pop(flag, b"")
+            if flag in _DISPLACED and given != own:
+                headers[_DISPLACED[flag]] = text_value(own[1:].decode())
+            if given is not None:
+                encoded[flag] = given
+    return Properties(fields=encoded, headers=headers)
 
 
 def _custom_headers(message: Message, fields: BrokerFields, *, is_foreign: bool) -> Table:
@@ -204,11 +210,12 @@ def message_of(
     receiving group's queues.
     """
     topic = _topic_of(properties, decode_text(routing_key), queues)
-    kind = own_value(properties, frames.TYPE)
+    text = partial(own_value, properties) if _HAS_FIELDS in properties.headers else properties.text
+    kind = text(frames.TYPE)
     message = Message(
-        id=own_value(properties, frames.MESSAGE_ID) or "",
+        id=text(frames.MESSAGE_ID) or "",
         type=topic if kind is None else kind,
-        content_type=own_value(properties, frames.CONTENT_TYPE) or "application/octet-stream",
+        content_type=text(frames.CONTENT_TYPE) or "application/octet-stream",
         payload=payload,
         topic=topic,
         key=properties.header(KEY),
@@ -263,22 +270,23 @@ def delivery_count(properties: Properties, version: tuple[int, int]) -> int:
 
 def moment_of(properties: Properties, name: bytes) -> datetime | None:
     """Return a header in microseconds as a datetime, or None if it is absent or not an integer."""
+    if name not in properties.headers:
+        return None
     micros = _integer(properties, name)
     return None if micros is None else nearest_moment(micros)
 
 
 def _user_headers(properties: Properties) -> Mapping[str, str]:
     found = {
-        _header_of(name): frames.as_text(value)
+        header: frames.as_text(value)
         for name, value in properties.headers.items()
-        if name not in RESERVED and value != frames.VOID and not _is_broker_header(name)
+        if (header := _header_of(name)) is not None and value != frames.VOID
     }
     # Other producers set these as AMQP properties; Postroom uses headers.
     if correlation := properties.text(frames.CORRELATION_ID):
         found.setdefault("correlation-id", correlation)
     if encoding := properties.text(frames.CONTENT_ENCODING):
         found["content-encoding"] = encoding
-    found.pop(FIELDS, None)
     if not _is_ordinary(properties) and (fields := _received_fields(properties)):
         found[FIELDS] = fields.to_header()
     return found or NO_HEADERS
@@ -295,12 +303,13 @@ def _received_fields(properties: Properties) -> BrokerFields:
     """Return the typed headers and the properties; of a copy, those of its original."""
     headers = {}
     for name, data in sorted(properties.headers.items()):  # RabbitMQ may reorder them
+        header = _header_of(name)
         # With its type, a forwarded `CC` would route the message again.
-        if name in RESERVED or _is_broker_header(name) or name.removeprefix(_ESCAPE) in _ROUTING:
+        if header is None or header.encode() in _ROUTING:
             continue
         value = frames.decoded(data, exact=True)
         if not isinstance(value, str):
-            headers[_header_of(name)] = value
+            headers[header] = value
     encoded = dict(properties.fields)
     for flag, name in _AS_HEADERS.items():
         if (text := properties.header(name)) is not None:
@@ -314,8 +323,10 @@ def _received_fields(properties: Properties) -> BrokerFields:
 
 
 @lru_cache(maxsize=4096)
-def _header_of(name: bytes) -> str:
-    """Return the `Message.headers` name of an AMQP header."""
+def _header_of(name: bytes) -> str | None:
+    """Return the `Message.headers` name of an AMQP header, or None if it is left out."""
+    if name in RESERVED or _is_broker_header(name) or name.removeprefix(_ESCAPE) == FIELDS.encode():
+        return None
     if name.startswith(_ESCAPE):
         return decode_text(name.removeprefix(_ESCAPE))
     text = decode_text(name)

@@ -10,6 +10,7 @@ from pamqp import commands
 
 from postroom._internal.tasks import timeout_at
 from postroom.broker import APPLY, Destination
+from postroom.broker_fields import BrokerFields
 from postroom.brokers.mapping import decode_text, invalid_unicode, too_large
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
@@ -26,6 +27,7 @@ from postroom.errors import (
 from postroom.message import FIELDS, Message
 
 _PENDING = object()
+_NO_FIELDS = BrokerFields()
 MAX_CACHED_TOPICS = 10_000
 FIX_ROUTE = "have its owner create it, or correct the route or the URL's virtual host"
 
@@ -389,7 +391,7 @@ class Encoder:
         frame_max: int,
         destination: Destination | None,
     ) -> Outgoing:
-        fields = message.broker_fields
+        fields = message.broker_fields if FIELDS in message.headers else _NO_FIELDS
         properties = mapping.custom_properties(message, fields, stamp, is_foreign=bool(destination))
         exchange, key = self._exchange, message.topic
         if destination is not None:
