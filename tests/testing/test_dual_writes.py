@@ -18,6 +18,7 @@ import pytest
 import requests
 from aiohttp import test_utils, web
 from celery import Task
+from confluent_kafka.schema_registry import Schema
 from fastapi import Depends, FastAPI
 from flask import Flask
 from sqlalchemy import event, insert, select, text
@@ -25,6 +26,7 @@ from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import Session, sessionmaker
 
 from postroom import Postroom
+from postroom.codecs import encode
 from postroom.errors import SettingsError
 from postroom.integrations.celery import CeleryOutbox
 from postroom.testing.dual_writes import DualWriteDetector
@@ -35,6 +37,7 @@ from tests.integrations.conftest import Changed, Order, OrderPlaced, template  #
 from tests.integrations.conftest import simple as place  # noqa: F401
 from tests.integrations.test_app_put import engine  # noqa: F401
 from tests.integrations.test_asgi import TestClient
+from tests.support.avro_orders import order_class
 from tests.testing.services import celery, host, reported, ship, smtp_host  # noqa: F401
 
 # ruff: noqa: F811, S113, S501
@@ -188,6 +191,14 @@ async def test_a_test_client_is_no_other_system(engine, host):
             assert (await served.post("/")).status == 404
 
 
+def test_only_a_codec_may_register_its_schema_in_the_transaction(engine, schema_registry):
+    order = order_class(schema_registry)
+
+    with finds(("register_schema", "POST")), ordering(engine):
+        encode(order("a", 1))
+        schema_registry.client().register_schema("other", Schema('"string"'))
+
+
 @pytest.mark.usefixtures("eager")
 def test_only_a_handler_with_a_transaction_is_reported(engine, host):
     app, url = Postroom.from_engine(engine), f"http://{host}"
@@ -282,7 +293,7 @@ def test_the_examples_have_no_dual_write(tmp_path, name):
 def test_a_dual_write_planted_in_an_example_is_found_without_optional_libraries(tmp_path):
     source = (ROOT / "examples" / "payment.py").read_text()
     (tmp_path / "payment.py").write_text(source.replace(", transaction=False", ""))
-    missing = "django sqlalchemy celery requests httpx aiohttp werkzeug pytest"
+    missing = "django sqlalchemy celery requests httpx httpx2 aiohttp werkzeug pytest"
     prelude = f"import sys; sys.modules.update(dict.fromkeys({missing.split()}))"
 
     printed = run_with_detector(tmp_path, ["payment.py"], prelude)

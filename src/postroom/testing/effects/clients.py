@@ -18,7 +18,11 @@ from postroom.testing.effects.recorder import (
 )
 
 Block = AbstractContextManager[None]
-_OWN_CALLERS = ("postroom.brokers.", "postroom.integrations.celery.recording")
+_OWN_CALLERS = (
+    "postroom.brokers.",
+    "postroom.codecs.custom",
+    "postroom.integrations.celery.recording",
+)
 _KEY_HEADER = re.compile("idempoten|^webhook-id$|^paypal-request-id$", re.IGNORECASE)
 _APP_TRANSPORT = re.compile("ASGI|WSGI|TestClient")
 
@@ -32,8 +36,9 @@ def patch_clients(undo: ExitStack) -> None:
     # Above the adapters and transports, which tests replace.
     surround(undo, "requests:Session.send", _requests)
     surround(undo, "requests_mock:Adapter.send", _requests)  # it replaces Session.send
-    surround(undo, "httpx:Client._send_single_request", _httpx)
-    surround(undo, "httpx:AsyncClient._send_single_request", _httpx)
+    for package in ("httpx", "httpx2"):
+        surround(undo, f"{package}:Client._send_single_request", _httpx)
+        surround(undo, f"{package}:AsyncClient._send_single_request", _httpx)
     surround(undo, "aiohttp:ClientSession._request", _aiohttp)
     surround(undo, "werkzeug.test:Client.open", _test_client)
     surround(undo, "celery:Celery.send_task", _named_task)
