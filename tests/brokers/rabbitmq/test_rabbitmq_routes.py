@@ -141,15 +141,17 @@ async def test_a_named_queue_is_awaited_and_read_without_rules(connect, plain, e
     plain.queue_declare(exchange, durable=True)
     results = await publish(broker, route, with_fields(sent, routing_key="other"), sent)
 
+    with pytest.raises(RefusedForGood, match="routing_key"):
+        broker.check_fields(with_fields(sent, routing_key="other"), route.destination)
     assert (missing.count_attempt, missing.no_subscribers) == (False, False)
     assert kinds(results) == [RefusedForGood, None]
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as deliveries:
         assert (await receive(deliveries)).message == sent
 
 
-@pytest.mark.parametrize("is_direct", [False, True])
-async def test_a_reply_reaches_the_requester(connect, plain, exchange, is_direct):
-    route = Route(exchange="")
+@pytest.mark.parametrize(("name", "is_direct"), [("amq.default", False), ("", True)])
+async def test_a_reply_reaches_the_requester(connect, plain, exchange, name, is_direct):
+    route = Route(exchange=name)
     replies = []
     queue = (
         "amq.rabbitmq.reply-to"

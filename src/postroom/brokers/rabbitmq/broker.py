@@ -47,7 +47,7 @@ from postroom.brokers.rabbitmq.foreign_queue import ForeignSubscription
 from postroom.brokers.rabbitmq.inspection import Inspector
 from postroom.brokers.rabbitmq.layouts import Layouts
 from postroom.brokers.rabbitmq.management import Management
-from postroom.brokers.rabbitmq.mapping import Copy, custom_properties
+from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.membership import Unseen
 from postroom.brokers.rabbitmq.partitioned import PartitionedSubscription
 from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
@@ -255,7 +255,7 @@ class RabbitmqBroker:
 
     def check_fields(self, message: Message, destination: Destination | None = None) -> None:
         """Raise RefusedForGood, naming a broker field that RabbitMQ cannot carry."""
-        custom_properties(message, message.broker_fields, bytes(8), is_foreign=bool(destination))
+        self._encoder.check(message, destination or None)
 
     def add_destination(self, destination: Destination) -> None:
         """Note that a route publishes to an existing exchange or queue. Raises SettingsError."""

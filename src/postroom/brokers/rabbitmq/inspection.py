@@ -130,8 +130,10 @@ class Inspector:
             # The empty key is only a substitute for unknown topics.
             if closed.code == REFUSED and (target.routing_key or not closed.is_topic_refused)
         ][:1]
-        is_present = (kind == "exchange" and not refused) or await exists(connection, kind, name)
-        if is_present and name and self._management is not None:
+        is_default = kind == "exchange" and not targets[0].exchange
+        is_writable = kind == "exchange" and not refused
+        is_present = is_default or is_writable or await exists(connection, kind, name)
+        if is_present and not is_default and self._management is not None:
             problems = await self._check_settings(kind, name)
             warnings += (f"{problem.problem}; {problem.fix}" for problem in problems)
         if is_present is not None:

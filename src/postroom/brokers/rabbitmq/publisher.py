@@ -28,6 +28,7 @@ from postroom.message import FIELDS, Message
 
 _PENDING = object()
 _NO_FIELDS = BrokerFields()
+_MAX_FRAME = 2**32 - 1
 MAX_CACHED_TOPICS = 10_000
 FIX_ROUTE = "have its owner create it, or correct the route or the URL's virtual host"
 
@@ -124,7 +125,7 @@ def _unroutable(content: RawMessage, destination: Destination | None) -> Refused
     reply = f"({content.code} {content.text})"
     if not destination:
         reason = f"no queue is bound to the topic {key!r} {reply}; {APPLY}"
-    elif destination.exchange:
+    elif content.exchange:
         exchange = decode_text(content.exchange)
         reason = f"no queue is bound to the exchange {exchange!r} for the key {key!r} {reply}"
     else:
@@ -360,6 +361,10 @@ class Encoder:
         foreign = destination or None
         return [self._packed(each, channel, stamp, frame_max, foreign) for each in messages]
 
+    def check(self, message: Message, destination: Destination | None) -> None:
+        """Raise RefusedForGood for what is wrong regardless of the server's limits."""
+        self._custom(message, 0, bytes(8), _MAX_FRAME, destination)
+
     def _packed(
         self,
         message: Message,
@@ -419,7 +424,9 @@ class Encoder:
 def target_of(destination: Destination, message_type: str, topic: str) -> Target:
     """Return the exchange and the routing key of a route's message."""
     name = destination.name_for(message_type, topic)
-    return Target(name, topic) if destination.queue is None else Target("", name)
+    if destination.queue is not None:
+        return Target("", name)
+    return Target("" if name == "amq.default" else name, topic)
 
 
 def _publish_method(channel: int, exchange: str, key: str, label: str) -> bytes:
