@@ -4,13 +4,15 @@ import json
 import sqlite3
 import sys
 from contextlib import closing
+from types import SimpleNamespace
 
 import kombu
 import pytest
 from confluent_kafka import Producer
 from typer.testing import CliRunner
 
-from postroom import Postroom, Settings
+from postroom import Postroom, Routes, Settings, Source
+from postroom.checks.routes import RouteCheck
 from postroom.cli.main import app as cli
 from postroom.message import MessageType
 from tests.brokers.kafka.fixtures import make_topic
@@ -90,6 +92,14 @@ def test_kafka_topics_are_known_from_routes_rows_and_classes(configure, declared
 
     configure(f"{url}&partitioner=consistent_random", route)
     assert problems("warnings") == []
+
+
+def test_a_topic_that_the_service_also_consumes_is_checked(declared):
+    declared[int] = MessageType(name="arrived", topic="stations")
+    consumer = SimpleNamespace(source=Source(topics=["stations"]))
+    check = RouteCheck(routes=Routes(), rows=(), consumers=[consumer], outboxes=())
+
+    assert check._assumed_topics(check.routes.named("default")) == {("arrived", "stations")}
 
 
 def test_existing_exchanges_need_none_of_postrooms(configure, declared, vhost):

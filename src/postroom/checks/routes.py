@@ -84,8 +84,10 @@ class RouteCheck:
         return topics
 
     def _assumed_topics(self, route: Route) -> _Topics:
-        """Return those of the loaded classes, except for topics that are read from others."""
+        """Return those of the loaded classes, except for types that are read from others."""
         consumed = {topic for consumer in self.consumers for topic in consumer.source.topics}
+        if not route.destination:  # a service may both read and write a Kafka topic
+            consumed -= {declared.topic for declared in declared_types().values()}
         topics = {
             (declared.name, declared.topic or route.topic or declared.name)
             for declared in declared_types().values()

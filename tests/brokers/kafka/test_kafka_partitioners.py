@@ -133,3 +133,13 @@ async def test_a_hung_check_does_not_stop_publishing(kafka_client, topic, caplog
     finally:
         published.set()
     await until(lambda: "not compared, because reading failed" in caplog.text)
+
+
+def test_a_key_with_another_schema_id_is_reported_until_it_is_corrected():
+    theirs, wrong, corrected = (
+        partitioner_check._Placement(time, b"\0\0\0\0%c\2a" % schema_id, 0, is_foreign=time == 0)
+        for time, schema_id in enumerate([2, 3, 2])
+    )
+
+    assert "the schema 2" in partitioner_check._changed_key_schema([theirs, wrong])
+    assert partitioner_check._changed_key_schema([theirs, wrong, corrected]) is None

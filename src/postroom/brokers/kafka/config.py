@@ -17,6 +17,8 @@ from postroom.brokers.tls import Tls
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 
 _logger = logging.getLogger("postroom.kafka.client")
+# All clients share one configuration, so each consumer would say that it ignores the partitioner.
+_logger.addFilter(lambda record: "partitioner is a producer property" not in record.getMessage())
 """Receives librdkafka's own log; silent unless the application configures logging."""
 _logger.addHandler(logging.NullHandler())
 _ALIASES = {

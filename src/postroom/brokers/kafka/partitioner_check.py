@@ -106,6 +106,8 @@ class PartitionerCheck:
     def _compare_sample(self, sample: Sequence[_Placement], topic: Topic) -> Comparison:
         if not sample:
             return Comparison("no records to compare the partitioner with")
+        if change := _changed_key_schema(sample):
+            return Comparison(change, moves_keys=True)
         if foreign := [record for record in sample if record.is_foreign]:
             if placements := _latest_partitions(foreign):
                 return compare(placements, topic.partitions, self._partitioner)
@@ -154,6 +156,25 @@ class PartitionerCheck:
                 if unread and (self._is_closed or time.monotonic() > deadline):
                     raise TimeoutError
         return sample
+
+
+def _changed_key_schema(sample: Sequence[_Placement]) -> str | None:
+    """Describe a key whose newest record of ours has another schema id than that of others."""
+    ours: dict[bytes, int] = {}
+    theirs: dict[bytes, int] = {}
+    for record in sorted(sample):
+        if record.key.startswith(b"\0") and record.key[5:]:
+            schema_ids = theirs if record.is_foreign else ours
+            schema_ids.pop(record.key[5:], None)  # keeps the newest last
+            schema_ids[record.key[5:]] = int.from_bytes(record.key[1:5])
+    shared = [key for key in ours if key in theirs]
+    if not shared or ours[shared[-1]] == theirs[shared[-1]]:
+        return None
+    our_id, their_id = ours[shared[-1]], theirs[shared[-1]]
+    return (
+        f"Postroom's keys have the schema id {our_id}, and those of other producers {their_id}, "
+        f"so Kafka takes them for different keys; give the key serializer the schema {their_id}"
+    )
 
 
 def _latest_partitions(sample: Iterable[_Placement]) -> dict[bytes, int]:
