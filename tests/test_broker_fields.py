@@ -98,6 +98,14 @@ def test_a_forwarded_header_stays_repeated():
     assert prepared(received, KAFKA).broker_fields == fields
 
 
+def test_the_property_message_id_replaces_only_a_generated_id():
+    options = {"properties": {"message_id": "e-2"}}
+
+    assert prepared({}, RABBITMQ, type="t", **options).id == "e-2"
+    assert prepared(Message(type="t", payload=b""), RABBITMQ, **options).id == "e-2"
+    assert prepared({}, RABBITMQ, type="t", id="own", **options).id == "own"
+
+
 def test_none_with_a_type_name_is_still_json():
     assert encode(None, type="t", key="a").payload == b"null"
 

@@ -245,7 +245,7 @@ class Codec:
     encode_key: Callable[[Any, Message], bytes] | None = None
     """Takes the key and the `Message`, and returns the key of a Kafka record."""
     decode_key: Callable[[bytes, Message], object] | None = None
-    """Takes the bytes of a binary key and the `Message`, and returns the key."""
+    """Takes the bytes of a record's key and the `Message`, and returns the key."""
     blocking: bool = False
     """Whether the functions may wait for a server. They then never run on the event loop, and a
     connection error or a timeout raises `CodecUnavailable`."""
@@ -280,8 +280,11 @@ class Codec:
         from postroom._internal.kafka_serializers import deserialize, serialize  # noqa: PLC0415
 
         for given in (serializer, deserializer, key_serializer, key_deserializer):
-            if given is not None and (isinstance(given, type) or inspect.isawaitable(given)):
-                raise SettingsError("pass instances of the synchronous serializers")
+            is_async = any(base.__name__ == "AsyncBaseSerde" for base in type(given).__mro__)
+            if is_async or isinstance(given, type) or inspect.isawaitable(given):
+                raise SettingsError(
+                    "pass instances of the synchronous serializers; they run in a thread"
+                )
 
         def decode(message: Message) -> object:
             return deserialize(deserializer, "value", message.payload, message)

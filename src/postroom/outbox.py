@@ -23,7 +23,7 @@ from postroom._internal.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
 from postroom.chain import chained, type_of_cause
 from postroom.codecs import PutOptions, check, check_moment, encode_to
-from postroom.codecs.encoding import UNIQUE_NEEDS_PUT, is_sensitive_event, may_block, normalized
+from postroom.codecs.encoding import UNIQUE_NEEDS_PUT, from_prebuilt, is_sensitive_event, may_block
 from postroom.codecs.unique import Unique, pop_unique
 from postroom.connections import (
     AsyncConnection,
@@ -706,12 +706,7 @@ class _Encoder:
             message = encode_to(event, options, self._topic_of, current_ids.get())
             message = chained(message, trace=copy_trace, max_header_bytes=limit)
         else:
-            if options and (others := options.keys() - {"properties"}):
-                raise InvalidMessage(
-                    f"put() does not apply {', '.join(sorted(others))} to a prebuilt Message; set "
-                    "it on the Message"
-                )
-            message = normalized(event, options.get("properties"))
+            message = from_prebuilt(event, options)
             message = chained(message, trace=copy_trace, max_header_bytes=limit)
             check(message)
             warn_if_random(message)

@@ -8,11 +8,12 @@ from typing import Annotated, Any, Literal
 
 import pydantic
 import pytest
+from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 
 import postroom
 from postroom import Message, message, upcast
 from postroom._internal.derived_ids import DerivedIds
-from postroom.codecs import decode, encode, encode_to
+from postroom.codecs import decode, decoding, encode, encode_to, serializers
 from postroom.errors import InvalidMessage, SettingsError, Undecodable
 from tests.support.protobuf import protobuf_class
 
@@ -60,6 +61,30 @@ def test_a_tombstone_is_not_a_protobuf_message_with_default_values():
 def test_invalid_protobuf_names_the_cause(payload, reason):
     with pytest.raises(Undecodable, match=reason):
         decode(Message(type="t", payload=payload), Paid)
+
+
+def test_an_unset_protobuf_field_is_missing_and_an_enum_is_its_name():
+    body = decoding.Body(encode(FieldDescriptorProto(type="TYPE_BOOL", oneof_index=0)))
+    body.codec = serializers.codec_of(FieldDescriptorProto)
+
+    assert body.text_at("number") is body.text_at("options.ctype") is None
+    assert (body.text_at("oneof_index"), body.text_at("type")) == ("0", "TYPE_BOOL")
+
+
+def test_an_unset_protobuf_key_is_refused():
+    product = message("product", key="id")(protobuf_class("codecs.Product", "proto2", id=int))
+
+    assert encode(product(id=0)).key == "0"
+    with pytest.raises(InvalidMessage, match="'id' of Product is not set"):
+        encode(product())
+
+
+def test_a_key_may_be_a_nested_field():
+    @message("wrapped", key="data.order_id")
+    class Wrapped(pydantic.BaseModel):
+        data: dict
+
+    assert encode(Wrapped(data={"order_id": 7})).key == "7"
 
 
 def priced_model():

@@ -573,3 +573,12 @@ def test_wrong_rules_and_sources_are_refused():
     ):
         with pytest.raises(SettingsError):
             declare()
+
+
+async def test_deliver_gives_only_equal_messages_the_same_position(simple):
+    consumer = consumer_of(simple, **RULES | {"ids": ids.position})
+    first, second = foreign("created", "a", 1), foreign("cancelled", "a", 2)
+
+    results = await deliver(consumer, first, second, first)
+
+    assert results == [Result.DONE, Result.DONE, Result.DUPLICATE]

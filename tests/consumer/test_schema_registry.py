@@ -4,10 +4,11 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from confluent_kafka.serialization import IntegerDeserializer, StringDeserializer
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from postroom import Message, Postroom, Query, Source, events, ids
+from postroom import Codec, Desk, Message, Postroom, Query, Source, events, ids, message
 from postroom.broker import Sample
 from postroom.codecs import decode, encode
 from postroom.codecs.blocking import in_thread
@@ -19,7 +20,7 @@ from postroom.errors import CodecUnavailable, Undecodable
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.store import Kept
 from tests.consumer.conftest import SHORT, OrderPlaced
-from tests.consumer.test_foreign_identity import MODES, bare_consumer, until, warnings
+from tests.consumer.test_foreign_identity import DEAD, MODES, bare_consumer, until, warnings
 from tests.support.avro_orders import order_class
 
 
@@ -142,6 +143,34 @@ async def test_a_tombstone_and_an_unknown_type_get_the_decoded_key(simple, schem
     assert identified.message.key == "a"
     assert normalized(identified.message).broker_fields.key == tombstone.broker_fields.key
     assert normalized(replace(identified.message, key="b")).broker_fields.key is None
+
+
+async def test_a_tombstone_with_an_unknown_key_schema_dies_and_is_replayed(simple, schema_registry):
+    await simple.publish(as_received(encode(None, type=order_class(schema_registry), key="a")))
+    consumer = consumer_of(simple, order_class(schema_registry), type_from=lambda _: "deleted")
+    consumer.on("deleted")(lambda tombstone: simple.handled.append(tombstone.key))
+    schemas, schema_registry.schemas = schema_registry.schemas, []
+    await simple.consume(consumer, until=simple.done(1))
+    assert (simple.handled, simple.count(events.DeadLettered)) == ([], 1)
+
+    schema_registry.schemas = schemas
+    await Desk(simple.store).replay(DEAD)
+    await simple.consume(consumer, until=until(simple, events.Committed, 1))
+
+    assert simple.handled == ["a"]
+
+
+@pytest.mark.parametrize("number", [7, 20_000_001])
+async def test_each_topic_has_its_own_key_format(simple, number):
+    consumer = bare_consumer(simple)
+    for topic, keys in (("texts", StringDeserializer()), ("numbers", IntegerDeserializer())):
+        codec = Codec.from_serializers(key_deserializer=keys)
+        consumer.on(message(topic, codec=codec)(type(topic, (), {})))(lambda _: None)
+    received = Message(type="other", topic="numbers", payload=b"", key=number.to_bytes(4))
+
+    identified = Identifier(consumer).of_sample(Sample(message=encode(received)))
+
+    assert identified.message.key == str(number)
 
 
 async def while_slow(registry, work):

@@ -1,7 +1,7 @@
 """Encode and decode with the codec that a class names."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from postroom.codecs.blocking import outage_in
@@ -51,6 +51,8 @@ def _encoded(codec: Codec, write: Callable[[], object], draft: Message, part: st
         raise outage from shown
     detail = type(cause).__name__ if shown is None else f"{type(cause).__name__}: {cause}"
     problem = f"the codec of {draft.type} cannot encode its {part}: {detail}"
+    if part == "key":
+        problem += "; if the key is a record, pass it as key={...}"
     raise InvalidMessage(problem) from shown
 
 
@@ -63,13 +65,18 @@ def decode_payload(codec: Codec, message: Message) -> object:
     return _decoded(codec, codec.decode, message)
 
 
-def decode_key(codec: Codec, data: bytes, message: Message) -> str | None:
-    """Return the ordering key; None if the codec cannot read it. Raises CodecUnavailable."""
-    try:
-        key = None if codec.decode_key is None else _decoded(codec, codec.decode_key, data, message)
-    except (ValueError, Undecodable, UnknownType):
-        return None
-    return None if key is None else ordering_key(key)
+def decode_key(codecs: Sequence[Codec], data: bytes, message: Message) -> str:
+    """Return the ordering key by the first codec that reads it. Raises like `decode_payload`."""
+    failure = ValueError("its deserializer returned nothing")
+    for codec in codecs:
+        try:
+            key = codec.decode_key and _decoded(codec, codec.decode_key, data, message)
+        except (ValueError, Undecodable, UnknownType) as error:
+            failure = ValueError(str(error))
+        else:
+            if key is not None:
+                return ordering_key(key)
+    raise failure
 
 
 def _decoded(codec: Codec, decode: Callable[..., object], *arguments: object) -> object:

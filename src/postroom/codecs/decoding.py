@@ -26,7 +26,7 @@ from postroom.codecs.revisions import (
     revision_of,
     upcast_data,
 )
-from postroom.codecs.serializers import codec_of, from_data, reader, to_json
+from postroom.codecs.serializers import codec_of, field_value, from_data, reader, to_json
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Codec, Message, is_sensitive
 
@@ -180,7 +180,7 @@ class Body:
             elif isinstance(value, dict | Mapping):
                 value = value.get(name)
             else:
-                value = None if self.codec is None else getattr(value, name, None)
+                value = None if self.codec is None else _field_or_none(value, name)
         if value is None or type(value) is str:
             return value
         if isinstance(value, bytes):
@@ -199,6 +199,12 @@ class Body:
             return _plain_data(without_lone_surrogates(plain_json(self._message, self._max_bytes)))
         except JSON_ERRORS as error:
             raise Undecodable(f"the body is not JSON ({error})") from None
+
+
+def _field_or_none(event: object, name: str) -> object:
+    with suppress(AttributeError, KeyError):
+        return field_value(event, name)
+    return None
 
 
 def _is_list(value: object) -> bool:

@@ -15,7 +15,7 @@ from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
-from postroom.codecs.serializers import codec_of, to_readable_json
+from postroom.codecs.serializers import codec_of, field_value, to_readable_json
 from postroom.codecs.validation import check, check_fields
 from postroom.errors import InvalidMessage
 from postroom.message import (
@@ -25,6 +25,8 @@ from postroom.message import (
     Codec,
     Message,
     MessageType,
+    is_protobuf,
+    made_at,
     message_type,
     new_id_text,
 )
@@ -68,11 +70,13 @@ UNIQUE_NEEDS_PUT = "a Message cannot carry `unique` or `unique_for`; pass them t
 
 
 def encode(event: object, **options: Unpack[PutOptions]) -> Message:
-    """Return the event as a message, with a new id.
+    """Return the event as a message, with a new id; a `Message` keeps its own.
 
     Raises `InvalidMessage`, naming the field and the fix, for values that would not round-trip:
     NaN, lone surrogates, naive datetimes, and values that do not match their annotations.
     """
+    if isinstance(event, Message) and "type" not in options:
+        return from_prebuilt(event, options)
     return encode_to(event, options, _no_topic)
 
 
@@ -94,11 +98,11 @@ def encode_to(
         declared, cls = _described(event, named)
     key, version = options.get("key"), options.get("version")
     if key is None and declared.key is not None and event is not None:
-        key = _field(event, declared.key)
+        key = _key_field(event, declared.key)
     if version is None and declared.version is not None and event is not None:
         version = _field(event, declared.version)
     codec = codec_of(cls)
-    given_id = options.get("id")
+    given_id = _given_id(options) if options else None
     message = _draft()
     message.type = declared.name
     message.headers = _headers(options.get("headers"), declared)
@@ -122,6 +126,30 @@ def encode_to(
             identity = encoded.type, encoded.topic, encoded.key
             encoded = replace(encoded, id=ids.next_id(identity, content))
     return encoded if codec is None else _with_codec(encoded, codec, event, key)
+
+
+def _given_id(options: PutOptions) -> object:
+    """Receivers deduplicate by the property `message_id`, so it is the id unless there is one."""
+    properties = options.get("properties")
+    if options.get("id") is None and isinstance(properties, Mapping):
+        message_id = properties.get("message_id")
+        return message_id if isinstance(message_id, str) else None
+    return options.get("id")
+
+
+def from_prebuilt(message: Message, options: PutOptions) -> Message:
+    """Return a `Message` with the options of its put applied."""
+    if not options:
+        return normalized(message)
+    if others := options.keys() - {"properties"}:
+        raise InvalidMessage(
+            f"put() does not apply {', '.join(sorted(others))} to a prebuilt Message; set it "
+            "on the Message"
+        )
+    given_id = _given_id(options)
+    if given_id is not None and made_at(str(message.id)) is not None:
+        message = replace(message, id=str(given_id))
+    return normalized(message, options.get("properties"))
 
 
 def _json_of(event: object, cls: Any, headers: Mapping[str, str]) -> bytes | None:
@@ -249,9 +277,19 @@ def _renamed(declared: MessageType, name: str) -> MessageType:
     return replace(declared, name=name, aliases=(), revision=revision)
 
 
+def _key_field(event: object, name: str) -> Any:
+    key = _field(event, name)
+    if key is None and is_protobuf(type(event)):
+        raise InvalidMessage(
+            f"the key field {name!r} of {type(event).__qualname__} is not set, so the message "
+            "would have no order; set it, or pass `key`"
+        )
+    return key
+
+
 def _field(event: object, name: str) -> Any:
     try:
-        return event[name] if isinstance(event, dict) else getattr(event, name)
+        return field_value(event, name)
     except (AttributeError, KeyError) as error:
         raise InvalidMessage(
             f"{type(event).__qualname__} has no field {name!r}, which its @message names"

@@ -171,6 +171,29 @@ def field_names(cls: type) -> Iterable[str]:
     return [each.name for each in getattr(cls, "__attrs_attrs__", ())]
 
 
+def field_value(event: Any, path: str) -> Any:
+    """Return the field at a dotted path. Raises AttributeError or KeyError.
+
+    Of a Protobuf message, an unset optional field is None, and an enum is its name.
+    """
+    if "." in path and not (isinstance(event, dict) and path in event):
+        name, _, rest = path.partition(".")
+        parent = field_value(event, name)
+        return None if parent is None else field_value(parent, rest)
+    if isinstance(event, dict):
+        return event[path]
+    value = getattr(event, path)
+    cls: Any = type(event)
+    if codec_of(cls) is None or not is_protobuf(cls):
+        return value
+    field = event.DESCRIPTOR.fields_by_name[path]
+    if field.has_presence and not event.HasField(path):
+        return None
+    if field.enum_type is not None and isinstance(value, int):
+        return getattr(field.enum_type.values_by_number.get(value), "name", value)
+    return value
+
+
 def wire_name(cls: Any, name: str) -> str:
     """Return the name that a field has in JSON."""
     if _is_model(cls):

@@ -591,6 +591,22 @@ class Handlers:
         codec = codecs[0] if codecs and codecs.count(codecs[0]) == len(codecs) else None
         return None if codec is None or codec.is_json else codec
 
+    def codecs_of_topic(self, topic: str) -> list[Codec | None]:
+        """Return those of the classes that name the topic, else that name none, else of all."""
+        topic = topic.removeprefix(self._prefix)
+        named = []
+        unnamed = []
+        for its_topic, names in self._topics:
+            if topic == its_topic or topic in names:
+                named.append(self._table[names[0]])
+            elif its_topic is None:
+                unnamed.append(self._table[names[0]])
+        for registrations in (named, unnamed, () if named else self._table.values()):
+            codecs = [entry.codec for entry in registrations if entry.into not in {None, bytes}]
+            if codecs:
+                return codecs
+        return []
+
     def _by_pattern(self, kind: str) -> Registration | None:
         for pattern in self._patterns if task_name(kind) is None else ():
             if matches_pattern(pattern, kind):

@@ -3,9 +3,10 @@
 from collections.abc import Callable, Container, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from zlib import crc32
 
 from postroom.brokers.memory import MemoryBroker
-from postroom.codecs.encoding import encode, normalized
+from postroom.codecs.encoding import encode
 from postroom.consumer import Consumer, Result
 from postroom.message import Entry, Message
 from postroom.testing.clock import ManualClock
@@ -33,15 +34,16 @@ async def deliver(consumer: Consumer, *events: object) -> list[Result]:
 
         assert await deliver(billing, OrderPlaced("42", 990)) == [Result.DONE]
     """
-    messages = [
-        normalized(event) if isinstance(event, Message) else encode(event) for event in events
-    ]
+    messages = [encode(event) for event in events]
     addressed = [replace(one, topic=one.topic or one.type) for one in messages]
     results = []
     try:
         for message in addressed:
             # The consumer must see an expired message, which the broker would never deliver.
-            broker = MemoryBroker(clock=ManualClock(datetime.min.replace(tzinfo=UTC)))
+            published_at = datetime.min.replace(tzinfo=UTC)
+            # The time is part of the broker's position, which only equal messages may share.
+            published_at += timedelta(microseconds=crc32(repr(message).encode() + message.payload))
+            broker = MemoryBroker(clock=ManualClock(published_at))
             async with broker.subscribe([message.topic], group="test", prefetch=1) as deliveries:
                 await broker.publish([message], timeout=timedelta(seconds=1))
                 results.append(await consumer.step(await anext(deliveries)))

@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from postroom._internal.loops import for_handlers
 from postroom.broker import Delivery, Sample
-from postroom.codecs.encoding import encode, normalized
+from postroom.codecs.encoding import encode
 from postroom.connections.at_once import at_once
 from postroom.consumer import Consumer, IgnoreStale, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
@@ -165,7 +165,7 @@ class HandlerCheck:
         if effects is not None and not callable(effects):
             raise SettingsError("effects takes a function, such as lambda: len(gateway.charges)")
         self._consumer, self._measure, self._allowed = consumer, effects, allow_list(allow)
-        self._message = normalized(event) if isinstance(event, Message) else encode(event)
+        self._message = encode(event)
         identified = Identifier(consumer).of_sample(Sample(message=self._message))
         handler, _ = consumer.handlers.of(identified.message)
         code = getattr(inspect.unwrap(handler), "__code__", None)

@@ -214,7 +214,14 @@ class Identifier:
         """Find as much as possible, so that even a dead letter can park its key."""
         rules = self._rules
         if self._decodes_keys:
-            delivery = IdentifiedDelivery(delivery, rules.with_decoded_key(delivery.message))
+            try:
+                delivery = IdentifiedDelivery(delivery, rules.with_decoded_key(delivery.message))
+            except UnidentifiedError as error:
+                errors.append(error)
+                rules.warn(
+                    "a message's key cannot be decoded, so later messages of that key may pass it",
+                    "correct what its error names; until then, `postroom pause` keeps the order",
+                )
         message = delivery.message
         self._choose_codec(body, message)
         if self._reads_foreign_format:

@@ -17,7 +17,7 @@ from postroom.codecs import flaw
 from postroom.codecs.custom import decode_key
 from postroom.codecs.decoding import TEXT_FIELDS, Body
 from postroom.codecs.foreign import envelope_types
-from postroom.codecs.serializers import wire_name
+from postroom.codecs.serializers import field_value, wire_name
 from postroom.consumer.handlers import Registration
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Action
@@ -133,14 +133,27 @@ class Rules:
         return version
 
     def with_decoded_key(self, message: Message) -> Message:
-        """Give a binary key its text. The type plays no part, so equal keys stay equal."""
+        """Decode the key by its topic's codec, whatever the type. Raises UnidentifiedError."""
         fields = message.broker_fields
-        for codec in self._handlers.codecs:
-            key = None if fields.key is None else decode_key(codec, fields.key, message)
-            if key is not None:
-                headers = {**message.headers, FIELDS: replace(fields, decoded_key=key).to_header()}
-                return replace(message, key=key, headers=headers)
-        return message
+        all_codecs = self._handlers.codecs_of_topic(message.topic)
+        codecs = [codec for codec in all_codecs if codec is not None and codec.decode_key]
+        is_text = fields.key is None
+        if not codecs or not message.key or (is_text and len(codecs) < len(all_codecs)):
+            return message
+        data = message.key.encode(errors="replace") if fields.key is None else fields.key
+        try:
+            key = decode_key(codecs, data, message)
+        except ValueError as error:
+            if is_text:
+                return message
+            raise _error(
+                f"its key could not be decoded ({error}); correct the registry or the key "
+                "deserializer, or name each class's topic"
+            ) from None
+        if key == message.key:
+            return message
+        fields = replace(fields, key=data, decoded_key=key, is_received=True)
+        return replace(message, key=key, headers={**message.headers, FIELDS: fields.to_header()})
 
     def with_declared(self, message: Message) -> Message:
         """Fill in the key, version and sensitivity that its handler's class declares."""
@@ -184,7 +197,7 @@ class Rules:
         if name is None:
             return None
         try:
-            value = event[name] if isinstance(event, dict) else getattr(event, name)
+            value = field_value(event, name)
         except Exception:  # a property may raise anything
             problem = f"the field {name!r} of {type(event).__qualname__} cannot be read"
             self.warn(f"{problem}, so its messages may lose their order", "correct its @message")

@@ -63,7 +63,11 @@ def outbox_events(kind: Any, *, using: str | None = None) -> list[Any]:
     declared = message_type(kind)
     if declared is None:
         raise TypeError(f"{kind.__name__} is not an event class; decorate it with @message")
-    return [decode(one, kind) for one in outbox_messages(using=using) if one.type in declared.names]
+    return [
+        None if message.broker_fields.tombstone else decode(message, kind)
+        for message in outbox_messages(using=using)
+        if message.type in declared.names
+    ]
 
 
 def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
