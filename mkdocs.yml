@@ -48,7 +48,6 @@ nav:
       - guides/application.md
       - guides/servers.md
       - guides/consumers.md
-      - guides/existing-system.md
       - guides/failures.md
       - guides/run.md
       - guides/deploy.md
@@ -66,6 +65,7 @@ nav:
       - guides/sqlalchemy.md
       - guides/alembic.md
   - Publishing:
+      - guides/existing-system.md
       - guides/connections.md
       - guides/use-cases.md
       - guides/one-database.md

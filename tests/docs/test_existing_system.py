@@ -22,8 +22,8 @@ create table old_outbox (id integer, type text, aggregate_id text, body text, se
 insert into old_outbox values
     (1040, 'order.created', '39', '{"eventId": "e-39", "orderNumber": "39"}', true),
     (1041, 'order.created', '40', '{"eventId": "e-40", "orderNumber": "40"}', false);
-create table old_inbox (message_id text);
-insert into old_inbox values ('e-0');
+create table old_inbox (message_id text, done boolean);
+insert into old_inbox values ('e-0', true), ('e-1', false);
 """
 
 
