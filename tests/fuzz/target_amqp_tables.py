@@ -44,12 +44,13 @@ SEEDS = [
 def check(data: bytes) -> None:
     """Read the data as a content header, as a table of headers, and as a stream of frames."""
     for header in (data, bytes(12) + sized(frames.HEADERS.to_bytes(2), data)):
+        content = RawMessage(method=frames.GET_OK, routing_key=b"queue", header=header, body=b"")
         with suppress(frames.Malformed):
-            message = mapping.message_of(frames.read_header(header)[1], b"queue", b"", ["queue"])
+            properties = mapping.read_properties(content, ["queue"])
+            message = mapping.message_of(properties, b"queue", b"", ["queue"])
             texts = dict(message.headers)
             assert message.broker_fields.is_received == bool(texts.pop(FIELDS, None))
             assert sum(map(len, texts.values())) <= 10 * len(header)
-        content = RawMessage(method=frames.GET_OK, routing_key=b"queue", header=header, body=b"")
         held = FetchedLetter(content, "group", ["queue"])
         assert held.letter.died_at.tzinfo is not None
         assert list(held.copies())

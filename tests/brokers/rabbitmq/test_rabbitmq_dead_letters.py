@@ -129,7 +129,7 @@ async def test_a_letter_whose_headers_fill_a_frame_survives(broker, rabbit, exch
     assert second.position == first.position
     assert second.message.headers["filler"] == first.message.headers["filler"]
     assert second.message.with_headers(first.message.headers) == first.message
-    assert second.message.broker_fields.properties == {"delivery_mode": 2}
+    assert second.message.broker_fields.properties == {"delivery_mode": 2, "routing_key": TOPIC}
 
 
 @pytest.mark.parametrize("overflow", ["drop-head", "reject-publish"])

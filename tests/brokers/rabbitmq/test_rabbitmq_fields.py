@@ -16,6 +16,7 @@ from postroom.errors import RefusedForGood, RefusedForNow
 from postroom.message import State
 from postroom.store import Query
 from tests.brokers.rabbitmq.fixtures import (
+    SOON,
     TOPIC,
     broker,
     client,
@@ -27,7 +28,7 @@ from tests.brokers.rabbitmq.fixtures import (
     receive,
     with_fields,
 )
-from tests.brokers.rabbitmq.plain_client import declare, plain, send, take_ids
+from tests.brokers.rabbitmq.plain_client import declare, plain, send, take, take_ids
 from tests.support.waiting import until
 
 __all__ = ["broker", "client", "exchange", "plain", "send"]
@@ -94,7 +95,7 @@ async def test_the_outbox_sends_what_pika_sends(
 
 
 @pytest.mark.parametrize("properties", [PROPERTIES, ABSENT], ids=["replaced", "removed"])
-async def test_our_consumers_still_get_our_id_type_and_topic(broker, properties):
+async def test_our_consumers_still_get_our_id_type_and_topic(broker, exchange, properties):
     sent = message("1041", key="7", topic="other", headers=HEADERS)
 
     assert await outcome(broker, with_fields(sent, routing_key=TOPIC, **properties)) == [None]
@@ -103,7 +104,8 @@ async def test_our_consumers_still_get_our_id_type_and_topic(broker, properties)
         received = (await receive(deliveries)).message
     assert replace(received, headers=HEADERS) == sent
     assert received.broker_fields.headers == HEADERS
-    assert ABSENT | received.broker_fields.properties == properties
+    origin = {"exchange": exchange, "routing_key": TOPIC}
+    assert ABSENT | received.broker_fields.properties == properties | origin
 
 
 async def test_a_given_timestamp_is_received(broker):
@@ -151,7 +153,7 @@ async def test_fields_survive_a_retry_a_dead_letter_and_a_replay(
         stop.set()
 
     assert [(fields.headers, fields.properties) for fields in attempts] == [
-        (HEADERS, properties)
+        (HEADERS, properties | {"exchange": exchange, "routing_key": "their-type"})
     ] * 3
 
 
@@ -164,7 +166,53 @@ async def test_a_received_header_cannot_set_fields_or_route_a_forwarded_message(
     plain.basic_publish(exchange, TOPIC, b"", pika.BasicProperties(headers=headers | {"CC": ["a"]}))
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as deliveries:
-        assert (await receive(deliveries)).message.headers == {"CC": '["a"]'}
+        received = (await receive(deliveries)).message
+    assert received.headers["CC"] == '["a"]'
+    assert (received.broker_fields.tombstone, received.broker_fields.headers) == (False, {})
+
+
+async def test_the_origin_is_sampled_and_survives_dead_lettering_by_rabbitmq(
+    broker, plain, exchange, send
+):
+    queue = f"{exchange}.billing"
+    plain.queue_bind(queue, "amq.topic", exchange)
+    await send(Route(exchange="amq.topic"), {}, type="flow", topic=exchange)
+
+    [sample] = await broker.sample([TOPIC], group="billing", limit=1)
+    method = await until(lambda: plain.basic_get(queue)[0])
+    plain.basic_reject(method.delivery_tag, requeue=False)
+    await until(lambda: broker.replay_dead("billing"))
+
+    async with broker.subscribe([TOPIC], group="billing", prefetch=1) as deliveries:
+        assert (await receive(deliveries)).message == sample.message
+    properties = sample.message.broker_fields.properties
+    assert (properties["exchange"], properties["routing_key"]) == ("amq.topic", exchange)
+
+
+@pytest.mark.parametrize(
+    ("message_id", "message_type", "body"),
+    [("new", "Old", b"{}"), ("old", "New", b"{}"), ("old", "Old", b"[]")],
+)
+async def test_headers_copied_to_another_message_are_ignored(
+    broker, plain, exchange, send, message_id, message_type, body
+):
+    plain.queue_declare(exchange, durable=True)
+    original = message("ours", topic="other", key="7", version=1, headers={"tenant": "a"})
+    route = Route(queue=exchange, cloudevents="/shop")
+    await send(route, original, properties={"message_id": "old", "type": "Old"})
+    headers = take(plain, exchange)[1].headers
+    copied = pika.BasicProperties(message_id=message_id, type=message_type, headers=headers)
+
+    plain.basic_publish(exchange, TOPIC, body, copied)
+
+    async with broker.subscribe([TOPIC], group="billing", prefetch=1) as deliveries:
+        delivery = await receive(deliveries)
+        await delivery.retry(SOON, "not yet")
+        retried = await receive(deliveries)
+    received = delivery.message
+    assert (received.id, received.type, received.topic) == (message_id, message_type, TOPIC)
+    assert (received.key, received.version, received.headers["tenant"]) == (None, None, "a")
+    assert (retried.message, retried.attempt) == (received, 2)
 
 
 async def test_a_wrong_user_id_affects_no_other_message(broker, plain, exchange, user_id):
@@ -194,6 +242,7 @@ async def test_a_wrong_user_id_affects_no_other_message(broker, plain, exchange,
         ("app_id", "\ud800"),
         pytest.param("routing_key", "k" * 256, id="long"),
         ("partition", 1),
+        ("exchange", "received"),
     ],
 )
 def test_an_invalid_property_is_refused_by_name(name, value):

@@ -146,7 +146,7 @@ async def test_a_named_queue_is_awaited_and_read_without_rules(connect, plain, e
     assert (missing.count_attempt, missing.no_subscribers) == (False, False)
     assert kinds(results) == [RefusedForGood, None]
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as deliveries:
-        assert (await receive(deliveries)).message == sent
+        assert (await receive(deliveries)).message.with_headers({}) == sent
 
 
 @pytest.mark.parametrize(("name", "is_direct"), [("amq.default", False), ("", True)])

@@ -119,15 +119,18 @@ class Admin:
             _warn_skipped(held.letter, "cannot be read")
             return False
         headers = mapping.extras(topic=held.letter.message.topic)
-        copy = mapping.copy_of(held.properties, held.content.body, headers)
         partition = partition_of(held.letter.message, names.partitions or 1)
-        try:
-            await self._copy("", names.queue(held.letter.group, partition), copy)
-        except OversizedError as error:
-            _warn_skipped(held.letter, f"is too large to replay: {error}")
-            return False
-        browser.remove(held)
-        return True
+        reason = ""
+        for copy in mapping.copies_of(held.properties, held.content.body, headers):
+            try:
+                await self._copy("", names.queue(held.letter.group, partition), copy)
+            except OversizedError as error:
+                reason = str(error)
+            else:
+                browser.remove(held)
+                return True
+        _warn_skipped(held.letter, f"is too large to replay: {reason}")
+        return False
 
     async def discard(self, group: str, positions: Sequence[int] | None, limit: int) -> int:
         """Delete dead letters, oldest first."""

@@ -98,7 +98,6 @@ class RawMessage:
     """The reply code of `basic.return`."""
     text: str = ""
     exchange: bytes = b""
-    """Set only for `basic.return`."""
     routing_key: bytes
     header: bytes
     """The unparsed content header, which holds the properties."""
@@ -305,10 +304,16 @@ def _arrived(index: int, data: memoryview, *, header: bytes, body: bytes) -> Raw
         _, at = _short(data, at)
     tag = frames.LONGLONG.unpack_from(data, at)[0]
     redelivered = bool(data[at + 8] & 1)
-    _, at = _short(data, at + 9)
+    exchange, at = _short(data, at + 9)
     key, _ = _short(data, at)
     return RawMessage(
-        method=index, tag=tag, redelivered=redelivered, routing_key=key, header=header, body=body
+        method=index,
+        tag=tag,
+        redelivered=redelivered,
+        exchange=exchange,
+        routing_key=key,
+        header=header,
+        body=body,
     )
 
 

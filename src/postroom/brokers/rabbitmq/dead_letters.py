@@ -50,7 +50,7 @@ class FetchedLetter:
         self.properties: Properties | None = None
         self.readable = True
         try:
-            _, self.properties = frames.read_header(content.header)
+            self.properties = mapping.read_properties(content, queues)
             self.letter = _letter(content, self.properties, group, queues)
         except frames.Malformed as error:
             self.readable = False
@@ -78,7 +78,8 @@ class FetchedLetter:
         yield mapping.republished(self.properties, body)
         # RabbitMQ's own `x-death` can push the headers over the frame size.
         topic, died_at = self.letter.message.topic, to_micros(self.letter.died_at)
-        yield mapping.copy_of(self.properties, body, mapping.extras(topic=topic, died_at=died_at))
+        headers = mapping.extras(topic=topic, died_at=died_at)
+        yield from mapping.copies_of(self.properties, body, headers)
 
 
 def _letter(

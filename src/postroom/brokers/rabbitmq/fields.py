@@ -26,7 +26,7 @@ FLAGS = {
     "app_id": frames.APP_ID,
     "cluster_id": frames.CLUSTER_ID,
 }
-ROUTING_KEY = "routing_key"
+EXCHANGE, ROUTING_KEY = "exchange", "routing_key"
 DIRECT_REPLY = "amq.rabbitmq.reply-to"
 _NAMES = {flag: name for name, flag in FLAGS.items()}
 _INTEGERS = {
@@ -44,6 +44,11 @@ _MAX_SCALE = 255
 
 def encode_properties(fields: BrokerFields) -> dict[int, bytes | None]:
     """Return the given properties by flag; None leaves one out. Raises RefusedForGood."""
+    if EXCHANGE in fields.properties:
+        raise RefusedForGood(
+            "the property exchange cannot be sent, because the route names the exchange; of "
+            "received properties, pass on only those that you need, such as correlation_id"
+        )
     fields.require_only("RabbitMQ", header_types=_HEADER_TYPES, properties=[*FLAGS, ROUTING_KEY])
     encoded = {}
     for name, value in fields.properties.items():

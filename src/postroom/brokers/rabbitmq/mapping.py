@@ -1,21 +1,30 @@
 """Convert between Postroom messages and AMQP messages."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache, partial
+from hashlib import sha256
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import OURS, Binding
 from postroom.broker_fields import BrokerFields, Value
 from postroom.brokers.mapping import decode_text, invalid_unicode, parse_int64
 from postroom.brokers.rabbitmq import frames
-from postroom.brokers.rabbitmq.fields import decode_properties, encode_properties, encode_value
+from postroom.brokers.rabbitmq.channel import RawMessage
+from postroom.brokers.rabbitmq.fields import (
+    EXCHANGE,
+    ROUTING_KEY,
+    decode_properties,
+    encode_properties,
+    encode_value,
+)
 from postroom.brokers.rabbitmq.frames import Properties, Table, number_value, text_value
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.lane import LANES, lane_of
-from postroom.message import FIELDS, NO_HEADERS, Message
+from postroom.message import FIELDS, NO_HEADERS, SENSITIVE, Message
 
 PREFIX = "postroom-"
 KEY, VERSION = b"postroom-key", b"postroom-version"
@@ -23,8 +32,8 @@ DELIVER_AT, EXPIRES_AT = b"postroom-deliver-at", b"postroom-expires-at"
 LANE = b"postroom-lane"
 """The lane as text, by which a partitioned group's exchange selects the queue."""
 _SEQ = b"postroom-seq"
-_HAS_FIELDS = b"postroom-has-fields"
-"""Tells a consumer that the sender chose properties or typed headers."""
+_DIGEST = b"postroom-digest"
+"""Identifies the message that our headers belong to, if it has broker fields or a destination."""
 _DISPLACED = {
     frames.MESSAGE_ID: b"postroom-message-id",
     frames.TYPE: b"postroom-message-type",
@@ -46,13 +55,18 @@ _AS_HEADERS = {frames.EXPIRATION: b"postroom-expiration", frames.USER_ID: b"post
 """Properties that a copy keeps as headers: it would expire, or fail the check of the user id."""
 _DELIVERY_MODE = b"postroom-delivery-mode"
 """That of an original that was not persistent, or 0 if it had none."""
+_EXCHANGE, _ROUTING_KEY = b"postroom-exchange", b"postroom-routing-key"
+"""How the original reached its queue. An ordinary message has neither."""
 
 RESERVED = frozenset(
     {KEY, VERSION, DELIVER_AT, EXPIRES_AT, TOPIC, ATTEMPTS, DUE_AT, REASON, DIED_AT, POSITION}
-    | {LANE, _HAS_FIELDS, _DELIVERY_MODE, *_AS_HEADERS.values(), *_DISPLACED.values()}
+    | {LANE, _DIGEST, _DELIVERY_MODE, _EXCHANGE, _ROUTING_KEY}
+    | {*_AS_HEADERS.values(), *_DISPLACED.values()}
 )
 _ESCAPE = b"postroom-header-"
 """Prefix for header names that the driver or RabbitMQ reserves."""
+_KEPT_IF_COPIED = (_ESCAPE, SENSITIVE.encode(), OURS.encode())
+"""Without the last, copied CloudEvents attributes would replace a new message's id and type."""
 _SPECIAL = (
     b"postroom-header-",
     *(b"x-death", b"x-first-death-", b"x-last-death-", b"x-delivery-count", b"x-acquired-count"),
@@ -110,14 +124,21 @@ def custom_properties(
         needs_text = is_foreign and not value.startswith(b"S")
         headers[name] = text_value(frames.as_text(value)) if needs_text else value
     if fields:
-        headers[_HAS_FIELDS] = text_value("1")
         for flag, given in encode_properties(fields).items():
             own = encoded.pop(flag, b"")
             if flag in _DISPLACED and given != own:
                 headers[_DISPLACED[flag]] = text_value(own[1:].decode())
             if given is not None:
                 encoded[flag] = given
+    headers[_DIGEST] = text_value(_digest(encoded, message.payload))
     return Properties(fields=encoded, headers=headers)
+
+
+def _digest(encoded: Mapping[int, bytes], body: bytes) -> str:
+    """Hash only what stays the same through retries, dead-lettering and shovels."""
+    digest = sha256(encoded.get(frames.MESSAGE_ID, b"\0") + encoded.get(frames.TYPE, b"\0"))
+    digest.update(body)
+    return digest.hexdigest()[:16]
 
 
 def _custom_headers(message: Message, fields: BrokerFields, *, is_foreign: bool) -> Table:
@@ -200,6 +221,45 @@ _DELIVER_AT_NAME = frames.short(DELIVER_AT.decode())
 _EXPIRES_AT_NAME = frames.short(EXPIRES_AT.decode())
 
 
+def read_properties(content: RawMessage, queues: Collection[str]) -> Properties:
+    """Return a delivery's properties, for `message_of` and for copies. Raises Malformed.
+
+    Our headers are removed if they were copied from another message. The exchange and the routing
+    key are added as headers, so that every copy keeps them.
+    """
+    _, properties = frames.read_header(content.header)
+    if _is_ordinary(properties):
+        return properties
+    digest = properties.header(_DIGEST)
+    if digest is not None and digest != _digest(properties.fields, content.body):
+        for name in list(properties.headers):
+            if name.startswith(PREFIX.encode()) and not name.startswith(_KEPT_IF_COPIED):
+                del properties.headers[name]
+    if _ROUTING_KEY not in properties.headers:
+        properties.headers.update(_origin(content, properties, queues))
+    return properties
+
+
+def _origin(content: RawMessage, properties: Properties, queues: Collection[str]) -> Table:
+    """Return the headers for the exchange and the routing key by which it reached its group."""
+    topic = properties.header(TOPIC)
+    if topic is not None and _DIGEST not in properties.headers:
+        return {_ROUTING_KEY: text_value(topic)}  # a copy that has not kept its exchange
+    routing_key = decode_text(content.routing_key)
+    if routing_key in queues:
+        with suppress(frames.Malformed):
+            for death in deaths(properties):
+                match death:
+                    case {
+                        "queue": str(queue),
+                        "exchange": str(exchange),
+                        "routing-keys": [str(key), *_],
+                    } if queue in queues:
+                        return {_EXCHANGE: text_value(exchange), _ROUTING_KEY: text_value(key)}
+    exchange = decode_text(content.exchange)
+    return {_EXCHANGE: text_value(exchange), _ROUTING_KEY: text_value(routing_key)}
+
+
 def message_of(
     properties: Properties, routing_key: bytes, payload: bytes, queues: Collection[str] = ()
 ) -> Message:
@@ -210,7 +270,7 @@ def message_of(
     receiving group's queues.
     """
     topic = _topic_of(properties, decode_text(routing_key), queues)
-    text = partial(own_value, properties) if _HAS_FIELDS in properties.headers else properties.text
+    text = partial(own_value, properties) if _DIGEST in properties.headers else properties.text
     kind = text(frames.TYPE)
     message = Message(
         id=text(frames.MESSAGE_ID) or "",
@@ -287,16 +347,16 @@ def _user_headers(properties: Properties) -> Mapping[str, str]:
         found.setdefault("correlation-id", correlation)
     if encoding := properties.text(frames.CONTENT_ENCODING):
         found["content-encoding"] = encoding
-    if not _is_ordinary(properties) and (fields := _received_fields(properties)):
-        found[FIELDS] = fields.to_header()
+    if _ROUTING_KEY in properties.headers:
+        found[FIELDS] = _received_fields(properties).to_header()
     return found or NO_HEADERS
 
 
 def _is_ordinary(properties: Properties) -> bool:
-    """Whether Postroom sent it without broker fields. Release 0.2 did not always send the lane."""
+    """Whether Postroom sent it without broker fields or a destination."""
     headers = properties.headers
-    is_ours = LANE in headers or _SEQ in headers
-    return is_ours and _HAS_FIELDS not in headers and properties.fields.keys() == _USUAL
+    is_ours = LANE in headers or _SEQ in headers  # release 0.2 did not always send the lane
+    return is_ours and _DIGEST not in headers and properties.fields.keys() == _USUAL
 
 
 def _received_fields(properties: Properties) -> BrokerFields:
@@ -319,6 +379,9 @@ def _received_fields(properties: Properties) -> BrokerFields:
         values["delivery_mode"] = mode
     elif mode is not None:
         values.pop("delivery_mode", None)
+    for field, name in ((EXCHANGE, _EXCHANGE), (ROUTING_KEY, _ROUTING_KEY)):
+        if (text := properties.header(name)) is not None:
+            values[field] = text
     return BrokerFields(headers=headers, properties=values, is_received=True)
 
 
@@ -371,6 +434,15 @@ def copy_of(properties: Properties, body: bytes, extra: Table) -> Copy:
         if not _is_history(name) and name not in {DUE_AT, REASON, DIED_AT, POSITION, ATTEMPTS}
     }
     return republished(Properties(fields=properties.fields, headers=kept | extra), body)
+
+
+def copies_of(properties: Properties, body: bytes, extra: Table) -> Iterator[Copy]:
+    """Yield `copy_of`, and then a smaller copy without the exchange and the routing key."""
+    yield copy_of(properties, body, extra)
+    headers = dict(properties.headers)
+    if headers.pop(_ROUTING_KEY, None) is not None:
+        headers.pop(_EXCHANGE, None)
+        yield copy_of(Properties(fields=properties.fields, headers=headers), body, extra)
 
 
 def republished(properties: Properties, body: bytes) -> Copy:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 
 from pamqp import commands
 
@@ -84,9 +85,9 @@ async def _get(connection: Connection, queue: str, count: int) -> list[RawMessag
 
 def _sample_of(content: RawMessage, queues: tuple[str, ...]) -> Sample:
     try:
-        _, properties = frames.read_header(content.header)
+        properties = mapping.read_properties(content, queues)
         message = mapping.message_of(properties, content.routing_key, content.body, queues)
     except frames.Malformed:
-        _, properties = frames.read_header(frames.NO_PROPERTIES)
+        properties = mapping.read_properties(replace(content, header=frames.NO_PROPERTIES), queues)
         message = mapping.message_of(properties, content.routing_key, content.body)
     return Sample(message=message)

@@ -271,7 +271,7 @@ class RabbitmqDelivery:
 
     def __init__(self, subscription: Subscription, content: RawMessage) -> None:
         """Parse the message. Raises Malformed."""
-        _, self.properties = frames.read_header(content.header)
+        self.properties = mapping.read_properties(content, subscription.queues)
         self.message: Message = mapping.message_of(
             self.properties, content.routing_key, content.body, subscription.queues
         )
