@@ -1,13 +1,13 @@
 """Tell which groups and topics of a shared broker concern one outbox."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from postroom.app import Postroom
-from postroom.broker import Broker, QueueStatus
+from postroom.broker import Broker, Destination, DestinationWriter, QueueStatus
 from postroom.consumer import Consumer
 from postroom.message import Message
-from postroom.route import DEFAULT_BROKER, Route, Routes
+from postroom.route import DEFAULT_BROKER, Route, Routes, matches_pattern
 
 
 def tenant_of_group(group: str) -> str | None:
@@ -83,12 +83,75 @@ def published_topic(postroom: Postroom, route: Route | None, topic: str) -> str:
     return f"{postroom.name}.{topic}" if per_outbox else topic
 
 
-def receives(consumer: Consumer, route: Route | None, topic: str) -> bool:
-    """Return whether the consumer gets what this route publishes to this topic."""
+def receives(postroom: Postroom, consumer: Consumer, route: Route | None, message: Message) -> bool:
+    """Return whether the consumer gets this route's message, which has its published topic.
+
+    Where only the broker knows, as for a named queue's bindings, the consumer's topics decide.
+    """
     if route is not None and consumer.name in route.consumers:
         return True
-    broker = DEFAULT_BROKER if route is None else route.broker
-    return broker == consumer.broker and consumer.subscribes_to(topic)
+    broker_name = DEFAULT_BROKER if route is None else route.broker
+    if broker_name != consumer.broker:
+        return False
+    broker = postroom.brokers.get(broker_name)
+    if route is not None and route.destination and isinstance(broker, DestinationWriter):
+        is_read = _reads(consumer, route.destination, message, broker.name)
+        if is_read is not None:
+            return is_read
+        if consumer.source.other_than() and consumer.subscribes_to(message.type):
+            return True
+    return consumer.subscribes_to(message.topic)
+
+
+def _reads(
+    consumer: Consumer, destination: Destination, message: Message, driver: str
+) -> bool | None:
+    """Return whether the consumer's source gets the message; None if only the broker knows."""
+    name = destination.name_for(message.type, message.topic)
+    if destination.stream is not None:
+        return _reads_stream(consumer, name, message.topic, driver)
+    if destination.queue is not None:
+        return _reads_queue(consumer, name, driver)
+    given_key = message.broker_fields.properties.get("routing_key")
+    routing_key = given_key if isinstance(given_key, str) else message.topic
+    if name in {"", "amq.default"}:
+        return _reads_queue(consumer, routing_key, driver)
+    is_bound = _binds(consumer, name, routing_key)
+    if not is_bound and consumer.source.queue is not None:
+        return None  # its owner may have bound it
+    return is_bound
+
+
+def _reads_stream(consumer: Consumer, stream: str, topic: str, driver: str) -> bool | None:
+    source = consumer.source
+    if source.stream != stream:
+        return None if source.stream is None else False
+    if driver != "nats":
+        return True
+    if source.topics:
+        return any(matches_pattern(name.replace(">", "*.#"), topic) for name in source.topics)
+    return True if source.group is None else None  # an existing consumer has its own filter
+
+
+def _reads_queue(consumer: Consumer, queue: str, driver: str) -> bool | None:
+    source = consumer.source
+    if source.queue is not None:
+        shorter, longer = sorted((queue, source.queue), key=len)
+        is_its_url = driver == "sqs" and longer.endswith(f"/{shorter}")
+        return queue == source.queue or is_its_url
+    if driver == "servicebus" and consumer.subscribes_to(queue):
+        return True  # there, `queue` can name a topic
+    return False if source.exchanges or source.group else None
+
+
+def _binds(consumer: Consumer, exchange: str, routing_key: str) -> bool | None:
+    exchanges = consumer.source.exchanges
+    if exchange not in exchanges:
+        return False if exchanges else None
+    keys = exchanges[exchange] if isinstance(exchanges, Mapping) else consumer.topics
+    if isinstance(keys, Mapping):
+        return None  # a headers exchange
+    return not keys or any(matches_pattern(key, routing_key) for key in keys)
 
 
 def has_handler(
@@ -98,4 +161,4 @@ def has_handler(
     route = postroom.routes.named(route_name)
     message = Message(type=kind, topic=published_topic(postroom, route, topic), payload=b"")
     handler, _ = consumer.handlers.name_and_timeout(message)
-    return bool(handler) and receives(consumer, route, message.topic)
+    return bool(handler) and receives(postroom, consumer, route, message)

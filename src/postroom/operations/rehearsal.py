@@ -95,6 +95,8 @@ class Rehearser:
         self._contents: dict[tuple[str, str], int] = {}
         """By consumer and id: the hash of the first message's type and payload."""
         self._unnamed: Counter[str] = Counter()
+        self._for_others: Counter[str] = Counter()
+        """By route: the messages to its destination that no consumer here has to decode."""
 
     async def run(self, sample: int, confirm: Callable[[str], bool] | None) -> Rehearsal:
         """Decode all unfinished messages, and `sample` more of each database and foreign source."""
@@ -106,9 +108,7 @@ class Rehearser:
         for consumer in filter(self._has_other_producers, sources.consumers) if sample else ():
             with sources.tolerating(consumer.broker or ""):
                 await self._read_broker(consumer, sample, confirm)
-        for name, count in self._unnamed.items():
-            text = f"{name} has {counted(count, 'stored message')}, but is not among the consumers"
-            sources.warn("not_checked", text)
+        self._report_skipped()
         self._report_ignoring_all()
         if sample and not self._types:
             text = (
@@ -128,6 +128,17 @@ class Rehearser:
             incomplete=sources.incomplete,
             messages=self._messages,
         )
+
+    def _report_skipped(self) -> None:
+        for name, count in self._unnamed.items():
+            text = f"{name} has {counted(count, 'stored message')}, but is not among the consumers"
+            self._sources.warn("not_checked", text)
+        for name, count in self._for_others.items():
+            text = (
+                f"skipped {counted(count, 'message')} to the destination of route {name}, which "
+                "none of the consumers is known to handle"
+            )
+            self._sources.warn("not_checked", text)
 
     def _report_ignoring_all(self) -> None:
         """Fail a sample of which nothing reaches a handler, as happens with wrong type names."""
@@ -256,10 +267,15 @@ class Rehearser:
         elif database is self._sources.main:
             route = postroom.routes.named(row.route)
             message = replace(message, topic=published_topic(postroom, route, message.topic))
-            subscribers = (
-                named for named in self._receivers if receives(named, route, message.topic)
-            )
-            consumers = list(subscribers) or [None]
+            subscribers = [
+                named for named in self._receivers if receives(postroom, named, route, message)
+            ]
+            if route is not None and route.destination and not row.unreadable:
+                consumers = [named for named in subscribers if _must_decode(named, message)]
+                if not consumers and not self._is_left_out(message):
+                    self._for_others[route.name] += 1
+            else:
+                consumers = [*subscribers] or [None]
         for consumer in consumers:
             if consumer is None or name is None:
                 await self._add(consumer, message, row.state, row.unreadable)
@@ -335,6 +351,13 @@ class Rehearser:
             is_unknown = isinstance(error, UnknownType)
             return "no_handler" if is_unknown else "undecodable", reason_of(error)
         return "ok", None
+
+
+def _must_decode(consumer: Consumer, message: Message) -> bool:
+    """Return False for an unknown type that is ignored, or that a rule may replace on delivery."""
+    if consumer.handlers.find(message) is not None:
+        return True
+    return consumer.type_from is None and consumer.errors.get(UnknownType) != "ignore"
 
 
 def _has_source(consumer: Consumer) -> bool:

@@ -14,7 +14,7 @@ from postroom.consumer import Consumer
 from postroom.errors import ListingUnavailable
 from postroom.message import Entry, Message, State
 from postroom.operations.dead.sources import BrokerSource
-from postroom.operations.groups import has_handler, published_topic
+from postroom.operations.groups import has_handler, published_topic, receives
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
 from postroom.operations.passive import can_browse
@@ -56,14 +56,16 @@ class Account:
     def _classify(self, route_name: str, topic: str, kind: str) -> str:
         """Return whether such a message should be in the inbox, or why that cannot tell."""
         postroom, consumer = self._sources.postroom, self._consumer
+        route = postroom.routes.named(route_name)
+        message = Message(type=kind, topic=published_topic(postroom, route, topic), payload=b"")
         if not has_handler(postroom, consumer, route_name, topic, kind):
+            if consumer.type_from is not None and receives(postroom, consumer, route, message):
+                return "it sets `type_from`, so their handler is unknown"
             return _NOT_SUBSCRIBED
         if self._inbox is None:
             return "its store driver does not support reconcile"
         if consumer.ids not in (ids.own, ids.native):
             return "it sets `ids`, so its inbox may know them by other ids"
-        topic = published_topic(postroom, postroom.routes.named(route_name), topic)
-        message = Message(type=kind, topic=topic, payload=b"")
         return _EXPECTED if consumer.handlers.uses_inbox(message) else "its handler has inbox=False"
 
     def can_check(self, row: SentRow) -> bool:

@@ -9,7 +9,7 @@ from postroom import ids
 from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.consumer import Consumer
 from postroom.message import Message, State, made_at
-from postroom.operations.groups import queue_size
+from postroom.operations.groups import queue_size, receives
 from postroom.operations.history import prune_cutoffs
 from postroom.operations.notices import broker_title, counted, first_line
 from postroom.operations.selection import live_relays
@@ -97,6 +97,11 @@ def _subscribers(evidence: Evidence) -> set[str]:
     topic = evidence.topic
     brokers = postroom.brokers.keys() if route is None else {route.broker}
     named = evidence.sources.consumers
+    if route is not None and route.destination:
+        published = replace(message, topic=topic or "")
+        return {
+            consumer.name for consumer in named if receives(postroom, consumer, route, published)
+        }
     queues = (one for broker in brokers for one in evidence.queues.get(broker, ()))
     return {
         *(one.name for one in named if one.broker in brokers and one.subscribes_to(topic or "")),
