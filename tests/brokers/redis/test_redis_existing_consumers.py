@@ -79,6 +79,23 @@ async def test_without_a_payload_field_the_members_are_the_fields(broker, plain,
     assert (decode(received, Paid), received.version) == (Paid(), 3)
 
 
+@pytest.mark.parametrize("change", [{b"line": b"1"}, {b"n": b"2"}])
+@pytest.mark.parametrize("headers", [{}, {SENSITIVE: "true"}])
+async def test_a_changed_copy_of_an_entry_is_foreign(broker, plain, stream, change, headers):
+    sent = stored(id="1041", key="k", payload=b'{"n":1}', headers=headers)
+    await send(broker, sent, stream=stream)
+    [(_, fields)] = plain.xrange(stream)
+    plain.xadd(stream, fields)
+    plain.xadd(stream, fields | change)
+
+    original, unchanged, changed = await read_as_consumer(broker, Source(stream=stream))
+
+    members = {"n": "1"} | {name.decode(): value.decode() for name, value in change.items()}
+    assert original.id == unchanged.id == "1041"
+    assert (changed.id, changed.type, changed.key) == ("", stream, None)
+    assert (json.loads(changed.payload), changed.headers) == (members, headers or members)
+
+
 async def test_headers_do_not_repeat_a_sensitive_payload(broker, stream):
     await send(broker, stored(payload=PAID, headers={SENSITIVE: "true"}), stream=stream)
 

@@ -11,7 +11,7 @@ from postroom.broker_fields import BrokerFields
 from postroom.brokers.sqs import SqsBroker, mapping
 from postroom.brokers.sqs.names import Names
 from postroom.errors import RefusedForGood
-from postroom.message import FIELDS, REPLAY
+from postroom.message import FIELDS, REPLAY, SENSITIVE
 from tests.brokers.producing import (
     PAID,
     UNSUPPORTED,
@@ -87,6 +87,22 @@ async def test_the_message_equals_that_of_the_plain_client(sqs, suffix, properti
         TYPED,
         properties,
     )
+
+
+@pytest.mark.parametrize("headers", [{"tenant": "eu"}, {SENSITIVE: "true"}])
+async def test_another_body_with_copied_attributes_is_foreign(sqs, headers):
+    first, second = create(sqs, "first"), create(sqs, "second")
+    broker = await sqs.broker(queues=())
+    await send(broker, stored(id="1041", key="o-1", headers=headers), queue=first)
+    [raw] = sqs.sqs.receive_message(QueueUrl=first, MessageAttributeNames=["All"])["Messages"]
+    copy = sqs.sqs.send_message(
+        QueueUrl=second, MessageBody='{"line":1}', MessageAttributes=raw["MessageAttributes"]
+    )
+
+    [received] = await read_as_consumer(broker, Source(queue=second))
+
+    assert (received.id, received.type) == (copy["MessageId"], f"{sqs.prefix}second")
+    assert (received.key, received.headers) == (None, headers)
 
 
 async def test_a_missing_queue_is_not_created(sqs):

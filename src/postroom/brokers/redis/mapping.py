@@ -4,6 +4,7 @@ import json
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
+from hashlib import sha256
 from itertools import takewhile
 
 from postroom._internal.clock import nearest_moment, to_micros
@@ -14,6 +15,7 @@ from postroom.brokers.redis.protocol import bulk
 from postroom.brokers.sources import DEFAULT_SOURCE
 from postroom.codecs import received
 from postroom.codecs.decoding import TEXT_FIELDS
+from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS, NO_HEADERS, SENSITIVE, Message
 
@@ -42,6 +44,8 @@ _RESERVED = frozenset({ID, TYPE, CONTENT_TYPE, PAYLOAD, KEY, VERSION, DELIVER_AT
 _NOT_HEADERS = _RESERVED | _DEAD_LETTER_HEADERS | {ONLY}
 PREFIXED = {name: b"postroom-" + name.replace(b"_", b"-") for name in _RESERVED - {PAYLOAD}}
 """The names of our fields in a named stream, whose owner may use the plain ones."""
+DIGEST = b"postroom-digest"
+"""Ties our fields in a named stream to their entry, because others copy them to new entries."""
 _MAX_ENTRY_BYTES = 1_000_000_000
 """Redis's size limit for an entry, in bytes."""
 
@@ -123,7 +127,11 @@ def message_of(topic: str, fields: Fields, source: Source = DEFAULT_SOURCE) -> M
     """
     found = named(fields)
     if source.stream and PREFIXED[ID] in found and PREFIXED[TYPE] in found:
-        return _routed_message(topic, fields, source.payload_field)
+        if found.get(DIGEST) == digest(fields):
+            return _routed_message(topic, fields, source.payload_field)
+        copied = frozenset(name for name in found if name.startswith(RESERVED.encode()))
+        copied -= {SENSITIVE.encode()}  # the sensitive data may have been copied too
+        return _foreign_message(topic, _without(fields, copied), source.payload_field)
     if source.stream and not (tuple(fields[:6:2]) == (ID, TYPE, CONTENT_TYPE) and PAYLOAD in found):
         return _foreign_message(topic, fields, source.payload_field)  # `encode` did not write it
     theirs = found.pop(_EVENT_TYPE, None)
@@ -144,13 +152,20 @@ def message_of(topic: str, fields: Fields, source: Source = DEFAULT_SOURCE) -> M
     return received(message, typed=kind is not None)
 
 
+def digest(fields: Fields) -> bytes:
+    """Return a hash of an entry's names and values in their order, which its dead letter shares."""
+    parts = _without(fields, _DEAD_LETTER_HEADERS | {DIGEST})
+    return sha256(b"".join(map(bulk, parts))).hexdigest()[:16].encode()
+
+
 def _foreign_message(topic: str, fields: Fields, payload_field: str | None) -> Message:
     """Convert an entry of a named stream, where a field such as `id` may be that of an entity."""
     values = named(_without(fields, _DEAD_LETTER_HEADERS))
     payload = values.pop(_bytes(payload_field), None) if payload_field else None
     if payload is None:
+        marker = values.pop(SENSITIVE.encode(), None)
         payload = _as_json(values)
-        headers = _member_headers(values)
+        headers = {SENSITIVE: decode_text(marker)} if marker else _member_headers(values)
         content_type = TEXT_FIELDS.encode()
     else:
         declared = values.pop(_EVENT_TYPE, None) or values.get(CONTENT_TYPE)
@@ -173,7 +188,7 @@ def _routed_message(topic: str, fields: Fields, payload_field: str | None) -> Me
     content_names = list(takewhile(lambda name: name != PREFIXED[ID], values))
     payload = values.get(_bytes(payload_field)) if payload_field else None
     own = {name: values[prefixed] for name, prefixed in PREFIXED.items() if prefixed in values}
-    omitted = frozenset({*PREFIXED.values(), _EVENT_TYPE, _bytes(payload_field or "")})
+    omitted = frozenset({*PREFIXED.values(), DIGEST, _EVENT_TYPE, _bytes(payload_field or "")})
     if payload is None:
         members = {name: values.pop(name) for name in content_names}
         payload = _as_json(members)

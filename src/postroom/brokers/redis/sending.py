@@ -45,9 +45,10 @@ def encode_named(
     """Like `mapping.encode`, for a named stream."""
     try:
         entry = _entry(message, payload_field)
-        parts = [bulk(part) for name, value in entry.items() for part in (name.encode(), value)]
+        fields = [part for name, value in entry.items() for part in (name.encode(), value)]
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
+    parts = [bulk(part) for part in (*fields, mapping.DIGEST, mapping.digest(fields))]
     mapping.check_size(parts, max_bulk_bytes)
     return len(parts), b"".join(parts)
 

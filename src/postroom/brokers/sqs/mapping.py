@@ -33,7 +33,7 @@ from postroom.codecs import received
 from postroom.codecs.foreign import SERVICE_ID, sender_id
 from postroom.codecs.validation import RESERVED
 from postroom.errors import RefusedForGood
-from postroom.message import FIELDS, NO_HEADERS, REPLAY, Message
+from postroom.message import FIELDS, NO_HEADERS, REPLAY, SENSITIVE, Message
 
 METADATA, TYPE = "postroom", "postroom-type"
 """The attributes of every message. The type is a copy, for filter policies."""
@@ -83,6 +83,8 @@ class _Metadata(msgspec.Struct, omit_defaults=True, kw_only=True):
     rejection: Rejection | None = None
     fields: str | None = None
     """The broker fields; a dead letter has no other attributes, and SQS returns few parameters."""
+    digest: str | None = None
+    """Ties it to its body in a named queue, whose readers may copy attributes to new messages."""
 
 
 class _Notification(msgspec.Struct, rename="pascal"):
@@ -156,8 +158,10 @@ def encode_named(message: Message, *, fifo: bool) -> Encoded:
             "SQS cannot carry its payload, which is blank, binary or has a control character; "
             "give the class a codec that returns the text that the queue's consumers expect"
         )
+    metadata = _metadata_of(message)
+    metadata.digest = _digest(message.payload)
     try:
-        entry = _encode(message, _metadata_of(message), {}).fields
+        entry = _encode(message, metadata, {}).fields
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
     entry["MessageAttributes"].update(_attributes_for(message))
@@ -169,6 +173,10 @@ def encode_named(message: Message, *, fifo: bool) -> Encoded:
         entry[fields.GROUP_ID] = message.key
     entry.update(fields.parameters(message, fifo=fifo, is_queue=True))
     return _measured(entry)
+
+
+def _digest(body: bytes) -> str:
+    return hashlib.sha256(body).hexdigest()[:16]
 
 
 def _attributes_for(message: Message) -> Fields:
@@ -280,9 +288,13 @@ def decode(raw: Fields, source: Source) -> tuple[Message, Rejection | None]:
     if METADATA in attributes:
         try:
             metadata = msgspec.json.decode(_text_of(attributes[METADATA]), type=_Metadata)
-            if source.topic == ALL_TOPICS:
-                topic = metadata.topic or topic
-            return received(_own_message(metadata, body, topic), typed=True), metadata.rejection
+            if metadata.digest is None or metadata.digest == _digest(body.encode()):
+                if source.topic == ALL_TOPICS:
+                    topic = metadata.topic or topic
+                return received(_own_message(metadata, body, topic), typed=True), metadata.rejection
+            attributes = {name: value for name, value in attributes.items() if name != METADATA}
+            if SENSITIVE in metadata.headers:  # the sensitive data may have been copied too
+                attributes[SENSITIVE] = {"StringValue": metadata.headers[SENSITIVE]}
         except _DECODE_ERRORS:
             _log.warning("message %s has an unreadable attribute `postroom`", raw["MessageId"])
             message_id = ""  # a consumer dead-letters it; the service's id would hide duplicates
