@@ -86,6 +86,25 @@ async def test_the_old_consumers_pending_messages_come_first(reader, theirs, has
     assert "after 5 deliveries" in problem.problem
 
 
+async def test_the_old_consumer_continues_after_a_stop(reader, theirs):
+    await add_consumer(theirs, ack_wait=600)
+    for number in range(9):
+        await theirs.put(b"%d" % number)
+    broker = await reader(group="old")
+    await broker.apply_topology(GROUPS)
+    async with subscribe(broker, prefetch=4) as deliveries:
+        held = [await receive(deliveries) for _ in range(4)]
+        await held[0].ack()
+        await held[2].ack()
+
+    await broker.close()
+
+    async with theirs.jetstream() as context:
+        old = await context.pull_subscribe_bind("old", theirs.stream)
+        payloads = [(await old.fetch(1, timeout=30))[0].data for _ in range(7)]
+    assert b"".join(payloads) == b"1345678"
+
+
 async def test_a_foreign_consumer_with_our_name_is_never_changed(reader, theirs):
     config = await add_consumer(theirs, "billing", filter_subject=theirs.topic)
     topics = [f"{theirs.stream}.other", "typo.*"]

@@ -1,10 +1,12 @@
 """Consuming a stream and a group that others own."""
 
 import json
+import shlex
 from dataclasses import make_dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from redis import Redis
 
 from postroom import Postroom, Source
 from postroom.brokers.redis import RedisBroker
@@ -41,7 +43,10 @@ async def add(url, stream, count):
 
 
 async def read_as(url, stream, name, count):
-    await ask(url, "XREADGROUP", "GROUP", "old", name, "COUNT", count, "STREAMS", stream, ">")
+    """Read new entries as the old consumer does, and return their numbers."""
+    with Redis.from_url(url, protocol=2) as plain:
+        reply = plain.xreadgroup("old", name, {stream: ">"}, count)
+    return [int(fields[b"n"]) for _, entries in reply for _, fields in entries]
 
 
 async def acknowledge(deliveries, count):
@@ -70,6 +75,53 @@ async def test_pending_entries_come_first_and_nothing_is_deleted(reader, redis_u
     assert (queue.group, queue.ready, queue.out, queue.consumers) == ("billing", 2, 4, 0)
     assert (problem.advisory, problem.fix) == (True, "stop the old consumer")
     assert await ask(redis_url, "XLEN", stream) == 7
+
+
+@pytest.mark.parametrize("handled", [0, 2])
+async def test_the_old_consumer_continues_after_a_stop(reader, redis_url, stream, caplog, handled):
+    await add(redis_url, stream, 9)
+    broker = await reader()
+    async with billing(broker, prefetch=4) as deliveries:
+        await acknowledge(deliveries, handled)
+        await receive(deliveries)
+    async with billing(broker, prefetch=4) as deliveries:
+        assert (await receive(deliveries)).redelivered
+
+    await broker.close()
+
+    [queue] = await (await reader()).queues()
+    assert (queue.ready, queue.out) == (9 - handled, 0)
+    assert await read_as(redis_url, stream, "a", 9) == list(range(handled + 1, 10))
+    assert "pending" not in caplog.text
+
+
+async def test_a_stop_reports_entries_before_a_handled_one(reader, redis_url, stream, caplog):
+    await add(redis_url, stream, 5)
+    broker = await reader()
+    async with billing(broker, prefetch=5) as deliveries:
+        held = [await receive(deliveries) for _ in range(5)]
+        await held[0].ack()
+        await held[2].ack()
+
+    await broker.close()
+
+    [warning] = [text for text in caplog.messages if "has left 1 of the entries" in text]
+    assert await read_as(redis_url, stream, "a", 9) == [4, 5]
+    await ask(redis_url, *shlex.split(warning.split("`")[1]))
+    assert await read_as(redis_url, stream, "a", 9) == [2, 3, 4, 5]
+
+
+async def test_a_stop_keeps_the_count_of_attempts(reader, redis_url, stream):
+    await add(redis_url, stream, 1)
+    broker = await reader()
+    async with billing(broker) as deliveries:
+        await (await receive(deliveries)).retry(timedelta(0), "failed")
+        await receive(deliveries)
+
+    await broker.close()
+
+    async with billing(await reader()) as deliveries:
+        assert (await receive(deliveries)).attempt == 2
 
 
 async def test_a_takeover_claims_more_than_one_page_of_entries(reader, redis_url, stream):

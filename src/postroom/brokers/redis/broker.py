@@ -3,7 +3,7 @@
 import os
 import socket
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from itertools import count
@@ -11,6 +11,7 @@ from secrets import token_hex
 from typing import Literal
 
 from postroom._internal.clock import check_span
+from postroom._internal.tasks import timeout_after
 from postroom.broker import (
     APPLY,
     BrokerFeatures,
@@ -35,7 +36,7 @@ from postroom.brokers.client import (
 from postroom.brokers.destinations import topics_by_name
 from postroom.brokers.partitioned import PartitionedSubscription
 from postroom.brokers.partitions import MOVE, Move, check_partitions, mismatch
-from postroom.brokers.redis import foreign, sending, topology
+from postroom.brokers.redis import foreign, handover, sending, topology
 from postroom.brokers.redis.admin import Admin
 from postroom.brokers.redis.client import Client, Options
 from postroom.brokers.redis.consumer import Consumer, GroupMissing, KnownGroups
@@ -194,6 +195,19 @@ class RedisBroker:
         for subscription in list(self._subscriptions):
             subscription.fail(CLOSED)
             await subscription.leave()
+        try:
+            await self._hand_over()
+        finally:
+            await self._disconnect()
+
+    async def _hand_over(self) -> None:
+        # Not after each subscription: a consumer that resubscribes must recognize redeliveries.
+        for group in {group for group, _ in self._joined}.intersection(self._sources.foreign):
+            with suppress(BrokerUnavailable, TimeoutError):  # `status` reports what is left
+                async with timeout_after(self._options.timeout):
+                    await handover.hand_over(self._consuming(), self._names_of(group), group)
+
+    async def _disconnect(self) -> None:
         clients = (self._consuming_client, self._publishing_client)
         self._consuming_client = self._publishing_client = self._publisher = None
         for client in clients:

@@ -80,6 +80,12 @@ def _escaped(group: str) -> str:
     return group.replace("%", "%25").replace(":", "%3A")
 
 
+def id_before(entry: bytes) -> str:
+    """Return the highest id that is below an entry's."""
+    milliseconds, sequence = map(int, entry.split(b"-"))
+    return f"{milliseconds}-{sequence - 1}" if sequence else f"{milliseconds - 1}-{_MAX_SEQUENCE}"
+
+
 def start_id(source: Source, since: bytes = b"0") -> bytes:
     """Return the id after which a new group starts, which is not before `since`."""
     if isinstance(source.start, str):

@@ -1,0 +1,49 @@
+"""Leave an existing group to its old consumer, which usually reads no pending entries."""
+
+import logging
+import shlex
+
+from postroom.brokers.mapping import decode_text
+from postroom.brokers.redis import mapping, scripts
+from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.partition import Members
+from postroom.brokers.redis.topology import OWN_CONSUMERS, Names, id_before
+from postroom.diagnostics import Problem
+
+_log = logging.getLogger(__name__)
+
+
+async def hand_over(client: Client, names: Names, group: str) -> None:
+    """Make stranded entries unread where that repeats nothing, and log the rest."""
+    if await stranded_entries(client, names, group) is None:
+        return
+    stream = names.stream(names.source.stream or "")
+    # If the server refuses the script, the entries stay pending and are reported.
+    await client.script(scripts.REWIND, [stream], names.group(group))
+    if stranded := await stranded_entries(client, names, group):
+        _log.warning("%s (%s)", stranded.problem, stranded.fix)
+
+
+async def stranded_entries(client: Client, names: Names, group: str) -> Problem | None:
+    """Report what our stopped consumers have left pending in another program's group."""
+    stream = names.source.stream or ""
+    redis_group = names.group(group)
+    if (await Members(client, names.members(group, 1)).read()).members():
+        return None
+    rows = map(mapping.named, await client.call("XINFO", "CONSUMERS", stream, redis_group))
+    pending = {decode_text(row[b"name"]): int(row[b"pending"]) for row in rows}
+    own_counts = [count for name, count in pending.items() if name.startswith(OWN_CONSUMERS)]
+    is_shared = names.source.group or len(own_counts) < len(pending)
+    if not (is_shared and any(own_counts)):
+        return None
+    _, oldest, *_ = await client.call("XPENDING", stream, redis_group)
+    if oldest is None:
+        return None
+    rewind = shlex.join(["XGROUP", "SETID", stream, redis_group, id_before(oldest)])
+    return Problem(
+        problem=f"Postroom has left {sum(own_counts)} of the entries of {stream!r} pending in the "
+        f"group {redis_group!r}, where a consumer that reads only new entries never gets them",
+        fix="start Postroom again; or, to go back to the old consumer, let it XAUTOCLAIM them, or "
+        f"first run `{rewind}`, which also repeats the later entries that were handled",
+        advisory=True,
+    )
