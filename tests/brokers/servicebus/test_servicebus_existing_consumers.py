@@ -7,11 +7,12 @@ from uuid import UUID
 import pytest
 from azure.servicebus import ServiceBusMessage
 
-from postroom import Route
+from postroom import Postroom, Route, Settings
 from postroom.broker import Destination
 from postroom.brokers.servicebus import ServiceBusBroker, mapping
 from postroom.errors import RefusedForGood
 from postroom.message import FIELDS
+from postroom.operations import Operations
 from tests.brokers.producing import (
     PAID,
     UNSUPPORTED,
@@ -96,6 +97,21 @@ async def test_a_missing_queue_is_not_created(bus):
     broker = await bus.broker(management=bus.management, declare=True)
 
     await assert_only_its_key_waits(broker, "queue", bus.topic, f"{bus.topic}-typo")
+
+
+async def test_a_producer_is_not_judged_by_the_subscriptions_of_others(bus):
+    neighbour = await bus.broker(management=bus.management, sessions=False)
+    await neighbour.apply_topology({"billing": [bus.topic]})
+    queue = bus.admin.create_queue(f"{bus.topic}-theirs").name
+    url = f"{bus.connection_string()};management={bus.management}"
+    settings = Settings(store="memory:", broker=url, routes=[Route(queue=queue)])
+
+    async with Postroom(settings, observers=()) as postroom:
+        status = await Operations(postroom).status()
+        report = await Operations(postroom).checks()
+
+    assert [finding for finding in report.findings if bus.topic in finding.problem] == []
+    assert (status.health, status.brokers[0].queues) == ("healthy", [])
 
 
 async def test_a_topic_without_subscriptions_is_reported(bus):

@@ -242,6 +242,7 @@ class ServiceBusBroker:
             check_entity(example_name(destination))
         except ValueError as error:
             raise SettingsError(str(error)) from error
+        self._known.has_destinations = True
 
     async def publish_to(
         self,

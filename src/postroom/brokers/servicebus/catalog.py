@@ -27,6 +27,12 @@ class Known:
         self.groups: dict[str, str] = {}
         self.topics = {queue.lower(): queue for queue in names.queues}
         self._sources: dict[tuple[str, str], Source] = {}
+        self.has_destinations = False
+
+    @property
+    def only_destinations(self) -> bool:
+        """Whether the client is only known to publish to entities that others own."""
+        return self.has_destinations and not (self.groups or self.topics)
 
     def add_groups(self, groups: Iterable[str]) -> None:
         """Add groups whose topics are unknown."""
@@ -103,8 +109,8 @@ class Catalog:
         return sorted(unique.values(), key=lambda one: (one.source.group, one.source.topic))
 
     async def topics(self) -> list[Any]:
-        """Return the SDK's `TopicProperties` of all topics in the namespace."""
-        if await self._management.tier() == BASIC:
+        """Return the SDK's `TopicProperties` of all topics that may concern this client."""
+        if self._known.only_destinations or await self._management.tier() == BASIC:
             return []
         return await self._management.list_of("the list of topics", lambda sdk: sdk.list_topics())
 
