@@ -386,6 +386,8 @@ class QueueStatus:
     """The group's live consumers; None if the broker does not report them."""
     owners: Mapping[str, Sequence[int]] | None = field(default=None, hash=False)
     """The partitions of each live consumer; None without partitions, or if it is not reported."""
+    stranded: str | None = None
+    """Describes messages that stopped consumers keep from other programs, and how to free them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

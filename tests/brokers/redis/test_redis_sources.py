@@ -14,6 +14,7 @@ from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.supervisor import require_shareable
 from postroom.codecs import decode
 from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError, TopologyMissing
+from postroom.operations import Operations
 from tests.brokers.redis.fixtures import TOPIC, ask, billing, message, opened, outcome, receive
 
 GROUPS = {"billing": [TOPIC]}
@@ -109,6 +110,24 @@ async def test_a_stop_reports_entries_before_a_handled_one(reader, redis_url, st
     assert await read_as(redis_url, stream, "a", 9) == [4, 5]
     await ask(redis_url, *shlex.split(warning.split("`")[1]))
     assert await read_as(redis_url, stream, "a", 9) == [2, 3, 4, 5]
+
+
+async def test_status_and_doctor_report_what_a_kill_left(tmp_path, redis_url, prefix, stream):
+    await add(redis_url, stream, 5)
+    await read_as(redis_url, stream, "postroom:killed", 3)
+
+    url = f"{redis_url}?prefix={prefix}"
+    async with Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker=url) as app:
+        await app.store.migrate()
+        consumer = app.consumer("billing", source=Source(stream=stream, group="old"))
+        operations = Operations(app)
+        status, report = await operations.status(consumer), await operations.checks(consumer)
+        [problem] = [text for text in status.problems if "has left 3 of the entries" in text]
+        await ask(redis_url, *shlex.split(problem.split("`")[1]))
+
+        assert any("has left 3" in finding.problem for finding in report.findings)
+        assert await read_as(redis_url, stream, "a", 9) == [1, 2, 3, 4, 5]
+        assert not any("has left" in text for text in (await operations.status(consumer)).problems)
 
 
 async def test_a_stop_keeps_the_count_of_attempts(reader, redis_url, stream):

@@ -16,6 +16,7 @@ from postroom.brokers.partitions import partition_of, total
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.consumer import Entry
+from postroom.brokers.redis.handover import stranded_entries
 from postroom.brokers.redis.layout import Layouts
 from postroom.brokers.redis.mapping import Fields
 from postroom.brokers.redis.partition import Members
@@ -88,6 +89,8 @@ class Admin:
                 status = await self._status(names, stream, names.group(group), info)
                 dead = await self._client.call("XLEN", names.dead(group))
                 members = (await Members(self._client, names.members(group, 1)).read()).members()
+                if stranded := await stranded_entries(self._client, names, group):
+                    status = replace(status, stranded=f"{stranded.problem} ({stranded.fix})")
                 return [
                     replace(
                         status, group=group, topic=ALL_TOPICS, dead=dead, consumers=len(members)

@@ -81,6 +81,7 @@ def find_problems(
         yield _problem(ProblemCode.DEAD_LETTERS, "", keys, "held", "list")
     for broker in status.brokers:
         yield from _queue_problems(status, broker, sources, limits)
+        yield from _stranded_messages(status, broker, sources.postroom.name)
 
 
 def shared_problems(host: AnyApp, brokers: Iterable[BrokerStatus]) -> Iterator[StatusFinding]:
@@ -173,6 +174,15 @@ def _still_subscribed(
                 "this database; see its log",
                 consumer=consumer_of_group(outbox, group),
             )
+
+
+def _stranded_messages(
+    status: Status, broker: BrokerStatus, outbox: str | None
+) -> Iterator[StatusFinding]:
+    for queue in broker.queues or ():
+        if queue.stranded and _has_no_consumer(queue, status, outbox):
+            about, name = f"group {queue.group}", consumer_of_group(outbox, queue.group)
+            yield _problem(ProblemCode.NO_WORKER, about, queue.stranded, consumer=name)
 
 
 def _pause_of(group: str, status: Status, outbox: str | None) -> Pause | None:
