@@ -7,12 +7,13 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
 from bench import fixtures
+from postroom.broker import Broker
 from postroom.relay import Relay, RelayBroker
 from postroom.relay.options import RelayOptions
 from postroom.route import Route, Routes
 from postroom.store import Store
 
-S = TypeVar("S", bound=Store)
+S = TypeVar("S", bound=Store | Broker)
 _RELAY_TIMEOUT = 180.0
 
 
@@ -68,7 +69,7 @@ class ServerDatabase(Database, Protocol):
 
 @asynccontextmanager
 async def opened(store: S) -> AsyncIterator[S]:
-    """Yield the store, open."""
+    """Yield the store or broker, open."""
     await store.open()
     try:
         yield store

@@ -100,7 +100,9 @@ async def drain(
             case "postroom-task":
                 await _defer_tasks(url, work, count)
             case _:
-                await _fill_inbox(url, connection, count, work.keys)
+                await fill(
+                    url, connection, count, work.keys, Route(types=(TYPE,), consumers=(CONSUMER,))
+                )
         await connection.execute("analyze")
         with _worker(url, contestant, work, log) as process:
             samples = await sample_progress(connection, process, count, log)
@@ -125,10 +127,11 @@ async def new_database(server: str) -> AsyncIterator[tuple[str, Any]]:
         yield url, connection
 
 
-async def _fill_inbox(url: str, connection: Any, count: int, keys: int) -> None:
+async def fill(url: str, connection: Any, count: int, keys: int, route: Route) -> None:
+    """Create the tables, and put a backlog on the route."""
     async with opened(PostgresqlStore(url)) as store:
         await store.migrate()
-        outbox = Outbox(store, routes=Routes([Route(types=(TYPE,), consumers=(CONSUMER,))]))
+        outbox = Outbox(store, routes=Routes([route]))
         for first in range(0, count, _PUT):
             messages = [
                 Message(type=TYPE, payload=payload(number), key=f"k{number % keys}")

@@ -17,7 +17,7 @@ from statistics import median
 
 from bench.postgresql.server import described, server
 from bench.report import Measure, Result, compared
-from bench.workers import call_counts, foreign
+from bench.workers import call_counts, foreign, relay
 from bench.workers.drain import Run, RunFailed, Work, drain, summarize
 
 _POSTROOM = ("postroom", "postroom-batch")
@@ -33,7 +33,7 @@ RACES = {
     "django": (Work(client="django"), _SYNC),
     "task": (Work(client="sqlalchemy"), ("postroom-task", "hand-written", "procrastinate")),
 }
-NAMES = (*RACES, "backlog", "call-count", "foreign")
+NAMES = (*RACES, "backlog", "call-count", "foreign", "relay")
 _RATIOS = (
     ("quick", "postroom", "hand-written", 0.9),
     ("quick", "postroom-own-begin", "hand-written", None),
@@ -72,6 +72,8 @@ def opened(
         measurements["call-count"] = partial(call_counts.measure, url, options.messages or 1_600)
         sizes = options.messages or 6_000, options.rounds or 6
         measurements["foreign"] = partial(foreign.measure, url, *sizes)
+        sizes = options.messages or 60_000, options.rounds or 10
+        measurements["relay"] = partial(relay.measure, url, *sizes)
         yield f"{peers}, {asyncio.run(described(url, origin))}", measurements
 
 
