@@ -215,6 +215,22 @@ async def test_headers_copied_to_another_message_are_ignored(
     assert (retried.message, retried.attempt) == (received, 2)
 
 
+async def test_copied_properties_give_each_body_its_own_id(broker, plain, exchange, send):
+    plain.queue_declare(exchange, durable=True)
+    await send(Route(queue=exchange), message("ours", topic="other"))
+    copied = take(plain, exchange)[1]
+
+    for body in (b"1", b"2", b"1"):
+        plain.basic_publish(exchange, TOPIC, body, copied)
+
+    async with broker.subscribe([TOPIC], group="billing", prefetch=3) as deliveries:
+        first, second, duplicate = [await receive(deliveries) for _ in range(3)]
+        await first.retry(SOON, "not yet")
+        retried = await receive(deliveries)
+    assert first.message.type == TOPIC
+    assert first.message.id == duplicate.message.id == retried.message.id != second.message.id
+
+
 async def test_a_wrong_user_id_affects_no_other_message(broker, plain, exchange, user_id):
     wrong = with_fields(message("b"), user_id="somebody")
     right = with_fields(message("c"), user_id=user_id)

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache, partial
 from hashlib import sha256
+from zlib import crc32
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import OURS, Binding
@@ -65,6 +66,7 @@ RESERVED = frozenset(
 )
 _ESCAPE = b"postroom-header-"
 """Prefix for header names that the driver or RabbitMQ reserves."""
+_IDENTIFYING = {"message_id": frames.MESSAGE_ID, "type": frames.TYPE}
 _KEPT_IF_COPIED = (_ESCAPE, SENSITIVE.encode(), OURS.encode())
 """Without the last, copied CloudEvents attributes would replace a new message's id and type."""
 _SPECIAL = (
@@ -130,7 +132,9 @@ def custom_properties(
                 headers[_DISPLACED[flag]] = text_value(own[1:].decode())
             if given is not None:
                 encoded[flag] = given
-    headers[_DIGEST] = text_value(_digest(encoded, message.payload))
+    added = [flag for name, flag in _IDENTIFYING.items() if name not in fields.properties]
+    digests = [_digest(encoded, message.payload), *(_checksum(encoded, flag) for flag in added)]
+    headers[_DIGEST] = text_value(" ".join(digests))
     return Properties(fields=encoded, headers=headers)
 
 
@@ -139,6 +143,28 @@ def _digest(encoded: Mapping[int, bytes], body: bytes) -> str:
     digest = sha256(encoded.get(frames.MESSAGE_ID, b"\0") + encoded.get(frames.TYPE, b"\0"))
     digest.update(body)
     return digest.hexdigest()[:16]
+
+
+def _checksum(encoded: Mapping[int, bytes], flag: int) -> str:
+    return f"{crc32(encoded.get(flag, b''), flag):08x}"
+
+
+def _without_copied_identity(properties: Properties, body: bytes) -> Properties:
+    """Undo what another service has copied from a message of ours to a new one."""
+    sent_digest, *checksums = (properties.header(_DIGEST) or "").split(" ")
+    encoded = dict(properties.fields)
+    digest = _digest(encoded, body)
+    if digest == sent_digest:
+        return properties
+    for name in list(properties.headers):
+        if name.startswith(PREFIX.encode()) and not name.startswith(_KEPT_IF_COPIED):
+            del properties.headers[name]
+    if _checksum(encoded, frames.TYPE) in checksums:
+        encoded.pop(frames.TYPE, None)
+    if _checksum(encoded, frames.MESSAGE_ID) in checksums:
+        copied_id = encoded.get(frames.MESSAGE_ID, b"")[1:200]
+        encoded[frames.MESSAGE_ID] = frames.short_bytes(b"%b~%b" % (copied_id, digest.encode()))
+    return Properties(fields=encoded, headers=properties.headers)
 
 
 def _custom_headers(message: Message, fields: BrokerFields, *, is_foreign: bool) -> Table:
@@ -230,11 +256,8 @@ def read_properties(content: RawMessage, queues: Collection[str]) -> Properties:
     _, properties = frames.read_header(content.header)
     if _is_ordinary(properties):
         return properties
-    digest = properties.header(_DIGEST)
-    if digest is not None and digest != _digest(properties.fields, content.body):
-        for name in list(properties.headers):
-            if name.startswith(PREFIX.encode()) and not name.startswith(_KEPT_IF_COPIED):
-                del properties.headers[name]
+    if _DIGEST in properties.headers:
+        properties = _without_copied_identity(properties, content.body)
     if _ROUTING_KEY not in properties.headers:
         properties.headers.update(_origin(content, properties, queues))
     return properties
