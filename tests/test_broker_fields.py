@@ -9,6 +9,7 @@ import pytest
 
 from postroom import Message, Postroom, Route, Settings
 from postroom.broker_fields import BrokerFields
+from postroom.chain import caused_by
 from postroom.codecs import encode
 from postroom.codecs.wire_fields import key_text
 from postroom.errors import InvalidMessage, SettingsError
@@ -104,6 +105,30 @@ def test_the_property_message_id_replaces_only_a_generated_id():
     assert prepared({}, RABBITMQ, type="t", **options).id == "e-2"
     assert prepared(Message(type="t", payload=b""), RABBITMQ, **options).id == "e-2"
     assert prepared({}, RABBITMQ, type="t", id="own", **options).id == "own"
+
+
+@pytest.mark.parametrize("is_prebuilt", [False, True])
+def test_the_headers_of_a_stored_retry_can_be_forwarded_with_their_types(is_prebuilt):
+    fields = BrokerFields(headers={"retries": 1}, is_received=True)
+    added = {"postroom-broker-position": "offset 7", "postroom-seq": "1"}
+    headers = {"retries": "1", FIELDS: fields.to_header(), **added}
+    cause = Message(type="t", payload=b"{}", headers=headers)
+
+    with caused_by(cause):
+        if is_prebuilt:
+            sent = prepared(replace(cause, id="new"), RABBITMQ)
+        else:
+            sent = prepared({}, RABBITMQ, type="t", headers=headers)
+
+    assert sent.broker_fields == fields
+    assert added.keys().isdisjoint(sent.headers)
+
+
+def test_a_forwarded_header_that_fits_only_once_stays_text():
+    fields = BrokerFields(headers={"large": b"x" * 17_000}, is_received=True)
+    headers = {"large": "x" * 17_000, FIELDS: fields.to_header()}
+
+    assert list(prepared(Message(type="t", payload=b"", headers=headers)).headers) == ["large"]
 
 
 def test_none_with_a_type_name_is_still_json():

@@ -19,12 +19,15 @@ TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
 OUTBOX = "postroom-outbox"
 """The name of the outbox that a message comes from; relays of named outboxes add it."""
 
+POSITION = "postroom-broker-position"
+"""Where a message was in its broker; a consumer adds it when it stores the message."""
+
 TraceHeaders = tuple[str, str]
 """A well-formed `traceparent`, and its `tracestate` or an empty string."""
 
 _TASK_LABELS = frozenset({"task-tick", "task-error", "task-key"})
 _LABELS = _TASK_LABELS.union(
-    {"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX, REPLAY, REPROCESS}
+    {"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX, POSITION, REPLAY, REPROCESS}
 )
 """Headers that Postroom adds to one message; they must not be copied to another."""
 _EVENT_ID = "ce-id"
@@ -92,6 +95,12 @@ def chained(
         own = {name: text for name, text in own.items() if not name.startswith("ce-")}
     message = message.with_headers({**_inherited_headers(cause.id, cause_headers), **own})
     return with_trace(message, trace_of(cause_headers), max_header_bytes) if trace else message
+
+
+def without_reserved_labels(headers: Mapping[str, str]) -> dict[str, str]:
+    """In a handler, leave out those headers of the handled message that `put` would refuse."""
+    labels = () if _cause.get() is None else _LABELS - _TASK_LABELS
+    return {name: text for name, text in headers.items() if name not in labels}
 
 
 def _inherited_headers(identity: str, cause_headers: Mapping[str, str]) -> dict[str, str]:

@@ -719,11 +719,13 @@ class _Encoder:
     def _fit_to_broker(self, message: Message) -> Message:
         """Refuse what the broker cannot carry; fields that are only forwarded are left out."""
         route = self._routes.of_type(message.type)
-        if route is None or not route.uses_broker:
+        if route is None:
             return message
         refusal = self._refusal(route, message)
-        is_broker_known = route.broker in self._routes.brokers
-        if (refusal or not is_broker_known) and message.broker_fields.is_received:
+        is_broker_known = not route.uses_broker or route.broker in self._routes.brokers
+        size = sum(len(name) + len(text.encode()) for name, text in message.headers.items())
+        may_forward = is_broker_known and not refusal and size <= self._limits.max_headers_bytes
+        if not may_forward and message.broker_fields.is_received:
             headers = {name: text for name, text in message.headers.items() if name != FIELDS}
             message = message.with_headers(headers)
             refusal = self._refusal(route, message)
@@ -732,7 +734,7 @@ class _Encoder:
         return message
 
     def _refusal(self, route: Route, message: Message) -> str | None:
-        broker = self._routes.brokers.get(route.broker)
+        broker = self._routes.brokers.get(route.broker) if route.uses_broker else None
         try:
             if route.external:
                 message.broker_fields.require_only(f"the connector of the route {route.name!r}")

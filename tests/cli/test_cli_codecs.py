@@ -56,6 +56,21 @@ def test_rehearse_fails_on_a_payload_that_the_codec_cannot_read(shop, dead_order
     assert row["result"] == "undecodable"
 
 
+def test_rehearse_applies_type_from_to_the_outbox(shop, monkeypatch):
+    module = ModuleType("deletions")
+    module.billing = Consumer(
+        "billing", begin=lambda: None, store=SqliteStore("shop.db"), type_from=lambda _: "deleted"
+    )
+    module.billing.on("order", into=dict)(lambda _: None)
+    module.billing.on("deleted")(lambda _: None)
+    monkeypatch.setitem(sys.modules, "deletions", module)
+    shop.put(Message(type="order", payload=None, key="a"))
+
+    [row] = shop.cli("rehearse", "deletions:billing", "--json").json["types"]
+
+    assert (row["type"], row["result"]) == ("deleted", "ok")
+
+
 def test_an_outage_is_named(shop, dead_order, schema_registry):
     message_id = dead_order()
     schema_registry.failure = 503

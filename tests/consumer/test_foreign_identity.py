@@ -582,3 +582,7 @@ async def test_deliver_gives_only_equal_messages_the_same_position(simple):
     results = await deliver(consumer, first, second, first)
 
     assert results == [Result.DONE, Result.DONE, Result.DUPLICATE]
+
+
+async def test_an_empty_key_field_is_no_key(simple):
+    assert identify(consumer_of(simple, **RULES), foreign("created", "", 1)).message.key is None

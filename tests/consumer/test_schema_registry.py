@@ -173,6 +173,15 @@ async def test_each_topic_has_its_own_key_format(simple, number):
     assert identified.message.key == str(number)
 
 
+def test_a_key_and_its_bytes_have_one_order(schema_registry):
+    order = order_class(schema_registry)
+    value = encode(order("a", 1))
+
+    tombstone = encode(None, type=order, key=value.broker_fields.key)
+
+    assert (tombstone.key, tombstone.broker_fields.key) == ("a", value.broker_fields.key)
+
+
 async def while_slow(registry, work):
     """Run the work; the registry answers only if the event loop runs during its request."""
     registry.answering.clear()

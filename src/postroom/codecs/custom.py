@@ -35,6 +35,17 @@ def encode_key(codec: Codec, key: object, draft: Message) -> bytes | None:
     return _encoded(codec, lambda: encode(key, draft), draft, "key")
 
 
+def text_of_given_key(codec: Codec, data: bytes, draft: Message) -> str:
+    """Return the ordering key that a put of the decoded key has, so that both share one order."""
+    try:
+        return decode_key([codec], data, draft)
+    except ValueError as error:
+        raise InvalidMessage(
+            f"the codec of {draft.type} cannot decode the given key ({error}); pass the key itself "
+            "instead of its bytes"
+        ) from None
+
+
 def _encoded(codec: Codec, write: Callable[[], object], draft: Message, part: str) -> bytes:
     cause = None
     try:
@@ -67,7 +78,7 @@ def decode_payload(codec: Codec, message: Message) -> object:
 
 def decode_key(codecs: Sequence[Codec], data: bytes, message: Message) -> str:
     """Return the ordering key by the first codec that reads it. Raises like `decode_payload`."""
-    failure = ValueError("its deserializer returned nothing")
+    failure = ValueError("no key deserializer returned a key")
     for codec in codecs:
         try:
             key = codec.decode_key and _decoded(codec, codec.decode_key, data, message)

@@ -13,6 +13,7 @@ from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import BatchIds, DerivedIds
 from postroom._internal.durations import Duration
 from postroom._internal.fast_init import draft_of
+from postroom.chain import without_reserved_labels
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
 from postroom.codecs.serializers import codec_of, field_value, to_readable_json
@@ -166,6 +167,9 @@ def _with_codec(message: Message, codec: Codec, event: object, key: object) -> M
 
     draft: Any = replace(message, topic=message.topic or message.type, headers={**message.headers})
     record_key = custom.encode_key(codec, key, draft)
+    if isinstance(key, bytes) and codec.encode_key is not None:
+        record_key = key
+        draft = replace(draft, key=custom.text_of_given_key(codec, key, draft))
     payload = None if event is None else custom.encode_payload(codec, event, draft)
     headers = MappingProxyType(draft.headers)
     message = replace(draft, topic=message.topic, payload=payload, headers=headers)
@@ -312,8 +316,11 @@ def _headers(headers: Mapping[str, str] | None, declared: MessageType) -> Mappin
         return NO_HEADERS
     if headers is not None and not isinstance(headers, Mapping):
         raise InvalidMessage(f"headers must be a mapping, not {type(headers).__name__}")
-    made = dict(headers or {})
-    made.pop(FIELDS, None)  # copied from another message
+    made = without_reserved_labels(headers or {})
+    if FIELDS in made:
+        from postroom.codecs.wire_fields import header_types_of  # noqa: PLC0415 - rarely needed
+
+        made[FIELDS] = header_types_of(made[FIELDS])
     if declared.revision > 1:
         made[REVISION] = str(declared.revision)
     if declared.sensitive:

@@ -48,6 +48,12 @@ def with_stored_fields(
     return message.with_headers(headers)
 
 
+def header_types_of(stored: str) -> str:
+    """Return the part of another message's fields that belongs to its copied headers."""
+    headers = BrokerFields.from_header(stored).headers
+    return BrokerFields(headers=headers, is_received=True).to_header()
+
+
 def key_text(key: bytes) -> str:
     """Return the ordering key of a binary key, as a consumer stores it."""
     return fit_text(key.decode("utf-8", "backslashreplace"), MAX_KEY_BYTES) or "b''"

@@ -278,9 +278,17 @@ class Rehearser:
                 consumers = [*subscribers] or [None]
         for consumer in consumers:
             if consumer is None or name is None:
-                await self._add(consumer, message, row.state, row.unreadable)
+                typed = await self._as_typed_by(consumer, message)
+                await self._add(consumer, typed, row.state, row.unreadable)
             else:
                 await self._add_stored(consumer, row)
+
+    async def _as_typed_by(self, consumer: Consumer | None, message: Message) -> Message:
+        if consumer is None or consumer.type_from is None:
+            return message
+        identifier = self._identifiers[consumer]
+        delivery = await identifier.run(partial(identifier.of_sample, Sample(message=message)))
+        return replace(message, type=delivery.message.type)
 
     async def _add_stored(self, consumer: Consumer, row: Entry) -> None:
         identifier = self._identifiers[consumer]

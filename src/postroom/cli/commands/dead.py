@@ -10,6 +10,7 @@ import typer
 from typer.core import TyperGroup
 
 from postroom._internal.redact import redacted
+from postroom.chain import POSITION
 from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage, exit_code_for, suggesting
 from postroom.cli.filters import (
@@ -90,7 +91,6 @@ app = typer.Typer(
     help="List, group, show, replay or discard dead messages.",
 )
 
-_BROKER_POSITION = "postroom-broker-position"
 _HINTS = {
     "inbox_not_found": "or name it with --consumer MODULE:CONSUMER",
     "overtakes_dead": "to keep the order, select only by cause, and add each with --cause",
@@ -490,7 +490,7 @@ def _print_list(found: Sequence[dict[str, Any]]) -> None:
     numbered = any("position" in each for each in found)
     fields = [*(["position"] if numbered else []), "id", "type", "key", "where", "attempts"]
     fields = ["outbox", *fields] if "outbox" in found[0] else fields
-    found = [{**each, "broker position": each["headers"].get(_BROKER_POSITION)} for each in found]
+    found = [{**each, "broker position": each["headers"].get(POSITION)} for each in found]
     found = [{**each, "type": type_title(each["type"])} for each in found]
     if any(each["broker position"] for each in found):
         fields.insert(-1, "broker position")

@@ -7,6 +7,7 @@ from datetime import timedelta
 
 from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
+from postroom.chain import POSITION
 from postroom.codecs import (
     MAX_CONTENT_TYPE_BYTES,
     MAX_KEY_BYTES,
@@ -17,7 +18,6 @@ from postroom.codecs.validation import MAX_ID_BYTES, fit_text
 from postroom.consumer.receiving.rules import INT64_LIMIT, UnidentifiedError
 from postroom.message import Message, with_identity
 
-_POSITION = "postroom-broker-position"
 UNIDENTIFIED = "postroom-unidentified"
 """The header of a stored message whose rules have failed: JSON with the fields that they saw."""
 
@@ -182,7 +182,7 @@ def message_to_store(delivery: Delivery) -> Message:
         headers = {**message.headers, UNIDENTIFIED: delivery.original_fields()}
         message = message.with_headers(headers)
     position = _position(delivery)
-    return message.with_headers({**message.headers, _POSITION: position}) if position else message
+    return message.with_headers({**message.headers, POSITION: position}) if position else message
 
 
 def _position(delivery: Delivery) -> str:

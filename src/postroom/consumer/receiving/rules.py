@@ -191,7 +191,7 @@ class Rules:
             key, version = (self._raw_field(message, registration.into, name) for name in names)
         else:
             key, version = (self._field(event, name) for name in names)
-        return key, _version(version)
+        return key or None, _version(version)
 
     def _field(self, event: object, name: str | None) -> str | None:
         if name is None:
