@@ -18,11 +18,14 @@ import psutil
 
 from bench.database import opened
 from bench.processes import TIMEOUT, peak_megabytes
+from bench.report import Result, compared
 from bench.workers import peers
 from bench.workers.workload import CONSUMER, TYPE, payload
 from postroom import Message, Outbox, Route, Routes
 from postroom.stores.postgresql import PostgresqlStore
 
+BASELINE = os.environ.get("BENCH_BASELINE")
+"""The `src` folder of another commit, which the contestant `baseline` runs."""
 _FROM, _TO = 0.2, 0.95
 """The part of the backlog that is timed, which leaves out the start and the last slow messages."""
 _SAMPLE_INTERVAL = 0.1
@@ -81,6 +84,17 @@ def summarize(samples: Sequence[Sample], count: int) -> Run:
         cpu_micros=(last.cpu_seconds - first.cpu_seconds) / effects * 1e6,
         peak_megabytes=last.peak_megabytes,
     )
+
+
+def ratios(
+    title: str, runs: Sequence[Run], others: Sequence[Run], goal: float | None
+) -> Iterator[Result]:
+    """Compare the rate and the CPU time of two contestants, round by round."""
+    pairs = list(zip(runs, others, strict=True))
+    rates = [(run.rate, other.rate) for run, other in pairs]
+    yield compared(title, rates, unit="messages/s", goal=goal, bound="at least")
+    micros = [(run.cpu_micros, other.cpu_micros) for run, other in pairs]
+    yield compared(f"{title}, CPU", micros, unit="us/message")
 
 
 async def drain(
@@ -152,8 +166,9 @@ async def _defer_tasks(url: str, work: Work, count: int) -> None:
 def environment(url: str, contestant: str, work: Work) -> dict[str, str]:
     """Return the environment variables of a contestant's processes."""
     env = {name: value for name, value in os.environ.items() if not name.startswith("POSTROOM_")}
+    paths = [BASELINE, *sys.path] if BASELINE and contestant == "baseline" else sys.path
     return env | {
-        "PYTHONPATH": os.pathsep.join(str(Path(entry).absolute()) for entry in sys.path),
+        "PYTHONPATH": os.pathsep.join(str(Path(entry).absolute()) for entry in paths),
         "BENCH_URL": url,
         "BENCH_WORKER": contestant,
         "BENCH_CLIENT": work.client,

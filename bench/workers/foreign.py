@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import os
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -13,14 +12,16 @@ import kombu
 
 from bench.database import opened
 from bench.processes import serving
-from bench.report import Result, compared
+from bench.report import Result
 from bench.workers.drain import (
+    BASELINE,
     Run,
     RunFailed,
     Work,
     environment,
     new_database,
     python_process,
+    ratios,
     sample_progress,
     summarize,
 )
@@ -31,13 +32,11 @@ from postroom.lab.servers.rabbitmq import any_server
 from postroom.stores.postgresql import PostgresqlStore
 
 _COMMAND = ("postroom", "--app", "bench.workers.foreign_app:app", "run")
-_BASELINE = os.environ.get("BENCH_BASELINE")
-"""The `src` folder of another commit, to compare the rate of Postroom's own messages."""
 
 
 def measure(server: str, count: int, rounds: int, directory: Path) -> Iterator[Result]:
     """Yield the ratios of alternating rounds."""
-    names = ["own", "foreign", *(["baseline"] if _BASELINE else [])]
+    names = ["own", "foreign", *(["baseline"] if BASELINE else [])]
     runs: dict[str, list[Run]] = {name: [] for name in names}
     with serving("rabbitmq", any_server) as url:
         broker = url.partition("?")[0]
@@ -47,12 +46,8 @@ def measure(server: str, count: int, rounds: int, directory: Path) -> Iterator[R
             names.append(names.pop(0))
     for name, other, goal in (("foreign", "own", 0.9), ("own", "baseline", 1)):
         if other in runs:
-            pairs = list(zip(runs[name], runs[other], strict=True))
             title = f"RabbitMQ, {count:,} messages: {name} against {other}"
-            rates = [(run.rate, baseline.rate) for run, baseline in pairs]
-            yield compared(title, rates, unit="messages/s", goal=goal, bound="at least")
-            micros = [(run.cpu_micros, baseline.cpu_micros) for run, baseline in pairs]
-            yield compared(f"{title}, CPU", micros, unit="us/message")
+            yield from ratios(title, runs[name], runs[other], goal)
 
 
 async def _drain(server: str, broker: str, name: str, count: int, directory: Path) -> Run:
@@ -65,8 +60,6 @@ async def _drain(server: str, broker: str, name: str, count: int, directory: Pat
             await store.migrate()
         env = environment(url, name, Work())
         env["BENCH_BROKER"] = f"{broker}?exchange={exchange}&queue_type=classic"
-        if name == "baseline":
-            env["PYTHONPATH"] = f"{_BASELINE}{os.pathsep}{env['PYTHONPATH']}"
         with python_process(_COMMAND, env, log) as process:
             return summarize(await sample_progress(connection, process, count, log), count)
 

@@ -1,21 +1,22 @@
 """Publish a backlog of ordinary messages with `postroom run`, here and with another commit."""
 
 import asyncio
-import os
 from collections.abc import Iterator
 from pathlib import Path
 from uuid import uuid4
 
 from bench.database import opened
 from bench.processes import serving
-from bench.report import Result, compared
+from bench.report import Result
 from bench.workers.drain import (
+    BASELINE,
     Run,
     Work,
     environment,
     fill,
     new_database,
     python_process,
+    ratios,
     sample_progress,
     summarize,
 )
@@ -24,8 +25,6 @@ from postroom.broker import Builder, Keeper
 from postroom.drivers import broker_of
 from postroom.lab.servers import kafka, rabbitmq
 
-_BASELINE = os.environ.get("BENCH_BASELINE")
-"""The `src` folder of the other commit. Without it, the ratio shows the machine's noise."""
 _APP = "from postroom import Postroom, Settings\napp = Postroom(Settings(store={!r}, broker={!r}))"
 
 
@@ -40,13 +39,9 @@ def measure(server: str, count: int, rounds: int, directory: Path) -> Iterator[R
                 for name in names:
                     runs[name].append(asyncio.run(_publish(server, broker, name, count, directory)))
                 names.reverse()
-        pairs = list(zip(runs["current"], runs["baseline"], strict=True))
-        title = f"{driver}, {count:,} messages: against {'the baseline' if _BASELINE else 'itself'}"
-        rates = [(run.rate, baseline.rate) for run, baseline in pairs]
-        goal = 1 if _BASELINE else None
-        yield compared(title, rates, unit="messages/s", goal=goal, bound="at least")
-        micros = [(run.cpu_micros, baseline.cpu_micros) for run, baseline in pairs]
-        yield compared(f"{title}, CPU", micros, unit="us/message")
+        title = f"{driver}, {count:,} messages: against {'the baseline' if BASELINE else 'itself'}"
+        goal = 1 if BASELINE else None
+        yield from ratios(title, runs["current"], runs["baseline"], goal)
 
 
 async def _publish(server: str, broker_url: str, name: str, count: int, directory: Path) -> Run:
@@ -65,8 +60,6 @@ async def _publish(server: str, broker_url: str, name: str, count: int, director
         module = topic.replace("-", "_")
         (directory / f"{module}.py").write_text(_APP.format(url, broker_url))
         env = environment(url, name, Work())
-        if name == "baseline" and _BASELINE:
-            env["PYTHONPATH"] = f"{_BASELINE}{os.pathsep}{env['PYTHONPATH']}"
         with python_process(("postroom", "--app", f"{module}:app", "run"), env, log) as process:
             samples = await sample_progress(connection, process, count, log)
         if isinstance(broker, Keeper):

@@ -152,7 +152,7 @@ def accepts_trace(message: Message, max_header_bytes: int) -> bool:
     headers = message.headers
     return (
         header_of(headers, TRACEPARENT) is None
-        and _size(headers) + _TRACEPARENT_BYTES <= max_header_bytes
+        and headers_size(headers) + _TRACEPARENT_BYTES <= max_header_bytes
     )
 
 
@@ -168,12 +168,12 @@ def with_trace(message: Message, trace: TraceHeaders | None, max_header_bytes: i
     headers = {**own, TRACEPARENT: parent}
     if state and header_of(own, TRACESTATE) is None:
         both = {**headers, TRACESTATE: printable(state)}
-        if _size(both) <= max_header_bytes:
+        if headers_size(both) <= max_header_bytes:
             return message.with_headers(both)
-    return message.with_headers(headers) if _size(headers) <= max_header_bytes else message
+    return message.with_headers(headers) if headers_size(headers) <= max_header_bytes else message
 
 
-def _size(headers: Mapping[str, str]) -> int:
+def headers_size(headers: Mapping[str, str]) -> int:
     """Return the size as `Limits` counts it; the values may not have been validated yet."""
     text = "".join([f"{name}{value}" for name, value in headers.items()])
     return len(text.encode(errors="replace"))

@@ -21,7 +21,7 @@ from postroom._internal.derived_ids import (
 )
 from postroom._internal.external import Replicating, check_message, unsupported
 from postroom.broker import check_broker_fields
-from postroom.chain import chained, type_of_cause
+from postroom.chain import chained, headers_size, type_of_cause
 from postroom.codecs import PutOptions, check, check_moment, encode_to
 from postroom.codecs.encoding import UNIQUE_NEEDS_PUT, from_prebuilt, is_sensitive_event, may_block
 from postroom.codecs.unique import Unique, pop_unique
@@ -315,7 +315,7 @@ class Outbox:
     ) -> tuple[tuple[Message, ...], AbstractContextManager[object]]:
         if not may_block(events, options):
             return self._encoder.messages(events, options, unique)
-        encoded = await off_loop(partial(self._encoder.messages, events, options, unique))
+        encoded = await in_codec_thread(partial(self._encoder.messages, events, options, unique))
         await self._check(connection)  # the transaction may have ended meanwhile
         return encoded
 
@@ -333,7 +333,7 @@ class Outbox:
         return require_transaction_async(connection, self._encoder.driver)
 
 
-async def off_loop(work: Callable[[], _T]) -> _T:
+async def in_codec_thread(work: Callable[[], _T]) -> _T:
     """Run work with a blocking codec in a thread."""
     from postroom.codecs.blocking import in_thread  # noqa: PLC0415 - only for such codecs
 
@@ -717,13 +717,13 @@ class _Encoder:
         return message
 
     def _fit_to_broker(self, message: Message) -> Message:
-        """Refuse what the broker cannot carry; fields that are only forwarded are left out."""
+        """Refuse what the broker cannot carry, but drop such fields of a received message."""
         route = self._routes.of_type(message.type)
         if route is None:
             return message
         refusal = self._refusal(route, message)
         is_broker_known = not route.uses_broker or route.broker in self._routes.brokers
-        size = sum(len(name) + len(text.encode()) for name, text in message.headers.items())
+        size = headers_size(message.headers)
         may_forward = is_broker_known and not refusal and size <= self._limits.max_headers_bytes
         if not may_forward and message.broker_fields.is_received:
             headers = {name: text for name, text in message.headers.items() if name != FIELDS}

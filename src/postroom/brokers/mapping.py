@@ -46,7 +46,7 @@ def decode_text(data: bytes) -> str:
 
 def is_binary(data: bytes) -> bool:
     """Return whether the data would be changed if it were stored as text."""
-    return b"\0" in data or not (data.isascii() or decode_text(data).encode() == data)
+    return 0 in data or not (data.isascii() or decode_text(data).encode() == data)
 
 
 def set_received_fields(

@@ -34,7 +34,10 @@ from postroom.message import (
 
 
 class PutOptions(TypedDict, total=False):
-    """The options for putting an event; a prebuilt `Message` takes only the last three."""
+    """The options for putting an event.
+
+    A prebuilt `Message` takes only `properties`, `unique` and `unique_for`.
+    """
 
     type: "type | str | None"
     """The `@message` class or type name, for an event that has none (a TypedDict or dict).
@@ -130,7 +133,7 @@ def encode_to(
 
 
 def _given_id(options: PutOptions) -> object:
-    """Receivers deduplicate by the property `message_id`, so it is the id unless there is one."""
+    """Return the option `id`, or else the property `message_id`: receivers use it as the id."""
     properties = options.get("properties")
     if options.get("id") is None and isinstance(properties, Mapping):
         message_id = properties.get("message_id")

@@ -27,7 +27,7 @@ from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.consumer.task_rules import HOOK_SUFFIX, MODULE, TaskRules
 from postroom.errors import SettingsError, UnknownType, printable
 from postroom.message import Codec, Message, MessageType, made_at, message_type
-from postroom.outbox import Outbox, PreparedPut, SyncOutbox, off_loop, prepare_put
+from postroom.outbox import Outbox, PreparedPut, SyncOutbox, in_codec_thread, prepare_put
 from postroom.retry import RetryAfter
 from postroom.route import Routes, is_pattern, matches_pattern, task_name
 from postroom.tracing import NO_SPAN, ProcessSpan
@@ -197,7 +197,9 @@ class AsyncCallContext(_BaseCallContext):
         if not may_block(events, options):
             return self._add_put(events, options)
         with self._scope, self._scope.caused_by(self.message), self._span.for_put():
-            prepared = await off_loop(lambda: prepare_put(self._call.outbox, events, options))
+            prepared = await in_codec_thread(
+                lambda: prepare_put(self._call.outbox, events, options)
+            )
             self._call.puts.append(prepared)
         return prepared.messages
 
@@ -268,7 +270,7 @@ class Registration:
         """Like `decode`, but a blocking codec runs in a thread."""
         if self.codec is None or not self.codec.blocking:
             return self.decode(message, max_bytes)
-        return await off_loop(lambda: self.decode(message, max_bytes))
+        return await in_codec_thread(lambda: self.decode(message, max_bytes))
 
     def decode(self, message: Message, max_bytes: int) -> object:
         """Return the event that the handler takes; raises like `Handlers.of`."""
@@ -592,7 +594,11 @@ class Handlers:
         return None if codec is None or codec.is_json else codec
 
     def codecs_of_topic(self, topic: str) -> list[Codec | None]:
-        """Return those of the classes that name the topic, else that name none, else of all."""
+        """Return the codecs of the handlers' classes for this topic.
+
+        If no class has this topic, the classes without a topic apply. If there are none, and no
+        handler has this topic, all classes apply.
+        """
         topic = topic.removeprefix(self._prefix)
         named = []
         unnamed = []

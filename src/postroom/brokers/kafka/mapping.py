@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import OURS, SPECVERSION, Binding
 from postroom.broker_fields import BrokerFields, Value
-from postroom.brokers.mapping import decode_text, invalid_unicode
+from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary
 from postroom.codecs import received
 from postroom.codecs.validation import MAX_KEY_BYTES
 from postroom.errors import RefusedForGood
@@ -272,8 +272,8 @@ def message_of(
         expires_at=_moment(reserved[EXPIRES_AT]) if EXPIRES_AT in reserved else None,
     )
     # A stored message has only the beginning of a long key.
-    binary_key = key if key and (len(key) > MAX_KEY_BYTES or not _is_text(key)) else None
-    has_typed_headers = has_null_or_repeated or not _is_text(b" ".join(found.values()))
+    binary_key = key if key and (len(key) > MAX_KEY_BYTES or is_binary(key)) else None
+    has_typed_headers = has_null_or_repeated or is_binary(b" ".join(found.values()))
     if binary_key or value is None or has_typed_headers or FIELDS in message.headers:
         message = _with_received_fields(message, binary_key, value, headers)
     return received(message, typed=TYPE in reserved)
@@ -302,17 +302,13 @@ def _with_received_fields(
             continue
         if len(values) > 1:
             typed[name] = values
-        elif last is None or not _is_text(last):
+        elif last is None or is_binary(last):
             typed[name] = last
     fields = BrokerFields(key=binary_key, tombstone=value is None, headers=typed, is_received=True)
     texts = {name: text for name, text in message.headers.items() if name != FIELDS}
     if fields:
         texts[FIELDS] = fields.to_header()
     return message.with_headers(texts)
-
-
-def _is_text(data: bytes) -> bool:
-    return 0 not in data and (data.isascii() or decode_text(data).encode() == data)
 
 
 _SPECVERSION = _EVENTS.sent(SPECVERSION)
