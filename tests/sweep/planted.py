@@ -149,7 +149,7 @@ BUGS = {
     ),
     "failed-commit-repeats-the-call": Bug(
         "consumer/attempts/calls.py",
-        "self.unrecorded[row.entry.seq, message.id] = puts",
+        "self._unrecorded[row.entry.seq, message.id] = puts",
         "pass",
         "called again",
         seed=127,
@@ -204,14 +204,14 @@ BUGS = {
         "consumer/heartbeat.py", "running.cancel(requests)", "pass", "not ended", seed=4
     ),
     "time-limit-is-ignored": Bug(
-        "consumer/attempts/running.py",
+        "consumer/attempts/stopping.py",
         "if attempt.forced is None and self._seconds_left(attempt) < 0:",
         "if False:",
         "not ended",
         seed=156,
     ),
     "hung-thread-keeps-running": Bug(
-        "consumer/attempts/running.py",
+        "consumer/attempts/stopping.py",
         "elif attempt.scope is not None:",
         "elif False:",
         "not ended",

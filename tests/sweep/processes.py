@@ -3,7 +3,7 @@
 import asyncio
 import re
 import sys
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack, ExitStack
 from contextvars import Context
 from dataclasses import dataclass, field
 from itertools import count
@@ -114,13 +114,18 @@ class Processes:
             if scope in self.threads:
                 self.threads.pop(scope).cancel()
 
-        module = sys.modules.get("postroom.consumer.attempts.running")  # 0.4.0 has none
         replacing = {
             "request_replacement": request_replacement,
             "stop_threads": stop_threads,
             "_in_process": WeakSet(),
         }
-        return patch.multiple(module, **replacing) if module else nullcontext()
+        patches = ExitStack()
+        for module_name in ("running", "stopping"):  # a release may lack either
+            module = sys.modules.get(f"postroom.consumer.attempts.{module_name}")
+            for name, value in replacing.items():
+                if hasattr(module, name):
+                    patches.enter_context(patch.object(module, name, value))
+        return patches
 
     async def _serve(self, started):
         process.set(started.name)

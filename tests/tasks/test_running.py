@@ -25,7 +25,7 @@ from postroom._internal.reserved_rows import notes_id
 from postroom.abilities.workers import HandOver, fingerprint, running_in
 from postroom.cli.worker_limits import WorkerLimits
 from postroom.connections import tracked_threads
-from postroom.consumer.attempts import calls, running
+from postroom.consumer.attempts import calls, stopping
 from postroom.consumer.attempts.handler_threads import HandlerEnded
 from postroom.lane import lane_of
 from postroom.operations import Operations
@@ -310,11 +310,11 @@ async def test_a_worker_without_the_task_gives_way_to_one_that_has_it(tmp_path):
 async def test_a_thread_that_ignores_its_time_limit_has_its_process_replaced(
     tmp_path, monkeypatch, transaction, timeout
 ):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
     jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
     task = {"timeout": timeout, "time_limit": 0.2, "retry": RetryPolicy(max_attempts=1)}
     async with jobs.worker(transaction=transaction, task=task) as app:
-        monkeypatch.setattr(running, "request_replacement", lambda *_, **__: app.stop.set())
+        monkeypatch.setattr(stopping, "request_replacement", lambda *_, **__: app.stop.set())
         defer(app, app.long, "long", obeys=False)
         await asyncio.wait_for(app.running, 30)
         (dead,) = await rows(app, State.DEAD)
@@ -325,9 +325,9 @@ async def test_a_thread_that_ignores_its_time_limit_has_its_process_replaced(
 
 
 async def test_a_commit_hook_that_hangs_is_ended_and_its_call_is_not_repeated(jobs, monkeypatch):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
     reasons = []
-    monkeypatch.setattr(running, "request_replacement", lambda why, **_: reasons.append(why))
+    monkeypatch.setattr(stopping, "request_replacement", lambda why, **_: reasons.append(why))
 
     def hang_after_commit(context):
         event.listen(context.connection, "after_commit", lambda _: jobs.release.wait())
@@ -347,8 +347,8 @@ async def test_a_commit_hook_that_hangs_is_ended_and_its_call_is_not_repeated(jo
 
 @pytest.mark.parametrize("offload", [asyncio.to_thread, run_in_threadpool])
 async def test_a_time_limit_ends_a_thread_of_a_web_servers_pool(tmp_path, monkeypatch, offload):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
-    monkeypatch.setattr(running, "request_replacement", lambda *_, **__: stop.set())
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "request_replacement", lambda *_, **__: stop.set())
     app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
     stop, has_ended = asyncio.Event(), threading.Event()
 
@@ -373,8 +373,8 @@ async def test_a_time_limit_ends_a_thread_of_a_web_servers_pool(tmp_path, monkey
 
 @pytest.mark.parametrize("limit", ["time_limit", "timeout"])
 async def test_hung_calls_do_not_fill_the_default_executor(tmp_path, monkeypatch, limit):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
-    monkeypatch.setattr(running, "request_replacement", Mock())
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "request_replacement", Mock())
     monkeypatch.setattr(calls, "_POOL_THREAD_WAIT", 0)
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
     app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
@@ -429,7 +429,7 @@ async def in_generator(coroutine):
     "wrap", [lambda coroutine: coroutine, asyncio.gather, in_group, in_generator]
 )
 async def test_a_time_limit_kills_the_subprocess_of_a_coroutine(tmp_path, monkeypatch, wrap):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
     app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
     children = []
 
@@ -547,7 +547,7 @@ async def test_a_heartbeat_that_waited_for_sqlites_lock_hides_no_running_attempt
 async def test_a_replacement_waits_for_a_long_neighbour_while_the_hung_key_continues(
     tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
     jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
     async with jobs.worker() as app:
         defer(app, app.long, "neighbour")
@@ -631,7 +631,7 @@ async def test_the_hung_message_of_a_batch_is_found_and_charged(tmp_path):
 
 @pytest.mark.soak
 async def test_a_replacement_waits_for_the_call_that_follows_the_hung_one(tmp_path, monkeypatch):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
     jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
     async with jobs.worker(lease=15) as app:
         hung = defer(app, app.long, "hung", key="k", obeys=False)
@@ -639,8 +639,8 @@ async def test_a_replacement_waits_for_the_call_that_follows_the_hung_one(tmp_pa
         await recorded(app)
         await Operations(app).cancel(hung, actor="ann")
         await until(lambda: "next" in jobs.names())
-        checks = Mock(wraps=running.has_standby)  # called at each check for a replacement
-        monkeypatch.setattr(running, "has_standby", checks)
+        checks = Mock(wraps=stopping.has_standby)  # called at each check for a replacement
+        monkeypatch.setattr(stopping, "has_standby", checks)
         await until(lambda: checks.call_count >= 2 or replacement.replacement_reason())
         before = replacement.replacement_reason()
         jobs.release.set()
@@ -676,7 +676,7 @@ async def test_a_handover_of_many_calls_takes_two_statements(jobs, monkeypatch):
 @pytest.mark.soak
 @pytest.mark.parametrize("is_async", [False, True])
 async def test_a_hung_call_leaves_its_slot_to_a_new_thread(tmp_path, monkeypatch, is_async):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
     app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", settings=Settings(broker="memory:"))
     consumer = app.consumer("tasks", broker=None, concurrency=1, retry=RetryPolicy(max_attempts=1))
     started, release, stop = [], threading.Event(), asyncio.Event()
@@ -733,8 +733,8 @@ async def test_a_limit_without_a_standby_waits_for_a_long_call(tmp_path):
 
 @pytest.mark.soak
 async def test_a_hung_call_loses_the_locks_of_its_own_transaction(jobs, monkeypatch):
-    monkeypatch.setattr(running, "_RETURN_WITHIN", 0.1)
-    monkeypatch.setattr(running, "request_replacement", lambda *_, **__: None)
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "request_replacement", lambda *_, **__: None)
 
     def write(number):
         with app.begin() as session:

@@ -145,7 +145,7 @@ class Runtime:
         """Record and bound the running attempts, until cancelled."""
         attempts = self._parts.attempts
         async with task_group() as group:
-            group.create_task(attempts.running.enforce_limits())
+            group.create_task(attempts.running.stopper.enforce_limits())
             group.create_task(attempts.running.release_idle_connections())
             if heartbeat is not None:
                 group.create_task(heartbeat.run())

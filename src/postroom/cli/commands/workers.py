@@ -57,7 +57,7 @@ from postroom.cli.worker_limits import WorkerLimits
 from postroom.cli.worker_process import Launcher, Parent
 from postroom.connections.tracked_threads import TrackingExecutor
 from postroom.consumer import Consumer
-from postroom.consumer.attempts.running import end_unfinished_handlers
+from postroom.consumer.attempts.stopping import end_unfinished_handlers
 from postroom.consumer.lifespans import within_lifespans
 from postroom.consumer.task_lookup import broken_modules
 from postroom.drivers import scheme_of

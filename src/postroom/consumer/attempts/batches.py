@@ -309,7 +309,7 @@ class Batches:
         attempt.scope = transaction.scope
         attempt.started = time.monotonic()
         if self._running.limits:
-            self._running.guard(attempt)
+            self._running.stopper.guard(attempt)
         with refusing_puts_without_cause(), as_cause, span.current():
             async with transaction.interruptible(registration):
                 self._deduplicator.note_start(progress, guard, messages, registration.name)

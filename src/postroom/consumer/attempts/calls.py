@@ -120,8 +120,11 @@ class Calls:
         self.without_slot: set[Attempt] = set()
         """The calls that await their record and have freed their slot; a crash repeats them."""
         self._shared_record = SharedStep(self._record_together)
-        self.unrecorded = BoundedCache[tuple[int, str], Puts]()
-        """By seq and id: calls that succeeded, so that a database error does not repeat them."""
+        self._unrecorded = BoundedCache[tuple[int, str], Puts]()
+        """By seq and id: calls that succeeded, so that a database error does not repeat them.
+
+        An eviction repeats a call, as a crash would; its puts still commit once.
+        """
         self.running: set[object] = set()
         """An item for each running handler, also for a thread that is no longer awaited."""
         self._cancelled: list[ContextScope] = []
@@ -129,6 +132,14 @@ class Calls:
     def has_running(self) -> bool:
         """Return whether a handler runs, or a pool's thread that a cancelled one has left."""
         return bool(self.running) or any(map(threads_of, self._cancelled))
+
+    def awaits_record(self, row: StoredRow) -> bool:
+        """Return whether the row's call has succeeded, and only its commit is missing."""
+        return (row.entry.seq, row.entry.message.id) in self._unrecorded
+
+    def forget_success(self, row: StoredRow) -> None:
+        """Make the row's next attempt, if it has one, call the handler again."""
+        self._unrecorded.pop((row.entry.seq, row.entry.message.id), None)
 
     def close(self) -> None:
         """Stop the threads."""
@@ -143,7 +154,7 @@ class Calls:
         message = attempt.message
         leased = attempt.leased
         row = leased and leased.row
-        puts = self.unrecorded.get((row.entry.seq, message.id)) if row else None
+        puts = self._unrecorded.get((row.entry.seq, message.id)) if row else None
         # Only a transaction of its own checks versions, and waits for a former owner's commit.
         is_plain = row is not None and not attempt.is_recovered and self._options.versions is None
         # A record that has failed would also make each group fail.
@@ -160,7 +171,7 @@ class Calls:
             if puts is None:
                 puts = await self._call(attempt, registration, event)
                 if row is not None:
-                    self.unrecorded[row.entry.seq, message.id] = puts
+                    self._unrecorded[row.entry.seq, message.id] = puts
             record = partial(self._record, attempt, puts)
             if may_share and row is not None and not puts:
                 linger = self._free_slot_if_quick(attempt)

@@ -58,7 +58,7 @@ class DebouncedCalls:
         """Make the attempt, and note the calls that it has covered."""
         call = row.entry.seq, attempt.message.id
         if self._started_after.get(call, self._failovers) != self._failovers:
-            self._attempts.calls.unrecorded.pop(call, None)  # it must run again
+            self._attempts.calls.forget_success(row)  # it must run again
         self._started_after[call] = self._failovers
         queued = await self._queued_duplicates(row.entry)
         outcome = await self._attempts.run(attempt)

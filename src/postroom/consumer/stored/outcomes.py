@@ -68,7 +68,7 @@ class RowOutcomes:
             and not isinstance(result.error, AmbiguousError | LeaseLostError)
         )
         if attempt.leased is not None and is_final:
-            self._attempts.calls.unrecorded.pop((row.entry.seq, attempt.message.id), None)
+            self._attempts.calls.forget_success(row)
         if attempt.is_recovered and result is Result.DONE:
             self._takeovers.note_applied(row)
         outcome: Outcome | Unavailable = HANDLED

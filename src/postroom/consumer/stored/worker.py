@@ -564,7 +564,7 @@ class InboxWorker(RouteWorker):
         return outcome
 
     def _may_record(self, row: Row, outcome: Outcome | Unavailable, failed_at: float) -> bool:
-        if (row.entry.seq, row.entry.message.id) not in self._attempts.calls.unrecorded:
+        if not self._attempts.calls.awaits_record(row):
             return False
         if row.is_forgotten or not (row.handover or self.leases.is_current(row.lane)):
             return False

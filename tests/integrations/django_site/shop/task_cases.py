@@ -216,7 +216,7 @@ class Running(TransactionTestCase):
     def test_a_time_limit_cancels_a_statement_in_autocommit(self):
         jobs.slow_statement.enqueue()
 
-        with patch("postroom.consumer.attempts.running.request_replacement"):
+        with patch("postroom.consumer.attempts.stopping.request_replacement"):
             run("tasks.default", until=lambda: "FAILED" in self.statuses)
 
         with connection.cursor() as cursor:
