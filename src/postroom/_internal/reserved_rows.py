@@ -1,4 +1,4 @@
-"""The names and formats of rows that are stored in a table with another purpose.
+"""Rows that are stored in a table with another purpose, and error texts that stand for a state.
 
 Processes of other releases read them, so they cannot change. New state gets its own table or
 column. docs/reference/tables.md lists them for operators.
@@ -14,8 +14,9 @@ from secrets import token_hex
 from typing import Any, NamedTuple, Self
 
 from postroom._internal.clock import nearest_moment
+from postroom.abilities.workers import worker_named_by
 from postroom.lane import Pause
-from postroom.store import Failure, inbox_route
+from postroom.store import IDENTIFIED_AGAIN, Failure, inbox_route
 
 RELAYS = ""
 """Takes the place of a consumer's name in the server record that all relays share."""
@@ -28,6 +29,20 @@ SQL_FRAGMENTS = {
 }
 """What `{name}` stands for in a store's queries."""
 
+# The `error` of a stored message.
+AWAITS_PEER = "it waits for another worker's attempt at it"
+AWAITS_KEY = "it waits for a running message of its key"
+AWAITS_HANDLER = "its handler is still running"
+WAS_INTERRUPTED = "its handler was interrupted"
+LEASE_LOST = "the process lost its lease during the call"
+HAS_EXPIRED = "expired while it waited"
+LOCK_ADVICE = "look for a slow handler, a frozen process or a transaction that stays open"
+LOCKED = f"another transaction has locked its inbox row: {LOCK_ADVICE}"
+# The beginning of such an error.
+CANCELLED_BY = "cancelled by "
+NO_HANDLER = "no handler takes "
+AWAITS_VERSION = "waits for version "
+
 _NO_CONSUMER = ""
 _PAUSE_PREFIX = "postroom:pause:"
 _MAX_ACTOR = 200
@@ -36,6 +51,22 @@ _STALL_DATE = datetime(2000, 1, 1, tzinfo=UTC)
 """Keeps stall reports out of the counts of recent failures."""
 _SENT_CUTOFF = re.compile(r"sent before ([^ ,]+)")
 _INBOX_CUTOFF = re.compile(r"(?:^|, )inbox(?: of (.+?))? before (\d{4}-[^ ,]+)")
+
+
+def is_no_failure(error: str | None) -> bool:
+    """Return whether the error only says that a handler runs, or is about to."""
+    states = (AWAITS_PEER, AWAITS_KEY, AWAITS_HANDLER, WAS_INTERRUPTED, IDENTIFIED_AGAIN)
+    return error in states or worker_named_by(error or "") is not None
+
+
+def lacks_handler(error: str) -> bool:
+    """Return whether a worker without the handler has left the message to the others."""
+    return error.startswith(NO_HANDLER)
+
+
+def waits_for_version(error: str) -> bool:
+    """Return whether the message waits for another version of its key."""
+    return error.startswith(AWAITS_VERSION)
 
 
 def pause_route(route: str) -> str:
