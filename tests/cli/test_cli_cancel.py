@@ -79,13 +79,13 @@ def test_the_suggested_command_reaches_a_hung_delivery_in_a_consumers_database(s
     assert (shown["type"], shown["consumers"][0]["state"]) == ("shop.order-placed", "running")
 
 
-def test_cancel_names_what_to_use_instead(shop):
+def test_cancel_takes_a_waiting_message_and_explains_the_others(shop):
     waiting, dead = keep("acme", None), keep("bolt")
 
     answers = [shop.cli("cancel", message_id) for message_id in (waiting, dead, "unknown")]
 
-    assert [answer.code for answer in answers] == [1, 1, 4]
-    assert "discard --from billing ID` deletes it" in answers[0].out
+    assert [answer.code for answer in answers] == [0, 1, 4]
+    assert "was cancelled, and will not run" in answers[0].out
     assert "dead discard` deletes it" in answers[1].out
     assert "status` lists what is running" in answers[2].err
     assert (sql("acme"), sql("bolt")) == (["ready"], ["dead"])

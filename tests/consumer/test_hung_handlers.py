@@ -175,7 +175,9 @@ async def test_a_cancelled_delivery_does_not_run_in_the_peer_that_waits_for_its_
         await until(hang.began.is_set)
         stop.set()
         async with running(consumer, billing.broker):
-            await until(lambda: billing.count(events.LockWait))
+            await until(lambda: any(billing.query("select 1 from pg_locks where not granted")))
+            await until(lambda: billing.count(events.Subscribed) == 2)
+            await asyncio.sleep(0.5)  # for the old worker's heartbeat
             (worker,) = (worker for worker in await store.workers() if worker.running)
             await store.request_cancel(worker.name, worker.running[0].message_id, actor="ann")
             await old

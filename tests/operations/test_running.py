@@ -10,7 +10,8 @@ import pytest
 from sqlalchemy import text
 
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
-from postroom.abilities.workers import HandOver
+from postroom._internal.cancellations import digest_of
+from postroom.abilities.workers import HandOver, fingerprint
 from postroom.consumer.attempts import running, stats
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.operations import Operations, Selection, handlers
@@ -26,6 +27,7 @@ from tests.support.workers import ROUTE, attempt_at, finished, record, store_mes
 from tests.tasks.conftest import store_url  # noqa: F401
 from tests.tasks.test_running import Jobs, defer, drained, effects, jobs, rows  # noqa: F401
 
+M0 = fingerprint("m0")
 MINUTE = timedelta(minutes=1)
 
 
@@ -353,7 +355,8 @@ async def test_cancel_says_what_happened_first(app, clock, outcome):
     result = await cancelling
 
     assert result.outcome == outcome
-    assert result.text.startswith("export (m0) was not cancelled, because ")
+    said = "is recorded, but a worker" if outcome == "lost" else "was not cancelled, because"
+    assert f"export (m0) {said} " in result.text
 
 
 async def test_a_late_heartbeat_without_the_attempt_is_no_result(app):
@@ -366,13 +369,13 @@ async def test_a_late_heartbeat_without_the_attempt_is_no_result(app):
     assert (await cancelling).outcome == "requested"
 
 
-async def test_cancel_changes_nothing_unless_the_message_runs(app):
+async def test_cancel_changes_nothing_unless_the_message_runs_or_waits(app):
     await start(app, "k", "k", "other", "dead")
     await app.desk.discard(Query(ids=["m3"], states=[State.READY], route=ROUTE))
     operations = Operations(app)
     before = await operations.audit()
 
-    behind, queued, gone = [await operations.cancel(f"m{n}", actor="ann") for n in (1, 2, 3)]
+    gone = await operations.cancel("m3", actor="ann")
     for unknown in ("m9", "\0"):
         with pytest.raises(MessageNotFound):
             await operations.cancel(unknown, actor="ann")
@@ -381,10 +384,30 @@ async def test_cancel_changes_nothing_unless_the_message_runs(app):
     with pytest.raises(InvalidOperation, match="actor is empty"):
         await operations.cancel("m0", actor=" ")
 
-    assert {behind.outcome, queued.outcome, gone.outcome} == {"not_running"}
-    assert behind.text.endswith("`postroom discard --from tasks ID` deletes it")
+    assert gone.outcome == "not_running"
     assert gone.text.endswith("consumer tasks has already discarded it")
     assert await operations.audit() == before
+
+
+@pytest.mark.parametrize(
+    ("heartbeat", "outcome"),
+    [
+        ({}, "requested"),  # of release 0.5
+        ({"cancellations": digest_of([])}, "requested"),
+        ({"cancellations": digest_of([M0]), "cancelling": [M0]}, "stopping"),
+        ({"cancellations": digest_of([M0])}, "cancelled"),
+        ({"state": "lost"}, "lost"),
+        ({"state": "stopped"}, "cancelled"),
+    ],
+)
+async def test_a_waiting_message_is_cancelled_once_no_worker_can_commit_it(app, heartbeat, outcome):
+    await start(app, "k")
+    await record(app.store, **heartbeat)
+
+    result = await Operations(app).cancel("m0", actor="ann", timeout=timedelta(0))
+
+    assert result.outcome == outcome
+    assert await app.store.cancellations("tasks") == {M0: "ann"}
 
 
 async def test_cancel_does_not_choose_between_consumers(app):

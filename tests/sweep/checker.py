@@ -17,6 +17,7 @@ Beside loss, repeated effects and order, it checks these rules:
   after its key has continued gives a warning, and no repeated settle undoes a replay.
 - Each tick takes effect once and in order, or is in the audit log as skipped.
 - Each time a task becomes a dead letter, its hook takes effect once; no other hook runs.
+- A cancelled message does not start until it is replayed, whatever delivers it again.
 - A unique value has one message in each window, and a put that rolled back suppresses none.
 - A sensitive message leaves no row once it is done, and its secret is in no event, error, header,
   audit record or archive.
@@ -95,7 +96,7 @@ def _problems_of_tenant(plan, journal, all_runs):
             yield from rule()
         for rule in (rules.cancellations, rules.deliveries_in_pauses, rules.holds):
             yield from rule()
-        yield from (*rules.forced_ends(), *rules.waits_for_long_calls())
+        yield from (*rules.forced_ends(), *rules.stays_cancelled(), *rules.waits_for_long_calls())
         for rule in (rules.follow_ups, rules.commits, rules.reruns, rules.attempts, rules.versions):
             yield from rule()
         if plan.unique and consumer.puts:
@@ -448,6 +449,23 @@ class _ConsumerRules:
                 due += _STOPPED_WITHIN
             if run.ended > due and not _is_disturbed(journal, run.began, due, _HEARTBEAT_LOSSES):
                 yield f"not ended: {run.label} in {self._name}"
+
+    def stays_cancelled(self):
+        """Until a replay it does not start, and if it was reported as cancelled, has no effect."""
+        journal = self._journal
+        for pair, at, outcome in journal.cancelled:
+            name, label = pair
+            replays = (when for other, when in journal.replays if other == pair and when >= at)
+            replayed_at = min(replays, default=math.inf)
+            if name != self._name or _is_disturbed(journal, at, replayed_at, {"failover"}):
+                continue  # a standby may lack the cancellation
+            if outcome == "cancelled" and replayed_at == math.inf and pair in journal.effects:
+                yield f"committed although cancelled: {label} in {name}"
+            is_late = outcome != "cancelled" and _is_disturbed(journal, at - LEASE, at + 1, _STALLS)
+            known_at = at if outcome == "cancelled" else at + _CANCELLED_WITHIN
+            for run in () if is_late else self._runs:
+                if run.label == label and known_at < run.began < replayed_at:
+                    yield f"started although cancelled: {label} in {name}"
 
     def waits_for_long_calls(self):
         """During a stop, messages without a key go to another process."""

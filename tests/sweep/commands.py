@@ -130,8 +130,8 @@ class Operator:
             self._tenant.end_pauses(consumer, None)
             await operations.resume(consumer, route=route, actor=_ACTOR)
 
-    async def cancel(self, consumer):
-        """Cancel the consumer's attempts that have been running for a while."""
+    async def cancel(self, consumer, *, waiting=False, seconds=0):
+        """Cancel the attempts that have been running for a while, or the last stored message."""
         tenant, now = self._tenant, self._tenant.clock.elapsed()
         plan = self._plans[consumer]
         if not may_time_out(tenant.world, plan.handler["transaction"] or plan.is_mixed):
@@ -142,18 +142,28 @@ class Operator:
             if run.consumer == consumer and run.began < now - LISTED_AFTER and run.ended > now
         }
         async with self._command() as operations:
-            for worker in await tenant.store.workers():
-                is_ours = worker.is_alive and worker.consumer == consumer
-                for attempt in worker.running if is_ours else ():
-                    pairs = tenant.pairs([attempt.message_id], consumer)
-                    running -= pairs
-                    self._journal.cancels |= dict.fromkeys(pairs, now)
-                    self._journal.unordered |= pairs  # its dead letter parks no key
-                    await operations.cancel(
-                        attempt.message_id, consumer=consumer, actor=_ACTOR, timeout=timedelta(0)
-                    )
+            ids = [
+                attempt.message_id
+                for worker in await tenant.store.workers()
+                for attempt in worker.running
+                if worker.is_alive and worker.consumer == consumer
+            ]
             if not (plan.takes_batches and plan.options["batch"] > 1):  # only its first is listed
-                self._journal.unlisted += [(pair, now) for pair in sorted(running)]
+                unlisted = running - tenant.pairs(ids, consumer)
+                self._journal.unlisted += [(pair, now) for pair in sorted(unlisted)]
+            if waiting:
+                states = State.READY, State.WAITING, State.HELD
+                ids = (await tenant.stored_ids(consumer, *states))[-1:]
+            for message_id in ids:
+                pairs = tenant.pairs([message_id], consumer)
+                self._journal.cancels |= dict.fromkeys(pairs, tenant.clock.elapsed())
+                result = await operations.cancel(
+                    message_id, consumer=consumer, actor=_ACTOR, timeout=timedelta(seconds=seconds)
+                )
+                self._trace("CANCEL", sorted(pairs), result.outcome)
+                if result.outcome in {"cancelled", "stopping", "requested", "lost"}:
+                    answer = tenant.clock.elapsed(), result.outcome
+                    self._journal.cancelled += [(pair, *answer) for pair in pairs]
 
     async def retry_waiting(self, consumer):
         async with self._command() as operations:
@@ -166,6 +176,7 @@ class Operator:
             if not (ids := await self._tenant.dead_ids(consumer)):
                 return
             pairs = self._tenant.pairs(ids, consumer)
+            self._journal.replays += [(pair, self._tenant.clock.elapsed()) for pair in pairs]
             for put in filter(None, map(self._journal.puts.get, ids)):
                 if put.consumer == consumer:
                     self._tenant.fixed.add(put.label)

@@ -162,7 +162,11 @@ class Journal:
     dead: dict = field(default_factory=dict)
     """By pair: the first reason."""
     cancels: dict = field(default_factory=dict)
-    """By pair: when an operator asked to cancel its running attempt."""
+    """By pair: when an operator asked to cancel it."""
+    cancelled: list = field(default_factory=list)
+    """The pair, time and outcome of each cancellation that was not too late."""
+    replays: list = field(default_factory=list)
+    """The pair and the time of each replay of a dead letter."""
     unlisted: list = field(default_factory=list)
     """The pair and the time of each long attempt that no worker listed."""
     dead_in_outbox: set = field(default_factory=set)

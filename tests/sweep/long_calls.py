@@ -35,10 +35,24 @@ def _put(at, consumer, count, keys, behaviour="works", **marks):
 
 
 def _cancel(rng, _plan, consumer):
-    """One that is late meets the end of the attempt."""
+    """One that is late meets the end of the attempt; most others meet a second delivery."""
+    at = _START + rng.choice((3, 3, 3, 9.5))
+    name = {"consumer": consumer.name}
+    cancel = name | {"waiting": rng.random() < 0.3, "seconds": rng.choice((0, 8, 8))}
+    process = {"number": 0, "seconds": 1.1}
+    near = at + rng.choice((-1, 0.1, 0.7))
+    disturbances = (
+        [],
+        [Step(near, "kill", process)],
+        [Step(near, "restart", process)],
+        [Step(near, "freeze", process | {"seconds": 14})],
+        [Step(_START + 0.1, "pause", name | {"seconds": 2.2, "whole_route": False})],
+        [Step(near, "duplicate", {"position": 0.99})],
+    )
     return [
-        _put(_START, consumer, 3, rng.choice(("a", "ab", "")), "hangs-once"),
-        Step(_START + rng.choice((3, 3, 3, 9.5)), "cancel", {"consumer": consumer.name}),
+        _put(_START, consumer, rng.choice((1, 3, 3)), rng.choice(("a", "ab", "")), "hangs-once"),
+        Step(at, "cancel", cancel),
+        *rng.choice(disturbances),
     ]
 
 

@@ -4,14 +4,15 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 
 from postroom._internal.browsing import Browsable, RangeSearchable
+from postroom._internal.cancellations import KeepsCancellations
 from postroom._internal.positions import Positioned
 from postroom._internal.pruning import VersionAges
 from postroom.abilities.archiving import Archivable
 from postroom.abilities.erasing import Erasable
 from postroom.abilities.reconciling import Reconcilable
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
-from postroom.abilities.workers import RecordsWorkers, Worker
-from postroom.errors import InvalidOperation, SchemaMismatch, StoreError
+from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
+from postroom.errors import InvalidOperation, SchemaMismatch, StoreError, StoreUnavailable
 from postroom.lane import Pause
 from postroom.store import (
     AuditWriter,
@@ -38,6 +39,7 @@ class Abilities:
     def __init__(self, store: Store) -> None:
         self.store = store
         self.browsable = store if isinstance(store, Browsable) else None
+        self.cancellations = store if isinstance(store, KeepsCancellations) else None
         self.erasable = store if isinstance(store, Erasable) else None
         self.failure_log = store if isinstance(store, FailureLog) else None
         self.inbox_lookup = store if isinstance(store, InboxLookup) else None
@@ -101,6 +103,22 @@ class Abilities:
             return () if self.worker_records is None else await self.worker_records.workers()
         except SchemaMismatch:
             return ()
+
+    async def cancelled(self, consumer: str) -> Mapping[str, str]:
+        """Return the consumer's cancellations; none without their table or its grant."""
+        store = self.cancellations
+        try:
+            return {} if store is None else await store.cancellations(consumer)
+        except StoreUnavailable:
+            raise
+        except StoreError:
+            return {}
+
+    async def clear_cancellations(self, consumer: str, message_ids: Collection[str]) -> None:
+        """Let those of the messages that were cancelled run again."""
+        cancelled = (await self.cancelled(consumer)).keys() & map(fingerprint, message_ids)
+        if cancelled and self.cancellations is not None:
+            await self.cancellations.clear_cancellations(consumer, cancelled)
 
     # Refusals
 

@@ -6,12 +6,11 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Literal, NamedTuple, Protocol, runtime_checkable
 
+from postroom._internal.reserved_rows import RUNNING_IN, worker_named_by
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
-
-_STILL_RUNNING = "its handler is still running in "
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,6 +88,12 @@ class Worker:
     """For a lost worker: what it was running when it was last seen."""
     finished: Sequence[FinishedAttempt] = ()
     """Oldest first."""
+    awaiting_turn: Sequence[str] = ()
+    """The fingerprints of the messages that wait to run alone, because of earlier crashes."""
+    cancellations: str | None = None
+    """A hash of the cancellations that it has read; release 0.5 reads only requests to itself."""
+    cancelling: Sequence[str] = ()
+    """The fingerprints of those whose attempts have not ended yet."""
 
     @property
     def is_alive(self) -> bool:
@@ -107,7 +112,7 @@ class HandOver(NamedTuple):
     @property
     def error(self) -> str:
         """The text in the waiting row, which fences the worker's writes."""
-        return _STILL_RUNNING + self.worker
+        return RUNNING_IN + self.worker
 
 
 @runtime_checkable
@@ -158,8 +163,3 @@ def fingerprint(message_id: str) -> str:
 def running_in(entry: Entry) -> str | None:
     """Return the worker that has handed the row over; it may have died since."""
     return worker_named_by(entry.error or "")
-
-
-def worker_named_by(error: str) -> str | None:
-    """Return `running_in` for a row with this error."""
-    return error.removeprefix(_STILL_RUNNING) if error.startswith(_STILL_RUNNING) else None

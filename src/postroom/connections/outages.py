@@ -68,6 +68,7 @@ _LOGIN_ERRORS = (RuntimeError, AttributeError, IndexError, EOFError, OSError, st
 """Not TypeError or ValueError, which mean a wrong argument."""
 _CLOSED_TRANSPORT = "the handler is closed"
 """In uvloop's error for a write to a closed socket."""
+_MYSQL_INACTIVE = 4031
 _STATEMENT = "_postroom_statement"
 _RECONNECT = "8s2b"
 """SQLAlchemy's error code for using an invalidated connection before a rollback."""
@@ -179,6 +180,19 @@ def caused_by_server(error: BaseException) -> bool:
     in_class = (code_of(error) or "").startswith(("XX", "53", "55", "57", "25P03"))
     interrupted = _sqlite_code(error) == sqlite3.SQLITE_INTERRUPT
     return in_class or interrupted or mysql_errors.interrupted(mysql_number(error))
+
+
+def connection_lost(error: BaseException) -> bool:
+    """Return whether a connection to PostgreSQL has ended without a reason from the server."""
+    return outage(error) in {_LOST, outage_reason("08003")}
+
+
+def transaction_timed_out(error: BaseException) -> bool:
+    """Return whether the server says that it has ended a transaction for being idle or long."""
+    return any(
+        code_of(cause) in {"25P03", "25P04"} or mysql_number(cause) == _MYSQL_INACTIVE
+        for cause in _causes(error)
+    )
 
 
 def caused_by_setup(error: BaseException) -> bool:

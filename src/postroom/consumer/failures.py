@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Literal
 
 from postroom._internal.redact import without_credentials
+from postroom._internal.reserved_rows import CANCELLED_BY, LEASE_LOST
 from postroom._internal.sensitive_errors import has_hidden_text, hide_text
 from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
@@ -47,7 +48,7 @@ class LeaseLostError(RetryAfter):
     """Another process may have taken over a message whose handler has no transaction."""
 
     def __init__(self) -> None:
-        super().__init__(0.01, "the process lost its lease during the call", count_attempt=False)
+        super().__init__(0.01, LEASE_LOST, count_attempt=False)
 
 
 class TimeLimitError(HandlerTimeout):
@@ -55,10 +56,10 @@ class TimeLimitError(HandlerTimeout):
 
 
 class CancelledByRequest(HandlerTimeout):
-    """An operator or the application has cancelled the attempt, which ends like a timeout."""
+    """An operator or the application has cancelled the message; its attempt ends like a timeout."""
 
     def __init__(self, message_id: str, actor: str) -> None:
-        super().__init__(f"cancelled by {actor}")
+        super().__init__(CANCELLED_BY + actor)
         self.message_id = message_id
         self.actor = actor
 
@@ -139,8 +140,7 @@ class FailurePolicy:
     def decide(self, error: BaseException, attempt: int, reason: str) -> Retry | Dead:
         """Return the outcome of a failed attempt; attempts are numbered from 1."""
         if self.action(error) == "dead":
-            is_cancelled = isinstance(error, CancelledByRequest)
-            return Dead(error=reason, blocks=self.park and not is_cancelled)
+            return Dead(error=reason, blocks=self.park)
         outcome = self.retry.decide(attempt, reason, blocks=self.park)
         if isinstance(error, RetryAfter) and (
             isinstance(outcome, Retry) or not error.count_attempt

@@ -1,16 +1,14 @@
 """Record a consumer's process, its long attempts and its counts, and read requests to cancel.
 
-Quick attempts are only counted in memory. No outcome depends on a heartbeat, so its errors never
-reach the consumer.
+Quick attempts are only counted in memory. A heartbeat's errors never reach the consumer: without
+it, peers wait for locks instead (see `PeerHeartbeats`), and `cancel` gets no confirmation.
 """
 
 import asyncio
-import math
 import os
 import socket
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cache
 from importlib import metadata
@@ -19,7 +17,7 @@ from zlib import crc32
 
 from postroom._internal.redact import without_credentials
 from postroom._internal.tasks import timeout_after
-from postroom.abilities.workers import RecordsWorkers, RunningAttempt, Worker
+from postroom.abilities.workers import RecordsWorkers, RunningAttempt, Worker, fingerprint
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.attempts.stats import moments
@@ -28,7 +26,7 @@ from postroom.errors import StoreUnavailable, printable
 from postroom.store import Store
 
 _RUNNING_TICKS = 2
-"""Ticks between two heartbeats while an attempt is recorded; a cancellation waits for one."""
+"""Ticks between two heartbeats while an attempt is recorded."""
 _ACTIVE, _IDLE = 5.0, 30.0
 """Seconds between two heartbeats after a quick attempt, and otherwise."""
 _TIMEOUT, _SHORT_TIMEOUT = 5.0, 1.0
@@ -54,6 +52,8 @@ class Heartbeat:
         self._store = store
         self._running = parts.attempts.running
         self._stats = parts.attempts.running.stats
+        self._cancellations = parts.attempts.cancellations
+        self._has_started = self._cancellations.has_heartbeat = asyncio.Event()
         self._emit = parts.observers.emit
         # On SQLite, a heartbeat that waits for a handler's lock must give way to one that lists it.
         self._timeout = _TIMEOUT if parts.database.locks.has_row_locks else _SHORT_TIMEOUT
@@ -61,8 +61,8 @@ class Heartbeat:
         self._idle_interval = _IDLE - crc32(parts.name.encode()) % 16 / 2
         self._started = time.monotonic()
         self._due_at = self._cleanup_at = 0.0
-        self._last: tuple[list[Attempt], bool] | None = None
-        """The long attempts and `is_stopping` at the last heartbeat."""
+        self._last: object = None
+        """The result of `_state` at the last heartbeat."""
         self._has_failed = self._has_warned = False
         self._has_server = parts.database.locks.has_row_locks
         self._timeouts = 0
@@ -71,19 +71,25 @@ class Heartbeat:
     async def run(self) -> None:
         """Send heartbeats until cancelled."""
         running = self._running
-        with suppress(Exception):  # now, before a handler on SQLite can keep the store busy
-            running.are_recorded = await self._store.may_record_workers()
+        # At once, before a handler on SQLite can keep the store busy.
+        await self._beat("running", self._timeout)
+        self._has_started.set()
         while True:
             await asyncio.sleep(running.tick)
-            current = running.long(), running.is_stopping
-            is_news = current != self._last and running.are_recorded
+            is_news = self._state() != self._last and running.are_recorded
             if is_news or time.monotonic() >= self._due_at or self._is_activity_unreported():
                 await self._beat("stopping" if running.is_stopping else "running", self._timeout)
 
+    def _state(self) -> object:
+        """Return what is reported as soon as it changes."""
+        running = self._running
+        cancellations = self._cancellations
+        attempts = running.long(), self._awaiting_turn()
+        return attempts, running.is_stopping, cancellations.digest, cancellations.in_flight()
+
     async def send_last(self) -> None:
-        """Record the stop, unless the database is failing or there is nothing to tell."""
-        has_news = self._last is not None or self._stats.has_changed
-        if has_news and self._running.are_recorded and not self._has_failed:
+        """Record the stop, unless the database is failing."""
+        if self._running.are_recorded and not self._has_failed:
             await self._beat("stopped", _SHORT_TIMEOUT)
 
     def _is_activity_unreported(self) -> bool:
@@ -94,7 +100,7 @@ class Heartbeat:
     async def _beat(self, state: Literal["running", "stopping", "stopped"], timeout: float) -> None:
         running = self._running
         attempts = running.long()
-        self._last = attempts, running.is_stopping
+        self._last = self._state()
         interval = _ACTIVE if self._stats.has_changed else self._idle_interval
         if attempts:
             interval = _RUNNING_TICKS * running.tick
@@ -117,7 +123,7 @@ class Heartbeat:
             return
         self._has_failed = False
         self._timeouts = 0
-        running.cancel(requests)
+        await self._cancellations.apply(requests)
 
     def _note_failure(self, error: Exception) -> None:
         self._has_failed = True
@@ -183,15 +189,18 @@ class Heartbeat:
                 if attempt in self._running.attempts
             ],
             finished=self._stats.finished(moment),
+            awaiting_turn=self._awaiting_turn(),
+            cancellations=self._cancellations.digest,
+            cancelling=self._cancellations.in_flight(),
         )
+
+    def _awaiting_turn(self) -> tuple[str, ...]:
+        stalled = self._running.stalled()
+        return tuple(fingerprint(attempt.message.id) for attempt in stalled if attempt.awaits_turn)
 
     def _describe(self, attempt: Attempt, moment: Callable[[float], datetime]) -> RunningAttempt:
         attempt.is_recorded = True
         message = attempt.message
-        timeout = (attempt.registration and attempt.registration.timeout) or self._options.timeout
-        limit = self._running.time_limit(attempt)
-        if timeout is not None:
-            limit = min(limit, timeout.total_seconds())
         progress = ""
         if attempt.scope is not None:
             progress = without_credentials(attempt.scope.progress)[:_MAX_PROGRESS]
@@ -204,7 +213,7 @@ class Heartbeat:
             attempt=attempt.number,
             started_at=moment(attempt.started),
             progress=printable(progress),
-            limit=limit if math.isfinite(limit) else None,
+            limit=self._running.limit(attempt),
             cancelled_by=forced.actor if isinstance(forced, CancelledByRequest) else None,
         )
 

@@ -5,6 +5,8 @@ from datetime import timedelta
 from enum import StrEnum
 from typing import Literal, TypeVar
 
+from postroom._internal.reserved_rows import LOCKED
+
 T = TypeVar("T")
 
 Action = Literal["retry", "dead", "ignore", "pause"]
@@ -55,6 +57,7 @@ class Locked:
     """Only the message's key must wait, usually because its inbox row is locked."""
 
     delay: timedelta
+    reason: str = LOCKED
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 
 from postroom import events
+from postroom._internal.long_attempts import running_handlers
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.abilities.workers import RecordsWorkers
 from postroom.broker import Delivery, Subscriber
@@ -93,6 +94,7 @@ class Runtime:
     async def _run(self, broker: Subscriber | None) -> None:
         options = self._options
         emit = self._parts.observers.emit
+        running_handlers.set(self._parts.attempts.running.handlers)
         emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
         ended_by: str | None = None
         attempts = self._parts.attempts
@@ -149,6 +151,7 @@ class Runtime:
             group.create_task(attempts.running.release_idle_connections())
             if heartbeat is not None:
                 group.create_task(heartbeat.run())
+                group.create_task(attempts.cancellations.watch())
             await self._stop.wait()
             attempts.running.is_stopping = True
             await asyncio.sleep(attempts.running.tick / 2)  # quick ones reset their own counts

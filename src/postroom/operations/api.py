@@ -357,12 +357,11 @@ class Operations:
         timeout: timedelta = TIMEOUT,
         consumers: Sequence[Consumer] = (),
     ) -> CancelResult:
-        """Stop a running handler or task, so that its message becomes a dead letter.
+        """Cancel a running or waiting message: it becomes a dead letter, and waits for a replay.
 
-        It waits up to `timeout` for the result; before that, up to five seconds for an attempt that
-        has just started. A message that is not running is left as it is. `consumer` chooses if
-        several are running it. Raises MessageNotFound, or InvalidOperation if the database does
-        not record workers.
+        It waits up to `timeout` for the workers to confirm that; before that, up to five seconds
+        for a delivery that has just started. `consumer` chooses if several have the message. Raises
+        MessageNotFound, or InvalidOperation if the database does not record workers.
         """
         sources = await Sources(self._postroom, consumers, passive=True, groups=self._groups).open()
         return await cancel(sources, message_id, consumer=consumer, actor=actor, timeout=timeout)

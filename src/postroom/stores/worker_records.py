@@ -62,6 +62,8 @@ def _build(kind: type[T], members: Mapping[str, Any], seen_at: datetime) -> T:
         value = members[name]
         if name in _LISTS:
             value = tuple(_build(_LISTS[name], item, seen_at) for item in value)
+        elif isinstance(value, list):
+            value = tuple(value)
         elif (name.endswith("_at") or name == "since") and value is not None:
             value = seen_at - timedelta(seconds=value)
         values[name] = value

@@ -16,7 +16,9 @@ from postroom.cli.targets import Target, Targets, run_on_targets
 from postroom.errors import MessageNotFound
 from postroom.operations import CancelResult, Selection
 from postroom.operations.changes.cancel import TIMEOUT, find_attempts
+from postroom.operations.selection import spellings
 from postroom.operations.sources import Sources
+from postroom.store import Query
 
 app = typer.Typer()
 
@@ -38,7 +40,9 @@ def cancel(
     *,
     consumer: Annotated[
         str | None,
-        typer.Option("--from", metavar="CONSUMER", help="The consumer, if several are running it."),
+        typer.Option(
+            "--from", metavar="CONSUMER", help="The consumer, if several have the message."
+        ),
     ] = None,
     timeout: Annotated[
         str | None,
@@ -47,29 +51,23 @@ def cancel(
     paths: NamedConsumers = None,
     as_json: Json = False,
 ) -> None:
-    """Stop a running handler or task; its message becomes a dead letter.
+    """Cancel a running or waiting message; it becomes a dead letter.
 
-    Exits with 1 unless it was cancelled in time. For a message that only waits, use `discard`.
+    It runs again only after a replay. Exits with 1 unless its workers confirm that in time.
     """
     wait = TIMEOUT if timeout is None else parse_duration(timeout, "--timeout")
-    running: set[str] = set()
-
-    async def is_running(target: Target) -> bool:
-        sources = await Sources(target.postroom, target.consumers).open()
-        return bool(await find_attempts(sources, message_id, consumer))
+    chosen: set[str] = set()
 
     async def change(target: Target) -> CancelResult:
-        if running and target.postroom.name not in running:
-            raise MessageNotFound("it runs in another outbox", ids=[message_id])
+        if chosen and target.postroom.name not in chosen:
+            raise MessageNotFound("it is in another outbox", ids=[message_id])
         return await target.operations.cancel(
             message_id, actor=actor(), consumer=consumer, timeout=wait, consumers=target.consumers
         )
 
     async def command(targets: Targets) -> None:
         if targets.many:
-            running.update(name for name, runs in (await targets.each(is_running)).items() if runs)
-        if len(running) > 1:
-            raise InvalidUsage(about(sorted(running), "it is running"), fix="pass --outbox NAME")
+            chosen.update(await _choose_outbox(targets, message_id, consumer))
         results = await targets.each(change, Selection(ids=[message_id]))
         targets.print_notices({outbox: result.warnings for outbox, result in results.items()})
         is_cancelled = any(result.outcome == "cancelled" for result in results.values())
@@ -85,6 +83,25 @@ def cancel(
 
     with suggesting({MessageNotFound: _NOT_FOUND}):
         run_on_targets(context, paths, command)
+
+
+async def _choose_outbox(targets: Targets, message_id: str, consumer: str | None) -> list[str]:
+    """Return the outbox that runs the message, or else has its row; refuse several."""
+
+    async def attempts(target: Target) -> object:
+        sources = await Sources(target.postroom, target.consumers).open()
+        return await find_attempts(sources, message_id, consumer)
+
+    async def rows(target: Target) -> object:
+        return await target.postroom.store.find(Query(ids=spellings(message_id)), limit=1)
+
+    for search in (attempts, rows):
+        names = sorted(name for name, matches in (await targets.each(search)).items() if matches)
+        if len(names) > 1:
+            raise InvalidUsage(about(names, "it runs or waits"), fix="pass --outbox NAME")
+        if names:
+            break
+    return names
 
 
 def _document(result: CancelResult) -> dict[str, object]:

@@ -19,12 +19,15 @@ from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.batches import Batches
 from postroom.consumer.attempts.calls import Calls
+from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
+from postroom.consumer.attempts.peer_heartbeats import PeerHeartbeats
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.attempts.stats import AttemptStats
+from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.handlers import Registration
 from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
@@ -66,13 +69,18 @@ class Attempts:
         self._deduplicator = Deduplicator(options, database, versions, observers)
         self.running = RunningAttempts(options, AttemptStats(options, observers, worker))
         self.crash_loops = CrashLoopGuard(options, database)
-        self.failures = FailureClassifier(options, database, self._deduplicator)
+        self.cancellations = Cancellations(options, self.running)
+        self.peers = PeerHeartbeats(options, self.running)
+        self.failures = FailureClassifier(
+            options, database, self._deduplicator, self.peers, self.cancellations
+        )
         self.calls = Calls(options, database, versions, self._deduplicator, observers)
         self.batches = Batches(
             options,
             database,
             versions,
             self._deduplicator,
+            cancellations=self.cancellations,
             crash_loops=self.crash_loops,
             failures=self.failures,
             running=self.running,
@@ -103,10 +111,12 @@ class Attempts:
                 if isinstance(guard, Result):
                     return guard
                 progress.marked = True
-                if message.id in self._deduplicator.stopped:
-                    raise EndedByHandler(self._deduplicator.stopped[message.id])
+                if reason := self._deduplicator.why_stopped(message):
+                    raise EndedByHandler(reason)
 
-                # 4. Call the handler, unless a pause or a stop came during the waits so far.
+                # 4. Call the handler, unless a cancellation, a pause or a stop came meanwhile.
+                if cancellation := self.cancellations.of(message.id):
+                    raise cancellation
                 attempt.admission.start()
                 attempt.scope = transaction.scope
                 attempt.started = time.monotonic()
@@ -144,7 +154,7 @@ class Attempts:
             if attempt.span is not NO_SPAN:
                 _end_span(attempt.span, attempt.outcome)
 
-    async def _admit(self, attempt: Attempt) -> Failed | Locked | Unavailable | None:
+    async def _admit(self, attempt: Attempt) -> AttemptOutcome | None:
         """Wait for the attempt's turn; return its outcome if the handler must not be tried."""
         message = attempt.message
         if not self._database.is_begin_verified:
@@ -155,16 +165,21 @@ class Attempts:
         if tracing.enabled:
             consumer = self._options.name
             attempt.span = tracing.process(message, attempt.number, consumer, self._driver)
-        if message.id in self._database.locks.since and self.running.are_recorded:
-            outcome = await self.failures.ask_peers(message)
-            if outcome is not None:
-                return outcome
+        was_locked = self._database.locks.was_locked(message.id)
+        if was_locked and (waiting := await self.failures.wait_for_peer(message)):
+            return waiting
+        # Another worker may just have ended it, or a replay may have cleared its cancellation.
+        is_doubtful = was_locked or attempt.is_recovered or self.cancellations.of(message.id)
+        if outage := await self.cancellations.refresh(0 if is_doubtful else self.running.tick):
+            return outage
+        if cancellation := self.cancellations.of(message.id):
+            return await self._without_handler(attempt, cancellation)
         try:
             refusal = await self.crash_loops.take_turn(attempt)
         except NotAdmittedError:
             return NOT_ADMITTED
-        if refusal is None and message.id in self.failures.delayed:
-            refusal = await self.failures.take_delay(message)
+        if refusal is None and self.failures.has_carried_over(message):
+            refusal = await self.failures.take_carried_over(message)
         attempt.began = self._options.clock.elapsed()
         return refusal
 
@@ -187,8 +202,7 @@ class Attempts:
             progress = Progress()
             work = partial(apply, registration, event, progress)
             try:
-                if message.id in self._deduplicator.exposed:
-                    await self._deduplicator.unmark(message)
+                await self._deduplicator.unmark(message)
                 result = await self._database.run(
                     work, message, attempt.span, progress.uncommitted_messages, attempt.backlog
                 )
@@ -219,7 +233,7 @@ class Attempts:
         message = attempt.message
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
         if isinstance(outcome, Failed) and self.failures.is_ignored(message, outcome.error):
-            outcome = await self._ignore(attempt)
+            outcome = await self._without_handler(attempt)
         if outcome is Result.DUPLICATE and message.id in self._active.stored:
             outcome = Result.STORED  # stored while it waited for its transaction
         if isinstance(outcome, Result):
@@ -232,20 +246,31 @@ class Attempts:
         attempt.outcome = outcome
         return outcome
 
-    async def _ignore(self, attempt: Attempt) -> AttemptOutcome:
-        """Commit only the inbox row."""
+    async def _without_handler(
+        self, attempt: Attempt, cancellation: CancelledByRequest | None = None
+    ) -> AttemptOutcome:
+        """Commit only the inbox row; roll it back for a cancelled message.
+
+        The write shows that a cancelled message has not taken effect, and that no transaction of
+        another process is still handling it.
+        """
 
         async def write_row(transaction: Transaction) -> Result:
             guard = await self._write_inbox_row(attempt, transaction)
             if isinstance(guard, Result):
                 return guard
+            if cancellation is not None:
+                raise cancellation
             await self._versions.wake_successor(transaction.joined, attempt.message)
             return Result.DONE
 
-        async def commit() -> Result:
+        async def commit() -> AttemptOutcome:
             try:
+                await self._deduplicator.unmark(attempt.message)
                 return await self._database.run(write_row, attempt.message, attempt.span)
             except Exception as error:
+                if cancellation and isinstance(error, CancelledByRequest | VersionGapError):
+                    return Failed(cancellation)
                 raise Progress().attribute(error)  # noqa: B904 - `attribute` sets the cause
 
         try:

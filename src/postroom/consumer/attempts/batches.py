@@ -18,7 +18,8 @@ from postroom._internal.observers import Observers
 from postroom.chain import in_sensitive_batch
 from postroom.connections import persistently_async
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
-from postroom.consumer.attempts.admission import Admission
+from postroom.consumer.attempts.admission import Admission, NotAdmittedError
+from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.consumer.attempts.crash_loops import CrashLoopGuard
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress, is_cancelled
@@ -90,13 +91,14 @@ class _BatchFailedError(Exception):
 class Batches:
     """The batches of one running consumer."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the parts that it shares with single attempts
         self,
         options: ConsumerOptions,
         database: ConsumerDatabase,
         versions: VersionTracker,
         deduplicator: Deduplicator,
         *,
+        cancellations: Cancellations,
         crash_loops: CrashLoopGuard,
         failures: FailureClassifier,
         running: RunningAttempts,
@@ -108,6 +110,7 @@ class Batches:
         self._database = database
         self._versions = versions
         self._deduplicator = deduplicator
+        self._cancellations = cancellations
         self._crash_loops = crash_loops
         self._failures = failures
         self._running = running
@@ -139,6 +142,8 @@ class Batches:
         """
         options = self._options
         began = options.clock.elapsed()
+        if await self._cancellations.refresh(0 if recovered else self._running.tick):
+            return Split(0)  # the single-message path reports the outage
         items: dict[str, BatchItem] = {}
         for index, message in enumerate(messages):
             item = None if message is None else await self._item_of(message)
@@ -170,7 +175,9 @@ class Batches:
         registration = self._options.handlers.find(message)
         if registration is None or not self.may_include(message):
             return None
-        if message.id in self._failures.delayed or message.id in self._deduplicator.stopped:
+        if self._cancellations.of(message.id):
+            return None
+        if self._failures.has_carried_over(message) or self._deduplicator.why_stopped(message):
             return None
         try:
             event = await registration.event_of(message, self._max_bytes)
@@ -180,7 +187,7 @@ class Batches:
 
     async def _commit_or_split(self, batch: _Batch) -> BatchOutcome:
         consumer = self._options.name
-        messages = [item.message for item in batch.items]
+        messages = batch.attempt.batch = [item.message for item in batch.items]
         batch.span, batch.item_spans = tracer().process_batch(messages, consumer, self._driver)
         ended = "interrupted"
         self._running.begin(batch.attempt)
@@ -218,7 +225,8 @@ class Batches:
         if request and progress.started:
             _, messages = progress.started[-1]
             heads = {(message.key or message.id): message for message in messages[::-1]}
-            self._failures.delayed.update((head.id, request) for head in heads.values())
+            for head in heads.values():
+                self._failures.carry_over(head.id, request)
 
     def _note_forced_end(
         self, progress: Progress, error: CancelledByRequest | TimeLimitError
@@ -226,12 +234,12 @@ class Batches:
         """Record it at once, or the next process would form the same batch."""
         _, messages = progress.started[-1]
         if len(messages) == 1:
-            self._failures.delayed[messages[0].id] = error
+            self._failures.carry_over(messages[0].id, error)
         elif self._options.mode != "broker":  # a stored message with an error joins no batch
             reason = f"its batch was ended ({error})"
             self._note_delay(progress, RetryAfter(0.01, reason, count_attempt=False))
         if isinstance(error, CancelledByRequest):
-            self._failures.delayed[error.message_id] = error
+            self._failures.carry_over(error.message_id, error)
 
     async def _commit(self, batch: _Batch) -> None:
         """Raises SeenBefore if a handler must be skipped, and otherwise _BatchFailedError."""
@@ -277,14 +285,20 @@ class Batches:
                 if not progress.started:  # a batch that has begun finishes
                     batch.admission.start()
                 batch.at_fault = invocation.position
+                self._refuse_cancelled(invocation.messages)
                 await self._invoke(batch, progress, transaction, invocation, guard)
                 # Check now, or the next handler could write outside any transaction.
                 await transaction.joined.require()
             batch.at_fault = len(messages) // 2
+            self._refuse_cancelled(messages)
             consumer = self._options.name
             self._observers.emit_each(
                 lambda message: events.Handled(consumer=consumer, message=message), messages
             )
+
+    def _refuse_cancelled(self, messages: Sequence[Message]) -> None:
+        if any(self._cancellations.of(message.id) for message in messages):
+            raise NotAdmittedError  # splits the batch
 
     async def _invoke(
         self,

@@ -4,27 +4,31 @@ Invariant: an outage counts as no attempt. Otherwise a long one would dead-lette
 the policy `ignore` would drop their effects.
 """
 
+import time
 from collections.abc import Awaitable
-from datetime import timedelta
+from contextlib import suppress
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
-from postroom.abilities.workers import RecordsWorkers, fingerprint
+from postroom._internal.reserved_rows import AWAITS_PEER
 from postroom.connections import outage
 from postroom.connections.commit_guard import EndedByHandler
 from postroom.connections.outages import (
     caused_by_data,
     caused_by_server,
     conflict,
+    connection_lost,
     failed_statement,
+    transaction_timed_out,
 )
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.calls import CallFailedError
+from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.deduplication import Deduplicator, NotBegunError, is_cancelled
+from postroom.consumer.attempts.peer_heartbeats import PeerHeartbeats
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.failures import (
     AmbiguousError,
-    CancelledByRequest,
     FailurePolicy,
     from_handler,
     hide_if_sensitive,
@@ -37,15 +41,21 @@ from postroom.consumer.result import AttemptOutcome, Failed, Locked, Unavailable
 from postroom.consumer.transactions.database import CLAIM_STATEMENTS, ConsumerDatabase
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
-from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError, StoreError, printable
+from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError, printable
 from postroom.message import Message
 from postroom.retry import RetryAfter
-from postroom.store import Store
+from postroom.statement import Statement
 
 _MAX_UNCOUNTED = 5
 _MIN_SECONDS = 10.0
-_CANCELLATION_SHARED = timedelta(seconds=30)
-"""Longer than the delay of a locked message, and shorter than most replays take."""
+_HAS_IDLE_TIMEOUT = (
+    "select 1 from pg_settings where name = 'idle_in_transaction_session_timeout' "
+    "and cast(setting as float) between 1 and cast(:ms as float)"
+)
+_IDLE_TIMEOUT = (
+    "the handler lost its connection again, and ran for longer than the server's "
+    "idle_in_transaction_session_timeout; raise that, or use transaction=False"
+)
 
 
 class OutageClassifier:
@@ -71,11 +81,15 @@ class OutageClassifier:
         """Start with no recorded errors."""
         self._clock = clock
         self._history = BoundedCache[str, tuple[int, float]]()
-        """By message id: how many errors resembled an outage, and when the first occurred."""
+        """By id: how many errors resembled an outage, and since when; an eviction resets that."""
 
     def forget(self, message_id: str) -> None:
         """Reset a message's record: it succeeded, was dead-lettered, or hit a real outage."""
         self._history.pop(message_id, None)
+
+    def has_errors(self, message_id: str) -> bool:
+        """Return whether an earlier error of the message resembled an outage."""
+        return message_id in self._history
 
     def is_first(self, message_id: str) -> bool:
         """Record the error and return True if it is the message's first; otherwise return False."""
@@ -96,17 +110,23 @@ class FailureClassifier:
     """Turns the error of an attempt into its outcome."""
 
     def __init__(
-        self, options: ConsumerOptions, database: ConsumerDatabase, deduplicator: Deduplicator
+        self,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        deduplicator: Deduplicator,
+        peers: PeerHeartbeats,
+        cancellations: Cancellations,
     ) -> None:
-        self._consumer = options.name
-        self._store = options.store
+        self._has_batches = options.batch > 1
+        self._peers = peers
+        self._cancellations = cancellations
         self._policy = options.failures
         self._handlers = options.handlers
         self._database = database
         self._deduplicator = deduplicator
         self._outages = OutageClassifier(options.clock)
-        self.delayed = BoundedCache[str, RetryAfter | HandlerTimeout]()
-        """By message id: a request that the next attempt must apply, without another call."""
+        self._carried_over = BoundedCache[str, RetryAfter | HandlerTimeout]()
+        """By message id; the handler of an evicted message is called once more."""
 
     async def classify(self, attempt: Attempt, error: BaseException) -> AttemptOutcome:
         """Return the outcome; raise a cancellation, and the error of a wrong `begin`."""
@@ -131,41 +151,57 @@ class FailureClassifier:
         if reason is not None:
             return Unavailable(reason)
         failed = self._refused_retry(message, error) or _claim_timeout(attempt, error)
-        return failed or await self._attribute(message, error)
+        outcome = failed or await self._server_timeout(attempt, error)
+        return outcome or await self._attribute(message, error)
 
-    async def take_delay(self, message: Message) -> Failed | Unavailable | None:
+    async def _server_timeout(
+        self, attempt: Attempt, error: BaseException
+    ) -> Failed | Unavailable | None:
+        """Count the attempt of a handler whose transaction the server ended for taking too long."""
+        message = attempt.message
+        if attempt.scope is None or attempt.leased is not None:
+            return None
+        if transaction_timed_out(error):
+            return self._by_policy(message, error)
+        # asyncpg and psycopg2 drop the server's reason, so ask after a second lost connection.
+        is_postgresql = self._database.executor.store_driver == "postgresql"
+        if is_postgresql and connection_lost(error) and self._outages.has_errors(message.id):
+            values = {"ms": 1000 * (time.monotonic() - attempt.started)}
+            with suppress(Exception):  # then it is an outage
+                if await self._database.write(Statement(_HAS_IDLE_TIMEOUT, [values])):
+                    return self._by_policy(message, HandlerTimeout(_IDLE_TIMEOUT))
+        return None
+
+    def carry_over(self, message_id: str, error: RetryAfter | HandlerTimeout) -> None:
+        """Keep an error that cannot be recorded now, as in a batch, for the message's next try."""
+        if self._cancellations.of(message_id) is None:  # or it could outlast a replay
+            self._carried_over[message_id] = error
+
+    def has_carried_over(self, message: Message) -> bool:
+        """Return whether the next try only has to record an error."""
+        return message.id in self._carried_over
+
+    async def take_carried_over(self, message: Message) -> Failed | Unavailable | None:
         """Return the outcome of the message's last run, which could not be recorded then."""
-        request = self.delayed.pop(message.id)
+        error = self._carried_over.pop(message.id)
         reason = await self._check(self._deduplicator.unmark(message))
         if reason is not None:
             return Unavailable(reason)
-        return None if message.id in self._deduplicator.stopped else Failed(request)
+        return None if self._deduplicator.why_stopped(message) else Failed(error)
 
-    async def ask_peers(self, message: Message) -> Failed | Locked | None:
-        """For a message whose inbox row was locked: wait for its worker, or share its cancellation.
-
-        The rollback of a cancelled attempt frees the row, and this copy would run in its place.
-        """
-        store = self._store
-        if not (isinstance(store, RecordsWorkers) and isinstance(store, Store)):
-            return None
-        try:
-            workers = [peer for peer in await store.workers() if peer.consumer == self._consumer]
-            recent = await store.now() - _CANCELLATION_SHARED
-        except StoreError:  # the table is optional, and the attempt reports an outage
-            return None
-        for worker in workers:
-            if worker.is_alive and any(run.message_id == message.id for run in worker.running):
-                return Locked(self._database.locks.postpone(message))
-        name = fingerprint(message.id)
-        for ended in (ended for worker in workers for ended in worker.finished):
-            if (ended.fingerprint, ended.outcome) == (
-                name,
-                "cancelled",
-            ) and ended.finished_at > recent:
-                self._database.locks.since.pop(message.id, None)
-                return Failed(CancelledByRequest(message.id, "an operator"))
+    async def wait_for_peer(self, message: Message) -> Locked | None:
+        """Return the outcome of a message with a locked inbox row, if a live worker runs it."""
+        for worker in await self._peers.read():
+            is_listed = any(attempt.message_id == message.id for attempt in worker.running)
+            # Only one message of a batch is listed.
+            ends_batch = self._has_batches and worker.state == "stopping" and worker.running
+            if worker.is_alive and (is_listed or ends_batch):
+                return Locked(self._database.locks.note_locked(message.id), AWAITS_PEER)
         return None
+
+    async def after_lock_timeout(self, message: Message) -> Locked:
+        """Return the outcome of a message whose inbox row stayed locked."""
+        return await self.wait_for_peer(message) or Locked(self._database.locks.postpone(message))
 
     def is_ignored(self, message: Message, error: BaseException) -> bool:
         """Return whether the message counts as handled despite this error."""
@@ -178,11 +214,12 @@ class FailureClassifier:
         """Drop the error history of a message that is committed or dead."""
         self._outages.forget(message.id)
         if not will_be_retried:
-            self._deduplicator.stopped.pop(message.id, None)
+            self._carried_over.pop(message.id, None)
+            self._deduplicator.forget(message)
 
     def _refused_retry(self, message: Message, error: BaseException) -> Failed | None:
         """Return the final failure of a handler that has committed, unless its error is ignored."""
-        reason = self._deduplicator.stopped.get(message.id)
+        reason = self._deduplicator.why_stopped(message)
         if reason is None or self.is_ignored(message, error):
             return None
         refusal = EndedByHandler(reason).with_traceback(error.__traceback__)
@@ -234,7 +271,7 @@ class FailureClassifier:
         reason = await self._check(database.probe())
         if reason is not None:
             return Unavailable(reason)
-        return Locked(database.locks.postpone(message))
+        return await self.after_lock_timeout(message)
 
     async def _check(self, check: Awaitable[str | None]) -> str | None:
         """Return why the database cannot be used now, whether the error is transient or not."""

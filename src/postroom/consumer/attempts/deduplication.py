@@ -93,10 +93,10 @@ class Deduplicator:
         self._inbox = database.inbox
         self._versions = versions
         self._observers = observers
-        self.exposed = BoundedCache[str, _Exposed]()
-        """By message id; `unmark` must succeed before the next attempt."""
-        self.stopped = BoundedCache[str, str]()
-        """By message id: the failure of a handler that must not run again; see EndedByHandler."""
+        self._exposed = BoundedCache[str, _Exposed]()
+        """By id, until `unmark` succeeds; an evicted message would be skipped as a duplicate."""
+        self._stopped = BoundedCache[str, str]()
+        """By id: why a handler must not run again (EndedByHandler); an evicted one is retried."""
         self._repeats_commits = options.errors.get(NoTransaction) == "retry"
         self._warned_of_commit = False
 
@@ -203,7 +203,7 @@ class Deduplicator:
         for guard, messages in progress.started:
             if guard is not None and guard.exposed:
                 rows = _Exposed(guard.mark, messages, reason_of(error))
-                self.exposed.update((message.id, rows) for message in messages)
+                self._exposed.update((message.id, rows) for message in messages)
                 exposed += messages
             elif guard is not None and guard.may_have_committed and not is_interrupted:
                 self._stop(messages, reason_of(error))
@@ -219,7 +219,7 @@ class Deduplicator:
         Otherwise the message would count as handled, and the handler's remaining work would be
         lost. Raises during an outage; the next attempt then repeats this step first.
         """
-        exposed = self.exposed.get(message.id)
+        exposed = self._exposed.get(message.id)
         if exposed is None:
             return
         try:
@@ -239,11 +239,19 @@ class Deduplicator:
                 + reason_of(error),
                 "grant the consumer DELETE on the inbox table",
             )
-        self.exposed.pop(message.id, None)
+        self._exposed.pop(message.id, None)
+
+    def why_stopped(self, message: Message) -> str | None:
+        """Return the error of a handler that committed and then failed, and so gets no retry."""
+        return self._stopped.get(message.id)
+
+    def forget(self, message: Message) -> None:
+        """Let a replay of the message run."""
+        self._stopped.pop(message.id, None)
 
     def _stop(self, messages: Sequence[Message], reason: str) -> None:
         if not self._repeats_commits:
-            self.stopped.update((message.id, reason) for message in messages)
+            self._stopped.update((message.id, reason) for message in messages)
 
     async def _unmark_before_exit(self, messages: Sequence[Message]) -> None:
         """Delete the inbox rows now: the process that gets the redelivery will not know of them."""

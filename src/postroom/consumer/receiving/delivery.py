@@ -28,7 +28,6 @@ from postroom.consumer.failures import (
 )
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.ack import Acknowledger
-from postroom.consumer.receiving.cancellations import InheritedCancellations
 from postroom.consumer.receiving.former_ids import former_id_of, known_by_former_id
 from postroom.consumer.receiving.identity import (
     IdentifiedDelivery,
@@ -48,7 +47,7 @@ from postroom.consumer.result import (
 )
 from postroom.consumer.transactions.commit_check import NO_BACKLOG, Backlog
 from postroom.consumer.transactions.database import ConsumerDatabase
-from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
+from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
     BrokerError,
@@ -86,9 +85,8 @@ class DeliveryProcessor:
         self._is_stepping = parts.is_stepping
         self._now = parts.options.clock.now
         self._emit = acks.observers.emit
-        self._cancellations = InheritedCancellations(parts.options)
         self._failed_attempts = BoundedCache[str, int]()
-        """By message id, for the attempts that the broker has not counted."""
+        """By id: the attempts that the broker has not counted; an eviction restarts the count."""
 
     async def work(self, delivery: Delivery, backlog: Backlog) -> bool | timedelta:
         """Process a delivery of the current subscription; return whether its key may continue.
@@ -144,7 +142,7 @@ class DeliveryProcessor:
             return await self._requeue(delivery, error.reason)
         result = await self._process(delivery, NO_BACKLOG)
         if isinstance(result, Locked):
-            return await self._requeue(delivery, f"a message waits, because {LOCKED}")
+            return await self._requeue(delivery, f"a message waits, because {result.reason}")
         return result
 
     async def _process(
@@ -163,10 +161,6 @@ class DeliveryProcessor:
         if self._is_copy(message):
             # Handling it now would bypass its row's backoff, or revive it out of order if dead.
             return await self._leave_to_inbox(delivery, attempt)
-        if delivery.redelivered and not self._is_stepping:
-            cancellation = await self._cancellations.take(message)
-            if cancellation is not None:
-                return await self._failed(delivery, cancellation, attempt)
         if message.expires_at is not None and message.expires_at <= self._now():
             return await self._expire(delivery, attempt)
         return await self._attempt(delivery, attempt, backlog, may_wait=may_wait)
@@ -349,7 +343,7 @@ class DeliveryProcessor:
         if not stored and message.id in self._active.stored:
             # It was stored while it ran, so the inbox worker makes the next attempt at once.
             if isinstance(error, RetryAfter | CancelledByRequest):
-                self._attempts.failures.delayed[message.id] = error
+                self._attempts.failures.carry_over(message.id, error)
             outcome = Retry(delay=timedelta(0), error=outcome.error)
         elif not stored:
             if isinstance(error, NoTransaction):

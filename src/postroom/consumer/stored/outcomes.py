@@ -17,7 +17,7 @@ from postroom.consumer.stored.lanes import Takeovers
 from postroom.consumer.stored.peers import Peers
 from postroom.consumer.stored.read_ahead import Row
 from postroom.consumer.transactions.executor import statement_work
-from postroom.consumer.transactions.locks import LOCKED, LockTimeoutError
+from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import UnknownType
 from postroom.message import Entry, Message
@@ -59,7 +59,7 @@ class RowOutcomes:
         self._peers = peers
         self._lease = parts.options.lease
         self._lost_leases = BoundedCache[str, int]()
-        """By message id: how often its call was interrupted in this process."""
+        """By message id: how often its call was interrupted here; an eviction resets the count."""
 
     async def of(self, row: Row, attempt: Attempt, result: AttemptOutcome) -> Outcome | Unavailable:
         """Return the row's outcome after an attempt of its own."""
@@ -119,7 +119,7 @@ class RowOutcomes:
         if isinstance(result, Unavailable):
             return result
         if isinstance(result, Locked):
-            return Retry(delay=result.delay, error=LOCKED, attempted=False)
+            return Retry(delay=result.delay, error=result.reason, attempted=False)
         error = result.error
         if isinstance(error, LeaseLostError) and attempt.scope is not None:
             losses = self._lost_leases.get(entry.message.id, 0) + 1
@@ -147,8 +147,7 @@ class RowOutcomes:
             )
         except LockTimeoutError:
             # Splitting the batch would cost a lock timeout for each part.
-            delay = self._database.locks.postpone(messages[0])
-            return Retry(delay=delay, error=LOCKED, attempted=False)
+            return await self._after_lock_timeout(messages[0])
         if isinstance(outcome, Split):
             return outcome
         for index in recovered:
@@ -189,13 +188,15 @@ class RowOutcomes:
             if self._has_hook(message):
                 dead = with_hook(dead, self._consumer, message, await self._next_hook_id(entry))
         except LockTimeoutError:
-            return Retry(
-                delay=self._database.locks.postpone(message), error=LOCKED, attempted=False
-            )
+            return await self._after_lock_timeout(message)
         except Exception as failure:
             return Unavailable(pause_reason(failure))
         self._attempts.failures.forget(message)
         return dead
+
+    async def _after_lock_timeout(self, message: Message) -> Retry:
+        locked = await self._attempts.failures.after_lock_timeout(message)
+        return Retry(delay=locked.delay, error=locked.reason, attempted=False)
 
     async def _next_hook_id(self, call: Entry) -> str:
         """Skip the ids of the hooks from before a replay, or this one would be a duplicate."""

@@ -3,14 +3,10 @@
 import math
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from datetime import datetime
-from typing import cast
 
-from postroom.abilities.workers import RecordsWorkers
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.task_lookup import is_declared_by
-from postroom.errors import StoreError
 from postroom.message import Message
 
 _REMEMBERED_LEASES = 4
@@ -23,17 +19,15 @@ class Peers:
     """The message types that the consumer's other workers handle."""
 
     def __init__(self, parts: SharedParts) -> None:
-        self._consumer = parts.options.name
         self._lease = parts.options.lease.total_seconds()
-        self._store = cast("RecordsWorkers", parts.options.store)
-        self._running = parts.attempts.running
+        self._heartbeats = parts.attempts.peers
         handlers = parts.options.handlers
         self._own_types = frozenset(
             (kind, handlers.module_of(kind) or "") for kind in handlers.names()
         )
         self._groups: set[frozenset[tuple[str, str]]] = set()
         """The types of each worker, each with its task's module."""
-        self._read_at = self._gives_way_until = -math.inf
+        self._gives_way_until = -math.inf
 
     async def have_handler(self, message: Message) -> bool:
         """Return whether another worker takes a message that is unknown here."""
@@ -60,11 +54,8 @@ class Peers:
         return largest[turn % len(largest)] != self._own_types
 
     async def _read(self) -> None:
-        if self._running.are_recorded and time.monotonic() - self._read_at > self._lease / 3:
-            with suppress(StoreError):  # the message is retried later in any case
-                self._groups = {
-                    frozenset((stats.type, stats.module or "") for stats in worker.handlers)
-                    for worker in await self._store.workers()
-                    if worker.consumer == self._consumer and worker.state == "running"
-                }
-                self._read_at = time.monotonic()
+        self._groups = {
+            frozenset((stats.type, stats.module or "") for stats in worker.handlers)
+            for worker in await self._heartbeats.read()
+            if worker.state == "running"
+        }

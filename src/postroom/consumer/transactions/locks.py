@@ -13,6 +13,7 @@ from typing import Any, TypeVar
 from postroom import events
 from postroom._internal.cache import BoundedCache
 from postroom._internal.observers import Observers
+from postroom._internal.reserved_rows import LOCK_ADVICE, LOCKED
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.transactions.executor import Interruptible, Transaction
 from postroom.errors import HandlerTimeout
@@ -25,8 +26,6 @@ _LOCK_TIMEOUT = 2.0
 _MIN_DELAY, _MAX_DELAY = 1.0, 10.0
 _STALLED = 5.0
 """Seconds after which a running statement makes the process not ready."""
-_FIX = "look for a slow handler, a frozen process or a transaction that stays open"
-LOCKED = f"another transaction has locked its inbox row: {_FIX}"
 
 
 class LockTimeoutError(HandlerTimeout):
@@ -61,10 +60,10 @@ class LockWaits:
         self._observers = observers
         # With a single write lock, a wait for a slow handler is normal, and no key can go on.
         self.has_row_locks = driver_of(options.store) not in ("sqlite", "memory")
-        self.since = BoundedCache[str, float]()
-        """By message id: when its row was first found locked."""
-        self.contested = BoundedCache[str, None]()
-        """The ids of stored messages that another process may still handle."""
+        self._since = BoundedCache[str, float]()
+        """By message id: when its row was first found locked; an eviction resets its backoff."""
+        self._contested = BoundedCache[str, None]()
+        """Stored messages that a peer may still handle; an evicted one may wait without a limit."""
         self._running: dict[object, float] = {}
         """The start times of the consumer's own statements; handler threads change it too."""
         self._max_exempt = options.concurrency // 2
@@ -101,21 +100,32 @@ class LockWaits:
     def may_have_peer(self, message_ids: Iterable[str]) -> bool:
         """Return whether another process may be handling one of these stored messages."""
         return any(
-            message_id in self.since or message_id in self.contested for message_id in message_ids
+            message_id in self._since or message_id in self._contested for message_id in message_ids
         )
 
     def _is_likely_locked(self, write: _LimitedWrite) -> bool:
         return write.may_be_locked or self.may_have_peer([write.message_id])
 
-    def postpone(self, message: Message) -> timedelta:
-        """Report that the message's row is locked; return the delay before its next try."""
+    def note_contested(self, message_id: str) -> None:
+        """Record that another process may still handle the stored message."""
+        self._contested[message_id] = None
+
+    def note_locked(self, message_id: str) -> timedelta:
+        """Record that the message's row is locked; return the delay before its next try."""
         now = time.monotonic()
-        since = self.since[message.id] = self.since.get(message.id, now)
-        delay = min(max(now - since, _MIN_DELAY), _MAX_DELAY)
-        self._report(
-            f"message {message.id} waits, because {LOCKED}", delay + _MAX_DELAY, stalled=False
-        )
-        return timedelta(seconds=delay)
+        since = self._since[message_id] = self._since.get(message_id, now)
+        return timedelta(seconds=min(max(now - since, _MIN_DELAY), _MAX_DELAY))
+
+    def was_locked(self, message_id: str) -> bool:
+        """Return whether an earlier try found the message's row locked."""
+        return message_id in self._since
+
+    def postpone(self, message: Message) -> timedelta:
+        """Like `note_locked`, but also report the lock, because no running attempt explains it."""
+        delay = self.note_locked(message.id)
+        seconds = delay.total_seconds() + _MAX_DELAY
+        self._report(f"message {message.id} waits, because {LOCKED}", seconds, stalled=False)
+        return delay
 
     async def track(self, write: Awaitable[T]) -> T:
         """Await the write; `watch` reports it if it takes too long."""
@@ -132,7 +142,9 @@ class LockWaits:
             now = time.monotonic()
             waited = now - min(self._running.copy().values(), default=now)
             if waited > _STALLED:
-                reason = f"has waited {waited:.0f} s for a lock to write to its inbox: {_FIX}"
+                reason = (
+                    f"has waited {waited:.0f} s for a lock to write to its inbox: {LOCK_ADVICE}"
+                )
                 reason += ", or an exhausted connection pool"
                 self._report(reason, _STALLED, stalled=True)
 

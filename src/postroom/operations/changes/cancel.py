@@ -1,14 +1,16 @@
-"""Ask a worker to cancel a running attempt, and wait for the result."""
+"""Cancel a message that runs or waits, and wait until its workers have confirmed that."""
 
 import asyncio
 import json
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Literal, cast
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.cancellations import all_workers, digest_of
+from postroom._internal.reserved_rows import CANCELLED_BY
 from postroom._internal.running_rows import is_handed_over
 from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
 from postroom.errors import (
@@ -19,7 +21,7 @@ from postroom.errors import (
     StoreUnavailable,
     printable,
 )
-from postroom.message import State
+from postroom.message import Entry, State, made_at
 from postroom.operations.changes.execute import announce, checked_actor, one_line
 from postroom.operations.notices import Notice
 from postroom.operations.running import RunningMessage, read_workers, running_messages
@@ -27,6 +29,7 @@ from postroom.operations.selection import UNSTORABLE, spellings
 from postroom.operations.sources import Database, Sources
 from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.operations.timeline.outcomes import ConsumerOutcome
+from postroom.route import task_name
 from postroom.store import Query, consumer_of, inbox_route
 
 CancelOutcome = Literal[
@@ -45,17 +48,21 @@ _LISTED_WITHIN = 5.0
 """Seconds from the start of an attempt to the heartbeat that lists it."""
 _POLL = 0.25
 _TEXTS = {
-    "cancelled": "{name} was cancelled; it is a dead letter now, and any on_failure hook runs. "
-    "If its thread had to be stopped, its worker must be replaced",
+    "cancelled": "{name} was cancelled; it is a dead letter now, and any on_failure hook runs",
     "stopping": "{name} has not stopped yet; its worker ({process}) is ending it, and it becomes a "
     "dead letter unless it finishes first",
-    "requested": "the request to cancel {name} is recorded; its worker ({process}) has not "
-    "answered yet",
+    "requested": "the request to cancel {name} is recorded; a worker ({process}) has not "
+    "confirmed it yet",
     "succeeded": "{name} was not cancelled, because it succeeded first",
-    "failed": "{name} was not cancelled, because it failed first; it may be retried",
-    "interrupted": "{name} was not cancelled, because it was interrupted first; it will run again",
-    "lost": "{name} was not cancelled, because its process ({process}) was lost; it will run again",
+    "failed": "{name} was not cancelled, because it failed first",
+    "interrupted": "{name} was not cancelled, because it was interrupted first; it may run again",
+    "lost": "the cancellation of {name} is recorded, but a worker ({process}) was lost; if that "
+    "process is only frozen, an attempt that it has started can still finish",
 }
+_WILL_NOT_RUN = (
+    "{name} was cancelled, and will not run; when its turn comes, a worker makes it a dead letter "
+    "and runs any on_failure hook"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,11 +70,11 @@ class CancelResult:
     """The result of `Operations.cancel`."""
 
     outcome: CancelOutcome
-    """After `requested` and `stopping`, the request stays in force."""
+    """After `requested`, `stopping` and `lost`, the cancellation stays in force."""
     text: str
     """What happened, as a sentence."""
     attempt: RunningMessage | None = None
-    """None if the outcome is `not_running`."""
+    """None if the message was not listed as running."""
     warnings: Sequence[Notice] = ()
 
 
@@ -81,83 +88,132 @@ async def cancel(
     actor = one_line("actor", checked_actor(actor))
     if UNSTORABLE.search(message_id):
         raise MessageNotFound(f"no message can have the id {message_id!a:.80}", ids=[message_id])
-    deadline = time.monotonic() + _LISTED_WITHIN
-    listed = await find_attempts(sources, message_id, consumer)
-    if not listed and await _may_have_started(sources, message_id, consumer):
-        while not listed and time.monotonic() < deadline:
-            await asyncio.sleep(_POLL)
-            listed = await find_attempts(sources, message_id, consumer)
-    if not listed:
+    requests = await find_attempts(sources, message_id, consumer)
+    requests = requests or await _find_unlisted(sources, message_id, consumer)
+    if not requests:
         text = await _why_not_running(sources, message_id, consumer)
         return CancelResult(outcome="not_running", text=text, warnings=sources.notices)
-    if len(names := sorted({request.attempt.consumer for request in listed})) > 1:
-        raise InvalidOperation(
-            f"several consumers are running {printable(message_id)}: {', '.join(names)}",
-            fix="name one of them with --from, or as `consumer`",
-        )
+    if len(names := sorted({request.consumer for request in requests})) > 1:
+        raise _several_consumers(message_id, names)
     # A broker may have delivered it to two processes.
-    for request in listed:
+    for request in requests:
         await request.send(actor)
     announce(sources, "cancel", 1)
-    return await _result(sources, listed[0], actor, timeout)
+    return await _result(sources, requests[0], actor, timeout)
 
 
-@dataclass(frozen=True, slots=True)
+def _several_consumers(message_id: str, names: Sequence[str]) -> InvalidOperation:
+    return InvalidOperation(
+        f"several consumers have {printable(message_id)}: {', '.join(names)}",
+        fix="name one of them with --from, or as `consumer`",
+    )
+
+
+@dataclass(slots=True)
 class _Request:
-    """One attempt to cancel, with its worker's heartbeat before the request."""
+    """The cancellation of one message at one consumer."""
 
     database: Database
-    worker: Worker
-    attempt: RunningMessage
+    consumer: str
+    message_id: str
+    attempt: RunningMessage | None = None
+    """Its attempt, if one was listed before the request."""
+    worker: Worker | None = None
+    """The heartbeat that has listed it."""
+    row: Entry | None = None
+    """As it was last seen."""
+    process: str = ""
+    """The one for which the result last waited."""
+    _digests: set[str] = field(default_factory=set)
+    """Those by which a heartbeat confirms the cancellation."""
 
     async def send(self, actor: str) -> None:
         store = cast("RecordsWorkers", self.database.store)
-        await store.request_cancel(self.worker.name, self.attempt.message_id, actor=actor)
+        if self.database.abilities.cancellations is not None:
+            await store.request_cancel(all_workers(self.consumer), self.message_id, actor=actor)
+        if self.worker is not None and self.worker.cancellations is None:
+            await store.request_cancel(self.worker.name, self.message_id, actor=actor)
 
     async def outcome(self) -> CancelOutcome:
         """Read how far the cancellation has come."""
-        workers = await self.database.abilities.workers()
-        worker = next((worker for worker in workers if worker.name == self.worker.name), None)
-        message_id, started_at = self.attempt.message_id, self.attempt.started_at
+        abilities = self.database.abilities
+        name = fingerprint(self.message_id)
+        if name in (cancelled := await abilities.cancelled(self.consumer)):
+            self._digests.add(digest_of(cancelled))
+        # Before the row and the inbox: an attempt that a heartbeat no longer names has ended.
+        workers = [each for each in await abilities.workers() if each.consumer == self.consumer]
+        if (recorded := await self._recorded_outcome()) is not None:
+            return recorded
+        if (reported := self._reported_outcome(workers)) is not None:
+            return reported
+        for worker in sorted(workers, key=lambda worker: name not in worker.cancelling):
+            if (pending := self._pending_at(worker)) is not None:
+                self.process = f"pid {worker.pid} on {worker.host}"
+                return pending
+        return "cancelled" if self._digests else "interrupted"
+
+    async def _recorded_outcome(self) -> CancelOutcome | None:
+        """Return the final outcome in the row or the inbox, if they have one."""
+        query = Query(ids=[self.message_id], route=inbox_route(self.consumer))
+        rows = await self.database.store.find(query, limit=1)
+        is_done = rows[0].state is State.SENT if rows else self.row is not None
+        if is_done or self.consumer in await self.database.abilities.handled(self.message_id):
+            return "succeeded"
+        row = self.row = rows[0] if rows else None
+        if row is None or row.state is not State.DEAD:
+            return None
+        return "cancelled" if (row.error or "").startswith(CANCELLED_BY) else "failed"
+
+    def _reported_outcome(self, workers: Sequence[Worker]) -> CancelOutcome | None:
+        """Return the end of an attempt that the cancellation does not outlast."""
+        if self.attempt is None or self.worker is None:
+            return None
         # Times shift a little between heartbeats; an earlier attempt ended well before this.
-        midpoint = started_at + (self.worker.seen_at - started_at) / 2
-        for finished in worker.finished if worker else ():
-            if finished.fingerprint == fingerprint(message_id) and finished.finished_at > midpoint:
-                return finished.outcome
-        if worker is None or not worker.is_alive:
-            return await self._recorded_outcome()
-        running = (attempt for attempt in worker.running if attempt.message_id == message_id)
-        if (attempt := next(running, None)) is None:
-            # A batch is not among the finished attempts, and a heartbeat can arrive late.
-            outcome = await self._recorded_outcome()
-            return "requested" if outcome == "lost" else outcome
-        return "stopping" if attempt.cancelled_by else "requested"
+        midpoint = self.attempt.started_at + (self.worker.seen_at - self.attempt.started_at) / 2
+        for worker in workers:
+            for ended in worker.finished:
+                is_final = ended.outcome == "succeeded" or worker.cancellations is None
+                is_ours = ended.fingerprint == fingerprint(self.message_id)
+                if is_final and is_ours and ended.finished_at > midpoint:
+                    return ended.outcome
+        return None
 
-    async def _recorded_outcome(self) -> CancelOutcome:
-        """Return the outcome in the row or the inbox, and `lost` if they have none."""
-        store, message_id = self.database.store, self.attempt.message_id
-        for row in await store.find(self._query, limit=1):
-            if row.state is State.DEAD and (row.error or "").startswith("cancelled by "):
-                return "cancelled"
-            if row.state is State.SENT:
-                return "succeeded"
-            return "failed" if row.attempts >= self.attempt.attempt else "lost"
-        handled = await self.database.abilities.handled(message_id)
-        return "succeeded" if self.attempt.consumer in handled else "lost"
+    def _pending_at(self, worker: Worker) -> CancelOutcome | None:
+        """Return why the worker could still commit the message; None if it cannot."""
+        is_ending = fingerprint(self.message_id) in worker.cancelling
+        is_listed = any(attempt.message_id == self.message_id for attempt in worker.running)
+        has_confirmed = worker.cancellations in self._digests and not (is_ending or is_listed)
+        if has_confirmed or worker.state == "stopped":
+            return None
+        if worker.is_alive:
+            return "stopping" if is_ending else "requested"
+        row = self.row
+        created_at = row.created_at if row else made_at(self.message_id)
+        lost_at = worker.seen_at + timedelta(seconds=worker.valid_seconds)
+        is_newer = created_at is not None and created_at > lost_at
+        is_not_due = row is not None and row.state in {State.SCHEDULED, State.HELD}
+        return "lost" if is_listed or not (is_newer or is_not_due) else None
 
-    async def is_settled(self) -> bool:
-        """Return whether the row has the outcome, which its worker may report first."""
-        rows = await self.database.store.find(self._query, limit=1)
-        return not any(row.state is State.READY or is_handed_over(row) for row in rows)
+    async def conclude(self, outcome: CancelOutcome) -> None:
+        """Delete a cancellation that is no longer needed, or end the delay of its row."""
+        store = self.database.abilities.cancellations
+        row = self.row
+        if store is None:
+            return
+        # No broker can deliver a call again, so its dead row is enough.
+        if outcome == "succeeded" or (row and self.is_dead and task_name(row.message.type)):
+            await store.clear_cancellations(self.consumer, [fingerprint(self.message_id)])
+        elif outcome == "cancelled" and row and row.due_at and not is_handed_over(row):
+            await store.make_due(row.seq)
 
     @property
-    def _query(self) -> Query:
-        return Query(ids=[self.attempt.message_id], route=inbox_route(self.attempt.consumer))
+    def is_dead(self) -> bool:
+        """Whether a cancelled message is a dead letter; without a row, the broker has that."""
+        return self.row.state is State.DEAD if self.row else self.attempt is not None
 
     async def audit(self, action: str, actor: str, **details: str) -> StoreError | None:
         """Add an audit record; return why that failed."""
-        attempt = self.attempt
-        detail = {"consumer": attempt.consumer, "ids": [attempt.message_id], **details}
+        detail = {"consumer": self.consumer, "ids": [self.message_id], **details}
         try:
             await self.database.abilities.require_audit_writer().record(
                 action, actor=actor, detail=json.dumps(detail, ensure_ascii=False), count=1
@@ -170,14 +226,58 @@ class _Request:
 async def find_attempts(sources: Sources, message_id: str, consumer: str | None) -> list[_Request]:
     """Return the message's running attempts; an exact id wins over other spellings."""
     requests = [
-        _Request(database, worker, attempt)
+        _Request(
+            database, worker.consumer, attempt.message_id, attempt, worker, process=attempt.process
+        )
         for database, worker in await read_workers(sources)
         for attempt in running_messages([worker])
         if consumer in {None, worker.consumer}
     ]
     for spelling in spellings(message_id):
-        if matches := [request for request in requests if request.attempt.message_id == spelling]:
+        if matches := [request for request in requests if request.message_id == spelling]:
             return matches
+    return []
+
+
+async def _find_unlisted(sources: Sources, message_id: str, consumer: str | None) -> list[_Request]:
+    """Return the request for a message that waits, or for an attempt that has just started."""
+    try:
+        timeline = await build_timeline(sources, message_id, quick=True)
+    except MessageNotFound:
+        # A delivery from another producer has no record until it ends.
+        return await _await_listing(sources, message_id, consumer)
+    unfinished = [
+        outcome
+        for outcome in timeline.consumers
+        if consumer in {None, outcome.consumer}
+        and outcome.state in {"running", "waiting", "no_record", "unknown"}
+    ]
+    rows = {consumer_of(row.route): row for row in timeline.entries}
+    loaded = {each.name for each in sources.consumers}
+    waiting = []
+    for outcome in unfinished:
+        name = outcome.consumer
+        database = sources.inbox(name)
+        await _require_records(database)
+        # Only its definition tells whether a consumer records the message, and by which id.
+        is_certain = outcome.state == "waiting" or (outcome.state != "unknown" and name in loaded)
+        if is_certain and database.abilities.cancellations is not None:
+            waiting.append(_Request(database, name, timeline.id, row=rows.get(name)))
+    if not unfinished or (waiting and (consumer or len(timeline.consumers) == 1)):
+        return waiting
+    listed = await _await_listing(sources, message_id, consumer)
+    if waiting and not listed:
+        raise _several_consumers(message_id, [outcome.consumer for outcome in timeline.consumers])
+    return listed
+
+
+async def _await_listing(sources: Sources, message_id: str, consumer: str | None) -> list[_Request]:
+    deadline = time.monotonic() + _LISTED_WITHIN
+    has_workers = any(worker.is_alive for _, worker in await read_workers(sources))
+    while has_workers and time.monotonic() < deadline:
+        await asyncio.sleep(_POLL)
+        if listed := await find_attempts(sources, message_id, consumer):
+            return listed
     return []
 
 
@@ -186,61 +286,41 @@ async def _result(
 ) -> CancelResult:
     deadline = time.monotonic() + timeout.total_seconds()
     attempt = request.attempt
-    error = await request.audit("cancel", actor, worker=attempt.worker)
+    details = {"worker": attempt.worker} if attempt else {}
+    error = await request.audit("cancel", actor, **details)
     outcome = await _wait(sources, request, deadline)
     if error is not None and outcome not in {"requested", "stopping"}:
         # On SQLite, the handler's transaction held the write lock until now.
-        error = await request.audit("cancel", actor, worker=attempt.worker)
+        error = await request.audit("cancel", actor, **details)
     if error is None and outcome != "requested":
         error = await request.audit("cancel_result", actor, outcome=outcome)
     if error is not None:
         sources.warn("not_audited", f"the cancellation was not fully audited: {error.reason}")
-    name = printable(f"{attempt.handler} ({attempt.message_id})")
-    text = _TEXTS[outcome].format(name=name, process=attempt.process)
+    name = f"{attempt.handler} ({attempt.message_id})" if attempt else request.message_id
+    text = _WILL_NOT_RUN if outcome == "cancelled" and not request.is_dead else _TEXTS[outcome]
+    text = text.format(name=printable(name), process=request.process or "unknown")
     return CancelResult(outcome=outcome, text=text, attempt=attempt, warnings=sources.notices)
 
 
 async def _wait(sources: Sources, request: _Request, deadline: float) -> CancelOutcome:
     outcome: CancelOutcome = "requested"
+    has_started = request.attempt is not None
     while True:
         try:
             outcome = await request.outcome()
-            is_pending = outcome in {"requested", "stopping"} or (
-                outcome == "cancelled" and not await request.is_settled()
-            )
+            await request.conclude(outcome)
         except StoreUnavailable as error:
             sources.warn("not_readable", f"the result could not be read: {error.reason}")
             return outcome
-        if not is_pending:
+        has_started |= outcome == "stopping"
+        # A worker may report the end of its attempt before it settles the row.
+        is_settling = outcome == "cancelled" and has_started and request.row and not request.is_dead
+        if (
+            not (outcome in {"requested", "stopping"} or is_settling)
+            or time.monotonic() >= deadline
+        ):
             return outcome
-        if time.monotonic() >= deadline:
-            return "stopping" if outcome == "cancelled" else outcome  # it is no dead letter yet
         await asyncio.sleep(_POLL)
-
-
-async def _may_have_started(sources: Sources, message_id: str, consumer: str | None) -> bool:
-    """Return whether a worker may be running the message without having listed it yet."""
-    try:
-        timeline = await build_timeline(sources, message_id, quick=True)
-    except MessageNotFound:
-        # A delivery from another producer has no record until it ends.
-        return any(worker.is_alive for _, worker in await read_workers(sources))
-    names = _possible_runners(timeline, consumer)
-    for name in names:
-        await _require_records(sources.inbox(name))
-    return bool(names)
-
-
-def _possible_runners(timeline: Timeline, consumer: str | None) -> list[str]:
-    """Return the consumers that have not finished the message, and that nothing holds up."""
-    blocked = {wait.route for wait in timeline.waits if wait.code not in {"queued", "running"}}
-    return [
-        outcome.consumer
-        for outcome in timeline.consumers
-        if consumer in {None, outcome.consumer}
-        and outcome.state in {"running", "waiting", "no_record"}
-        and inbox_route(outcome.consumer) not in blocked
-    ]
 
 
 async def _require_records(database: Database) -> None:
@@ -267,11 +347,6 @@ async def _why_not_running(sources: Sources, message_id: str, consumer: str | No
             if row.state in {State.SCHEDULED, State.WAITING, State.HELD}:
                 advice = "`postroom discard` deletes it"
             reasons.append(f"it is {row.state} in route {row.route}; {advice}")
-    if _possible_runners(timeline, consumer):
-        reasons.append(
-            "a process of release 0.4 or older does not list what it runs, nor does one whose "
-            "handlers fill a pooler's connections"
-        )
     reason = "; ".join(reasons) or "it was sent, and no consumer is known to have it"
     return f"{printable(timeline.id)} is not listed as running, so nothing was changed: {reason}"
 
@@ -286,4 +361,7 @@ def _at_consumer(timeline: Timeline, outcome: ConsumerOutcome) -> str:
         return f"it is dead at consumer {name}; `postroom dead discard` deletes it"
     if any(row.route == inbox_route(name) for row in timeline.entries):
         return f"it waits for consumer {name}; `postroom discard --from {name} ID` deletes it"
-    return f"consumer {name} has not stored it; `postroom show` tells more"
+    return (
+        f"consumer {name} has not stored it; a delivery that waits in a broker can be cancelled "
+        "only with --app, and only if its handler uses the inbox and the message's own id"
+    )

@@ -1,11 +1,13 @@
 """Step 3 of a change: apply it in batches, and record each in the audit log."""
 
+import asyncio
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol, runtime_checkable
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.cancellations import DISCARD_NOTICED_WITHIN
 from postroom._internal.clock import nearest_moment
 from postroom._internal.observers import Observers
 from postroom._internal.running_rows import are_running, running_rows
@@ -88,6 +90,8 @@ class Executor:
                 elif not source.database.down:
                     with self.sources.tolerating(source.database):
                         await self.change(part)
+        if any(notice.message == _JUST_STARTED for notice in self.sources.warnings):
+            await asyncio.sleep(DISCARD_NOTICED_WITHIN)
 
     async def change(self, refs: Sequence[MessageRef]) -> int:
         """Change messages of one source and route, with one audit record; return how many."""
@@ -165,6 +169,9 @@ class Executor:
     async def _change_letters(self, source: BrokerSource, refs: Sequence[MessageRef]) -> int:
         broker, sources, replay = source.broker, self.sources, self.action == "replay"
         method = broker.replay_dead if replay else broker.discard_dead
+        ids = [ref.id for ref in refs]
+        if replay:
+            await sources.inbox(source.consumer).abilities.clear_cancellations(source.consumer, ids)
         count = await method(source.group, [ref.position for ref in refs], limit=len(refs))
         if (
             replay
@@ -173,7 +180,6 @@ class Executor:
             and (risk := broker.replay_order_risk(source.group))
         ):
             sources.warn("replay_unlocked", risk)
-        ids = [ref.id for ref in refs]
         detail = {"broker": source.server, "consumer": source.consumer, "ids": ids}
         announce(sources, self.action, count)
         sources.warnings += await audit_broker_change(

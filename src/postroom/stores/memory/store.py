@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
+from postroom._internal.cancellations import all_workers
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
 from postroom._internal.reserved_rows import bucket_key, retention_key
 from postroom._internal.resumed_lanes import ResumedLanes
@@ -627,6 +628,29 @@ class MemoryStore(MemoryWriter):
         """Ask a worker to cancel its attempt."""
         with self._mutex:
             self._tables.cancels.setdefault(worker, {}).setdefault(fingerprint(message_id), actor)
+
+    async def cancellations(self, consumer: str) -> Mapping[str, str]:
+        """Return who has cancelled the consumer's messages, by fingerprint."""
+        with self._mutex:
+            return dict(self._tables.cancels.get(all_workers(consumer), {}))
+
+    async def clear_cancellations(self, consumer: str, fingerprints: Collection[str]) -> None:
+        """Let these messages run again."""
+        with self._mutex:
+            for attempt in fingerprints:
+                self._tables.cancels.get(all_workers(consumer), {}).pop(attempt, None)
+
+    async def make_due(self, seq: int) -> None:
+        """End the delay of a scheduled or waiting row."""
+        with self._mutex:
+            row = self._tables.outbox.get(seq)
+            if row is not None and row.due_at is not None:
+                self._tables.change(replace(row, due_at=min(row.due_at, self._clock.now())))
+
+    async def existing_seqs(self, seqs: Sequence[int]) -> Collection[int]:
+        """Return those whose rows have not been deleted."""
+        with self._mutex:
+            return self._tables.outbox.keys() & seqs
 
     async def hand_over(self, rows: Sequence[HandOver], *, lease: timedelta) -> frozenset[int]:
         """Make the rows wait for `lease` from now, blocking their keys; return their seqs."""

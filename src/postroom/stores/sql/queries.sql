@@ -255,6 +255,10 @@ where seq = :seq and id = :old_id and lane = :old_lane and state = 'dead';
 -- name: set-waiting
 update postroom_outbox as entry set {as-waiting} where {where-seqs};
 
+-- name: make-due
+update postroom_outbox set due_at = {now}
+where seq = :seq and state in ('scheduled', 'waiting') and due_at > {now};
+
 -- name: set-dead
 update postroom_outbox
 set state = 'dead', blocks = :blocks, attempts = attempts + :attempts, error = :error,

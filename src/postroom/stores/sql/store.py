@@ -9,6 +9,7 @@ from functools import cached_property, partial
 from typing import TypeVar
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
+from postroom._internal.cancellations import all_workers
 from postroom._internal.clock import span_micros, to_micros
 from postroom._internal.reserved_rows import bucket_key
 from postroom.abilities.debouncing import QueuedRow
@@ -645,6 +646,24 @@ class SqlStore(SqlWriter):
         await self._dialect.write(
             lambda tx: workers.request_cancel(tx, worker, message_id, actor), admin=True
         )
+
+    async def cancellations(self, consumer: str) -> Mapping[str, str]:
+        """Return who has cancelled the consumer's messages, by fingerprint."""
+        name = all_workers(consumer)
+        return dict(await self._dialect.read(lambda tx: tx.rows("cancels", worker=name)))
+
+    async def clear_cancellations(self, consumer: str, fingerprints: Collection[str]) -> None:
+        """Let these messages run again."""
+        name = all_workers(consumer)
+        await self._dialect.write(lambda tx: workers.clear(tx, name, fingerprints), admin=True)
+
+    async def make_due(self, seq: int) -> None:
+        """End the delay of a scheduled or waiting row."""
+        await self._dialect.write(lambda tx: tx.change("make-due", seq=seq), admin=True)
+
+    async def existing_seqs(self, seqs: Sequence[int]) -> Collection[int]:
+        """Return those whose rows have not been deleted."""
+        return dict(await self._dialect.read(lambda tx: tx.rows("errors-among", seqs=seqs)))
 
     async def hand_over(self, rows: Sequence[HandOver], *, lease: timedelta) -> frozenset[int]:
         """Make the rows wait for `lease` from now, blocking their keys; return their seqs."""

@@ -27,10 +27,14 @@ async def record(tx: Transaction, worker: Worker, forget: Collection[str]) -> di
     await delete(tx, forget)
     requests = dict(await tx.rows("cancels", worker=worker.name))
     running = {fingerprint(attempt.message_id) for attempt in worker.running}
-    for ended in sorted(requests.keys() - running):
-        await tx.change("delete-cancel", worker=worker.name, fingerprint=ended)
-        del requests[ended]
-    return requests
+    await clear(tx, worker.name, requests.keys() - running)
+    return {attempt: actor for attempt, actor in requests.items() if attempt in running}
+
+
+async def clear(tx: Transaction, worker: str, fingerprints: Collection[str]) -> None:
+    """Delete requests to cancel."""
+    for attempt in sorted(fingerprints):
+        await tx.change("delete-cancel", worker=worker, fingerprint=attempt)
 
 
 async def delete(tx: Transaction, names: Collection[str]) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TypeVar
 from urllib.parse import quote
 
+from postroom._internal.cancellations import all_workers
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom._internal.in_memory import CANNOT_OPEN, IN_MEMORY_PATH
 from postroom.abilities.workers import Worker
@@ -264,6 +265,15 @@ class SqliteStore(SqlStore):
     async def request_cancel(self, worker: str, message_id: str, *, actor: str) -> None:
         """Ask a worker to cancel its attempt."""
         await asyncio.to_thread(self._worker_files.request_cancel, worker, message_id, actor)
+
+    async def cancellations(self, consumer: str) -> Mapping[str, str]:
+        """Return who has cancelled the consumer's messages, by fingerprint."""
+        # Not in a thread: attempts wait for this, and handlers may fill the default executor.
+        return self._worker_files.requests(all_workers(consumer))
+
+    async def clear_cancellations(self, consumer: str, fingerprints: Collection[str]) -> None:
+        """Let these messages run again."""
+        await asyncio.to_thread(self._worker_files.clear, all_workers(consumer), fingerprints)
 
     def _current(self, lanes: Iterable[Lane]) -> Sequence[Lane]:
         """Return the lanes, or none if the file was replaced since they were leased.

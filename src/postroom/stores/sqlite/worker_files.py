@@ -38,15 +38,25 @@ class WorkerFiles:
         name = fingerprint(worker.name)
         self._write(f"{name}.json", json.dumps([worker_records.encode(worker), to_micros(now)]))
         running = {fingerprint(attempt.message_id) for attempt in worker.running}
+        requests = self.requests(worker.name)
+        self.clear(worker.name, requests.keys() - running)
+        return {attempt: actor for attempt, actor in requests.items() if attempt in running}
+
+    def requests(self, worker: str) -> dict[str, str]:
+        """Return who has asked the worker to cancel, by the message's fingerprint."""
         requests = {}
-        for path in self._directory.glob(f"{name}.*.cancel"):
-            attempt = path.name.split(".")[1]
-            with suppress(OSError):
-                if attempt in running:
-                    requests[attempt] = json.loads(path.read_text())
-                else:
-                    path.unlink()
+        with suppress(OSError):  # the directory may be deleted at any time
+            for path in self._directory.glob(f"{fingerprint(worker)}.*.cancel"):
+                with suppress(OSError, ValueError):
+                    requests[path.name.split(".")[1]] = json.loads(path.read_text())
         return requests
+
+    def clear(self, worker: str, fingerprints: Collection[str]) -> None:
+        """Delete requests to cancel."""
+        for attempt in fingerprints:
+            with suppress(OSError):
+                (self._directory / f"{fingerprint(worker)}.{attempt}.cancel").unlink()
+                self._directory.rmdir()
 
     def delete(self, workers: Collection[str]) -> None:
         """Delete the files of these workers."""

@@ -1,0 +1,96 @@
+"""A worker's copy of its consumer's cancellations.
+
+Invariant: a cancelled message starts no handler until a replay has cleared its cancellation. Each
+attempt is checked against a recent copy. Heartbeats confirm the copy and name the cancelled
+messages that had already started, so an operator is told "cancelled" only once none can commit.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+
+from postroom._internal.cancellations import KeepsCancellations, all_workers, digest_of
+from postroom.abilities.workers import fingerprint
+from postroom.consumer.attempts.running import RunningAttempts
+from postroom.consumer.failures import CancelledByRequest
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import Unavailable
+from postroom.errors import StoreError, StoreUnavailable
+
+
+class Cancellations:
+    """Reads the cancellations of one consumer, and applies them to its attempts."""
+
+    def __init__(self, options: ConsumerOptions, running: RunningAttempts) -> None:
+        self._options = options
+        self._running = running
+        self._actors: Mapping[str, str] = {}
+        """Who has cancelled each message, by its fingerprint."""
+        self._known_at_last_tick: set[str] = set()
+        self._read_at = -math.inf
+        self._reading = asyncio.Lock()
+        self.digest: str | None = None
+        """Of the copy; None before the first read, and if the store keeps no cancellations."""
+        self.has_heartbeat: asyncio.Event | None = None
+        """Set after the first heartbeat was tried; None where there are none, as in tests."""
+
+    def of(self, message_id: str) -> CancelledByRequest | None:
+        """Return the error of a cancelled message; handler threads call it too."""
+        actor = self._actors.get(fingerprint(message_id)) if self._actors else None
+        return None if actor is None else CancelledByRequest(message_id, actor)
+
+    def in_flight(self) -> list[str]:
+        """Return the fingerprints of the cancelled messages whose attempts have not ended."""
+        attempts = self._running.attempts if self._actors else ()
+        messages = (each for attempt in attempts for each in attempt.batch or [attempt.message])
+        return [fingerprint(message.id) for message in messages if self.of(message.id)]
+
+    async def refresh(self, max_age: float) -> Unavailable | None:
+        """Read them unless the copy is this recent; no attempt may start after a failure."""
+        oldest = time.monotonic() - max_age
+        if self._read_at > oldest or self.has_heartbeat is None:
+            return None
+        await self.has_heartbeat.wait()  # an operator waits only for the workers that have one
+        async with self._reading:
+            if self._read_at <= oldest:
+                try:
+                    await self._read()
+                except StoreUnavailable as error:
+                    return Unavailable(error.reason)
+                except StoreError:  # the table is optional, and the heartbeat reports its errors
+                    self._read_at = time.monotonic()
+        return None
+
+    async def _read(self) -> None:
+        store = self._options.store
+        started = time.monotonic()
+        if isinstance(store, KeepsCancellations) and (
+            self._running.are_recorded or await store.may_record_workers()
+        ):
+            self._actors = await store.cancellations(self._options.name)
+            self.digest = digest_of(self._actors)
+        self._read_at = started
+
+    async def watch(self) -> None:
+        """Keep the copy recent, and interrupt the attempts in it, until cancelled."""
+        running = self._running
+        while True:
+            await self.refresh(0 if running.attempts else self._options.lease.total_seconds() / 3)
+            # A tick late, so that a peer which waits for the inbox row's lock has read it too.
+            due = self._known_at_last_tick & self._actors.keys()
+            running.cancel({name: self._actors[name] for name in due})
+            self._known_at_last_tick = set(self._actors)
+            await asyncio.sleep(running.tick)
+
+    async def apply(self, requests: Mapping[str, str]) -> None:
+        """Interrupt attempts for the requests that name only this worker, as release 0.5 sends."""
+        options = self._options
+        if requests and options.broker and isinstance(options.store, KeepsCancellations):
+            for message in [attempt.message for attempt in self._running.attempts]:
+                if actor := requests.get(fingerprint(message.id)):
+                    with suppress(StoreError):  # without the grant, a redelivery runs again
+                        name = all_workers(options.name)
+                        await options.store.request_cancel(name, message.id, actor=actor)
+        self._running.cancel(requests)

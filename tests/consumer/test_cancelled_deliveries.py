@@ -1,0 +1,95 @@
+"""A cancelled delivery runs again only after a replay, however it comes back."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from datetime import timedelta
+
+import pytest
+
+from postroom import Postroom, Settings, events
+from postroom.operations import Operations, Selection
+from tests.consumer.conftest import OrderPlaced
+from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.consumer.test_hung_handlers import FAST, Hang, running
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.parametrize("server", SERVERS[:1])
+MODES = pytest.mark.parametrize(
+    "options", [{"mode": "direct"}, {"mode": "broker"}, {"mode": "direct", "batch": 10}], ids=str
+)
+PATIENT = timedelta(minutes=1)
+
+
+@asynccontextmanager
+async def shop(server, options):
+    async with postgresql_billing("async asyncpg", server) as billing:
+        billing.invoke = Hang()
+        app = Postroom(Settings(), store=billing.store, brokers={"default": billing.broker})
+        yield billing, billing.consumer(**FAST, **options), Operations(app)
+
+
+async def hang_on_first_order(billing):
+    async def is_listed():
+        return any(worker.running for worker in await billing.store.workers())
+
+    await until(lambda: billing.count(events.Subscribed))
+    messages = await billing.publish(OrderPlaced("ann", 0))
+    await until(is_listed)
+    return messages[0]
+
+
+async def check_runs_only_after_replay(billing, consumer, operations):
+    await billing.publish(OrderPlaced("ann", 1))
+    await until(lambda: ("ann", 1) in billing.effects())
+    assert billing.effects() == [("ann", 1)]
+    await operations.replay_dead(Selection(consumer="billing"), consumers=[consumer]).apply(
+        actor="ann"
+    )
+    await until(lambda: billing.effects() == [("ann", 1), ("ann", 0)])
+
+
+@pytest.mark.soak_except("{'mode': 'broker'}")
+@MODES
+async def test_it_stays_cancelled_when_a_pause_has_redelivered_it(server, options):
+    async with (
+        shop(server, options) as (billing, consumer, operations),
+        running(consumer, billing.broker),
+    ):
+        message = await hang_on_first_order(billing)
+        await operations.pause("billing", actor="ann", consumers=[consumer])
+        await until(lambda: billing.count(events.OperatorPaused))
+        await operations.resume("billing", actor="ann", consumers=[consumer])
+        await until(lambda: billing.count(events.Subscribed) == 2)
+
+        result = await operations.cancel(message.id, actor="ann", timeout=PATIENT)
+
+        assert result.outcome == "cancelled"
+        await check_runs_only_after_replay(billing, consumer, operations)
+
+
+@pytest.mark.soak_except("{'mode': 'direct'}")
+@MODES
+async def test_a_later_worker_does_not_run_its_duplicate(server, options):
+    async with shop(server, options) as (billing, consumer, operations):
+        async with running(consumer, billing.broker):
+            message = await hang_on_first_order(billing)
+            result = await operations.cancel(message.id, actor="ann", timeout=PATIENT)
+        await billing.publish(message)
+
+        assert result.outcome == "cancelled"
+        async with running(consumer, billing.broker):
+            await check_runs_only_after_replay(billing, consumer, operations)
+
+
+@pytest.mark.soak
+@MODES
+async def test_it_stays_cancelled_when_its_worker_ends_before_it_has_answered(server, options):
+    async with shop(server, options) as (billing, consumer, operations):
+        worker = asyncio.create_task(consumer.run(billing.broker, asyncio.Event()))
+        message = await hang_on_first_order(billing)
+        await operations.cancel(message.id, actor="ann", timeout=timedelta(0))
+        worker.cancel()
+        await asyncio.wait([worker])
+
+        async with running(consumer, billing.broker):
+            await check_runs_only_after_replay(billing, consumer, operations)

@@ -1,0 +1,95 @@
+"""Cancelling and discarding calls that wait, and what a cancellation does to a key."""
+
+from datetime import timedelta
+
+import pytest
+
+from postroom import Query, State
+from postroom.operations import Operations, Selection
+from tests.consumer.test_hung_handlers import running
+from tests.operations.test_running import operating
+from tests.support.waiting import until
+from tests.tasks.test_running import Jobs, defer, drained, recorded, rows
+
+PATIENT = timedelta(minutes=1)
+TASKS = Selection(consumer="tasks")
+
+
+@pytest.fixture
+def jobs(store_url):
+    return Jobs(store_url)
+
+
+def defer_three(app, *, key=None):
+    """The worker reads all three at once, and runs the first."""
+    with app.begin() as session:
+        names = ("first", "second", "third")
+        return [app.long.using(key=key).defer(session, name)[0].id for name in names]
+
+
+@pytest.mark.soak_except("sqlite")
+async def test_a_cancelled_call_parks_its_key_until_its_replay(jobs):
+    async with jobs.worker(on_dead="park") as app, operating(app) as operations:
+        placed = defer(app, app.long, "placed", key="k")
+        defer(app, app.quick, "paid", key="k")
+        await recorded(app)
+        result = await operations.cancel(placed, actor="ann", timeout=PATIENT)
+        (dead,) = await rows(app, State.DEAD)
+        jobs.release.set()
+        await operations.replay_dead(TASKS).apply(actor="ann")
+        await drained(app)
+
+    assert (result.outcome, dead.blocks) == ("cancelled", True)
+    assert [name for name in jobs.names() if name != "follow-up"] == ["placed", "placed", "paid"]
+
+
+@pytest.mark.soak_except("sqlite")
+async def test_a_call_that_a_worker_has_read_runs_only_after_a_replay(jobs):
+    async with jobs.worker(concurrency=1, is_async=True) as app, operating(app) as operations:
+        ids = dict(zip(("first", "second", "third"), defer_three(app), strict=True))
+        (started,) = await until(jobs.names)
+        name = min(ids.keys() - {started})
+        result = await operations.cancel(ids[name], actor="ann", timeout=PATIENT)
+        jobs.release.set()
+        await drained(app)
+
+        assert (result.outcome, result.attempt) == ("cancelled", None)
+        assert set(jobs.names()) == ids.keys() - {name}
+        assert [row.error for row in await rows(app, State.DEAD)] == ["cancelled by ann"]
+        await app.desk.replay(Query())
+        await until(lambda: name in jobs.names())
+
+
+async def test_a_delayed_call_is_cancelled_without_a_worker_and_its_hook_runs(jobs):
+    errors = []
+    async with jobs.app() as app:
+        app.quick.on_failure(lambda error, name: errors.append((error, name)))
+        await app.store.migrate()
+        with app.begin() as session:
+            (call,) = app.quick.using(delay="1d").defer(session, "tomorrow")
+
+        result = await Operations(app).cancel(call.id, actor="ann")
+
+        assert result.outcome == "cancelled"
+        async with running(app.consumers[0], None):
+            await until(lambda: errors)
+        await Operations(app).discard_dead(TASKS).apply(actor="ann")
+        assert await app.store.cancellations("tasks") == {}
+    assert (errors, jobs.names()) == ([("cancelled by ann", "tomorrow")], [])
+
+
+@pytest.mark.soak_cases("mysql", "True")
+@pytest.mark.parametrize("transaction", [False, True])
+async def test_a_discarded_call_without_an_inbox_does_not_run(jobs, transaction):
+    if transaction and jobs.store_url.startswith("sqlite"):
+        pytest.skip("the handler has SQLite's only write lock")
+    options = {"concurrency": 1, "lease": 60, "transaction": transaction, "task": {"inbox": False}}
+    async with jobs.worker(**options) as app, operating(app) as operations:
+        _, second, _ = defer_three(app, key="k")
+        await until(jobs.names)
+        selection = Selection(consumer="tasks", ids=[second])
+        assert (await operations.discard_waiting(selection).apply(actor="ann")).count == 1
+        jobs.release.set()
+        await drained(app)
+
+    assert [name for name in jobs.names() if name != "follow-up"] == ["first", "third"]
