@@ -52,7 +52,7 @@ def made_at(message_id: str) -> datetime | None:
 
 def new_id_text() -> str:
     """Return a new id as text, twice as fast as going through a `UUID` object."""
-    digits = f"{_new_id_number():032x}"
+    digits = _new_id_number().to_bytes(16).hex()
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 

@@ -1,7 +1,7 @@
 """The outbox: write messages as rows in the caller's transaction."""
 
 import logging
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
@@ -10,6 +10,7 @@ from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, TypeVar, Unpack, cast
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.captures import captures
 from postroom._internal.combinations import warn_once
 from postroom._internal.derived_ids import (
     DerivedIds,
@@ -30,8 +31,6 @@ from postroom.connections import (
     SyncConnection,
     require_transaction,
     require_transaction_async,
-    run,
-    run_async,
 )
 from postroom.connections.at_once import at_once
 from postroom.connections.await_check import must_await
@@ -51,11 +50,12 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 _log = logging.getLogger(__name__)
-_puts: Counter[str | None] = Counter()
+_puts: dict[str | None, int] = defaultdict(int)
 """The puts of this process, by the name of their outbox."""
 _UNCHANGED = nullcontext()
 _DEBOUNCE_GRACE = timedelta(seconds=10)
 """How long a due call still takes duplicates; their locks could otherwise delay it for good."""
+_REPEATED = "%s message %s is not written again: an earlier run of its handler has put it"
 _ELSEWHERE = (
     "a message was put into a different database than the store's, %s, whose relays never see it: "
     "point the store (`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
@@ -113,19 +113,91 @@ class OutboxPort(Protocol):
         ...
 
 
-class SyncOutbox:
-    """Puts messages into the transaction of a synchronous connection.
+class _BaseOutbox:
+    """The work of both outboxes; with a synchronous connection, it never suspends."""
 
-    with engine.begin() as connection:
-        connection.execute(insert(orders).values(id=order_id))
-        outbox.put(connection, OrderPlaced(order_id=order_id))
-    """
+    _is_async = False
 
     def __init__(
         self, store: Writer, *, routes: Routes | None = None, limits: Limits | None = None
     ) -> None:
         """Write to this store's outbox; the store need not be open."""
         self._encoder = _Encoder(store, routes or Routes(), limits or Limits())
+
+    async def _join(self, connection: Any) -> JoinedTransaction:
+        """Raise PutRefused unless the connection has a usable transaction."""
+        raise NotImplementedError
+
+    async def _put(
+        self, connection: Any, events: tuple[object, ...], options: PutOptions
+    ) -> tuple[Message, ...]:
+        encoder = self._encoder
+        try:
+            joined = await self._join(connection)
+            unique = pop_unique(options, len(events)) if options else None
+            derives_ids = current_ids.get() is not None
+            if self._is_async and may_block(events, options):
+                encode = partial(encoder.messages, events, options, unique)
+                with ids_for(connection):
+                    messages, spans = await in_codec_thread(encode)
+                joined = await self._join(connection)  # the transaction may have ended meanwhile
+            elif derives_ids:
+                with ids_for(connection):
+                    messages, spans = encoder.messages(events, options, unique)
+            else:
+                messages, spans = encoder.messages(events, options, unique)
+            with spans:
+                rows = encoder.rows(messages)
+                if derives_ids:
+                    await encoder.drop_repeats(joined, rows)
+                if rows and unique is not None:
+                    if not await _insert_unique(joined, encoder, rows, unique):
+                        return ()
+                elif rows:
+                    await joined.run(encoder.insert(rows))
+            if encoder.unchecked_store is not None:
+                # After the insert, whose own error is more informative.
+                await encoder.warn_if_elsewhere(joined)
+            if encoder.tenant is not None:
+                encoder.tenant.check(connection)
+        except BaseException as error:
+            _hide_frames_if_sensitive(error, events, options)
+            raise
+        return messages
+
+    async def _move(
+        self, connection: object, message_ids: tuple[str, ...], deliver_at: datetime
+    ) -> int:
+        check_moment("deliver_at", deliver_at)
+        move = self._encoder.store.move
+        return await self._change(connection, message_ids, lambda ids: move(ids, deliver_at))
+
+    async def _change(
+        self,
+        connection: object,
+        message_ids: tuple[str, ...],
+        statement_for: Callable[[tuple[str, ...]], Statement],
+    ) -> int:
+        """Cancel or move the messages that are not due yet; return their number."""
+        joined = await self._join(connection)
+        in_time = [
+            ids
+            for ids in self._encoder.id_groups(message_ids)
+            if (check := self._encoder.due_check(ids)) is None or not await joined.run(check)
+        ]
+        count = 0
+        for ids in in_time:
+            count += min(await joined.run(statement_for(ids)), len(ids))
+        return count
+
+
+class SyncOutbox(_BaseOutbox):
+    """Puts messages into the transaction of a synchronous connection.
+
+    with engine.begin() as connection:
+        connection.execute(insert(orders).values(id=order_id))
+        outbox.put(connection, OrderPlaced(order_id=order_id))
+    """
 
     def put(
         self, connection: SyncConnection, *events: object, **options: Unpack[PutOptions]
@@ -146,29 +218,7 @@ class SyncOutbox:
             # Reject an event that was passed in place of the connection.
             sync_client(type(unwrapped(connection)))
             return ()
-        try:
-            self._check(connection)
-            unique = pop_unique(options, len(events)) if options else None
-            with ids_for(connection):
-                messages, spans = self._encoder.messages(events, options, unique)
-            with spans:
-                rows = self._encoder.rows(messages)
-                for row, exists in self._encoder.repeat_checks(rows):
-                    if run(connection, exists):
-                        _skip_repeat(rows, row)
-                if rows and unique is not None:
-                    if not at_once(_insert_unique(join(connection), self._encoder, rows, unique)):
-                        return ()
-                elif rows:
-                    run(connection, self._encoder.insert(rows))
-            if (here := self._encoder.database_check()) is not None:
-                self._encoder.warn_if_elsewhere(run(connection, here))
-            if self._encoder.tenant is not None:
-                self._encoder.tenant.check(connection)
-        except BaseException as error:
-            _hide_frames_if_sensitive(error, events, options)
-            raise
-        return messages
+        return at_once(self._put(connection, events, options))
 
     def cancel(self, connection: SyncConnection, *message_ids: str) -> int:
         """Delete scheduled messages; return how many of them had not become due yet.
@@ -176,9 +226,7 @@ class SyncOutbox:
         Messages that were already due are not affected. Like `put`, this commits or rolls back with
         the caller's transaction, and no relay sends the messages until that ends.
         """
-        self._check(connection)
-        store, groups = self._encoder.store, self._in_time(connection, message_ids)
-        return sum(min(run(connection, store.cancel(ids)), len(ids)) for ids in groups)
+        return at_once(self._change(connection, message_ids, self._encoder.store.cancel))
 
     def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int:
         """Reschedule scheduled messages; return how many of them had not become due yet.
@@ -186,10 +234,7 @@ class SyncOutbox:
         The rules of `cancel` apply. A message that expires at or before `deliver_at` is neither
         moved nor counted, because it could never be sent.
         """
-        check_moment("deliver_at", deliver_at)
-        self._check(connection)
-        store, groups = self._encoder.store, self._in_time(connection, message_ids)
-        return sum(min(run(connection, store.move(ids, deliver_at)), len(ids)) for ids in groups)
+        return at_once(self._move(connection, message_ids, deliver_at))
 
     def bind(self, connection: SyncConnection) -> "SyncBoundOutbox":
         """Return this outbox with the connection filled in, to pass to a use case.
@@ -208,20 +253,15 @@ class SyncOutbox:
             raise InvalidMessage(UNIQUE_NEEDS_PUT)
         return self._encoder.prepare(events, options, None)
 
-    def _in_time(
-        self, connection: SyncConnection, message_ids: tuple[str, ...]
-    ) -> list[tuple[str, ...]]:
-        return [
-            ids
-            for ids in self._encoder.id_groups(message_ids)
-            if (check := self._encoder.due_check(ids)) is None or not run(connection, check)
-        ]
+    async def _join(self, connection: SyncConnection) -> JoinedTransaction:
+        self._check(connection)
+        return join(connection)
 
     def _check(self, connection: SyncConnection) -> None:
         require_transaction(connection, self._encoder.driver)
 
 
-class Outbox:
+class Outbox(_BaseOutbox):
     """Puts messages into the transaction of an asynchronous connection.
 
     async with session.begin():
@@ -229,11 +269,7 @@ class Outbox:
         await outbox.put(session, OrderPlaced(order_id=order.id))
     """
 
-    def __init__(
-        self, store: Writer, *, routes: Routes | None = None, limits: Limits | None = None
-    ) -> None:
-        """Write to this store's outbox; the store need not be open."""
-        self._encoder = _Encoder(store, routes or Routes(), limits or Limits())
+    _is_async = True
 
     @must_await
     async def put(
@@ -246,31 +282,7 @@ class Outbox:
         if not events:
             async_client(type(unwrapped(connection)))
             return ()
-        try:
-            await self._check(connection)
-            unique = pop_unique(options, len(events)) if options else None
-            with ids_for(connection):
-                messages, spans = await self._encode(connection, events, options, unique)
-            with spans:
-                rows = self._encoder.rows(messages)
-                for row, exists in self._encoder.repeat_checks(rows):
-                    if await run_async(connection, exists):
-                        _skip_repeat(rows, row)
-                if rows and unique is not None:
-                    if not await _insert_unique(
-                        join_async(connection), self._encoder, rows, unique
-                    ):
-                        return ()
-                elif rows:
-                    await run_async(connection, self._encoder.insert(rows))
-            if (here := self._encoder.database_check()) is not None:
-                self._encoder.warn_if_elsewhere(await run_async(connection, here))
-            if self._encoder.tenant is not None:
-                self._encoder.tenant.check(connection)
-        except BaseException as error:
-            _hide_frames_if_sensitive(error, events, options)
-            raise
-        return messages
+        return await self._put(connection, events, options)
 
     @must_await
     async def cancel(self, connection: AsyncConnection, *message_ids: str) -> int:
@@ -278,11 +290,7 @@ class Outbox:
 
         The same as `SyncOutbox.cancel`, awaited.
         """
-        await self._check(connection)
-        store, count = self._encoder.store, 0
-        for ids in await self._in_time(connection, message_ids):
-            count += min(await run_async(connection, store.cancel(ids)), len(ids))
-        return count
+        return await self._change(connection, message_ids, self._encoder.store.cancel)
 
     @must_await
     async def move(
@@ -292,12 +300,7 @@ class Outbox:
 
         The same as `SyncOutbox.move`, awaited.
         """
-        check_moment("deliver_at", deliver_at)
-        await self._check(connection)
-        store, count = self._encoder.store, 0
-        for ids in await self._in_time(connection, message_ids):
-            count += min(await run_async(connection, store.move(ids, deliver_at)), len(ids))
-        return count
+        return await self._move(connection, message_ids, deliver_at)
 
     def bind(self, connection: AsyncConnection) -> "BoundOutbox":
         """Return this outbox with the connection filled in, to pass to a use case.
@@ -306,28 +309,9 @@ class Outbox:
         """
         return BoundOutbox(self, connection)
 
-    async def _encode(
-        self,
-        connection: AsyncConnection,
-        events: tuple[object, ...],
-        options: PutOptions,
-        unique: Unique | None,
-    ) -> tuple[tuple[Message, ...], AbstractContextManager[object]]:
-        if not may_block(events, options):
-            return self._encoder.messages(events, options, unique)
-        encoded = await in_codec_thread(partial(self._encoder.messages, events, options, unique))
-        await self._check(connection)  # the transaction may have ended meanwhile
-        return encoded
-
-    async def _in_time(
-        self, connection: AsyncConnection, message_ids: tuple[str, ...]
-    ) -> list[tuple[str, ...]]:
-        return [
-            ids
-            for ids in self._encoder.id_groups(message_ids)
-            if (check := self._encoder.due_check(ids)) is None
-            or not await run_async(connection, check)
-        ]
+    async def _join(self, connection: AsyncConnection) -> JoinedTransaction:
+        await self._check(connection)
+        return join_async(connection)
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
         return require_transaction_async(connection, self._encoder.driver)
@@ -549,7 +533,7 @@ class BoundOutbox(_Binding):
 
 
 class _Encoder:
-    """The part of an outbox that does no I/O."""
+    """Turns events into checked rows; in a test, the store's `Capture` takes part."""
 
     def __init__(self, store: Writer, routes: Routes, limits: Limits) -> None:
         check_arguments(_Encoder.__init__, SettingsError, store=store, routes=routes, limits=limits)
@@ -563,42 +547,38 @@ class _Encoder:
         self._fan_out_places = sorted(
             {place for route in routes if len(route.places) > 1 for place in route.places}
         )
-        self._local = store if isinstance(store, Local) else None
+        self.unchecked_store = store if isinstance(store, Local) else None
         self._row_check = store if isinstance(store, RowCheck) else None
         self._claims = store if isinstance(store, UniqueClaims) else None
         self._external = frozenset(route.name for route in routes.external)
         self._unsupported = {name: unsupported(store, name) for name in self._external}
         self._replicating = store if self._external and isinstance(store, Replicating) else None
 
-    def database_check(self) -> Statement | None:
-        """On the first call only, return a statement that checks for the store's database.
-
-        Run it after the insert, whose own error is more informative.
-        """
-        local, self._local = self._local, None
-        return None if local is None else local.here()
-
-    def warn_if_elsewhere(self, affected: int) -> None:
-        """Warn if the messages went to a database that this store's relays do not read."""
-        if affected == 0 and isinstance(self.store, Local):
-            _log.warning(_ELSEWHERE, self.store.path)
-
     def rows(self, messages: tuple[Message, ...]) -> list[Addressed]:
         """Return a row for each destination of each message."""
-        destination_of = self._destination_of
-        return [
-            Addressed(place, each)
-            for each in messages
-            for place in destination_of(each.type).places
-        ]
+        rows = []
+        for message in messages:
+            for place in self._destination_of(message.type).places:
+                rows.append(Addressed(place, message))  # noqa: PERF401 - faster for one row
+        if captures and (capture := captures.get(id(self.store))):
+            return capture.redirect(rows)
+        return rows
 
-    def repeat_checks(self, rows: list[Addressed]) -> list[tuple[Addressed, Statement]]:
-        """Return the rows with derived ids, each with a statement that counts 1 if it exists."""
-        if current_ids.get() is None or self._row_check is None:
-            return []
-        has_row = self._row_check.has_row
-        derived = [row for row in rows if is_derived(row.message.id)]
-        return [(row, has_row(row.route, row.message.id)) for row in derived]
+    async def drop_repeats(self, joined: JoinedTransaction, rows: list[Addressed]) -> None:
+        """Remove the rows with derived ids that the outbox has already, and would refuse."""
+        if self._row_check is None:
+            return
+        for row in [row for row in rows if is_derived(row.message.id)]:
+            if await joined.run(self._row_check.has_row(row.route, row.message.id)):
+                rows.remove(row)
+                _log.warning(_REPEATED, row.message.type, row.message.id)
+
+    async def warn_if_elsewhere(self, joined: JoinedTransaction) -> None:
+        """Check once whether the messages went to a database that no relay of the store reads."""
+        store, self.unchecked_store = self.unchecked_store, None
+        # The `engine` of a harness may replace the database.
+        if store is not None and id(store) not in captures and await joined.run(store.here()) == 0:
+            _log.warning(_ELSEWHERE, store.path)
 
     def insert(self, rows: list[Addressed]) -> Statement:
         """Return the statement that writes the rows."""
@@ -629,7 +609,12 @@ class _Encoder:
             self._check_external(messages)
         if len(messages) > 1 and len({each.id for each in messages}) < len(messages):
             raise InvalidMessage("two messages of one call have the same id; put each once")
-        return tracing.put(messages, self._limits.max_headers_bytes)
+        spans: AbstractContextManager[object] = _UNCHANGED
+        if tracing.enabled:
+            messages, spans = tracing.put(messages, self._limits.max_headers_bytes)
+        if captures and (capture := captures.get(id(self.store))):
+            capture.encoded(events, messages)
+        return messages, spans
 
     def prepare(
         self, events: tuple[object, ...], options: PutOptions, unique: Unique | None
@@ -656,7 +641,9 @@ class _Encoder:
 
     def digest(self, message: Message, unique: Unique) -> bytes:
         """Return the key of the message's claim."""
-        return unique.digest_of(message)
+        capture = captures.get(id(self.store))
+        salt = b"" if capture is None else capture.salt(message, until_start=unique.until_start)
+        return unique.digest_of(message, salt)
 
     def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
         """Return the distinct ids, grouped into the statements that cancel or move them.
@@ -756,16 +743,6 @@ def _hide_frames_if_sensitive(
 
     if any(is_sensitive_event(event, options) for event in events):
         hide_frames(error)
-
-
-def _skip_repeat(rows: list[Addressed], row: Addressed) -> None:
-    """Leave out a row that the outbox has already, and would refuse."""
-    rows.remove(row)
-    _log.warning(
-        "%s message %s is not written again: an earlier run of its handler has put it",
-        row.message.type,
-        row.message.id,
-    )
 
 
 def _checked_ids(message_ids: tuple[str, ...]) -> tuple[str, ...]:

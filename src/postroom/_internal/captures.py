@@ -1,6 +1,5 @@
 """The stores whose writes a test harness has taken over."""
 
-from collections import Counter
 from typing import Protocol
 
 from postroom.message import Message
@@ -10,8 +9,9 @@ from postroom.store import Addressed
 class Capture(Protocol):
     """Takes a store's puts during a test; see `postroom.testing.harness`."""
 
-    debounce_starts: Counter[str | None]
-    """How often a debounced call has started, by `debounce_name`; its row stays scheduled."""
+    def salt(self, message: Message, *, until_start: bool) -> bytes:
+        """Return what keeps the message's claim apart from those of other tests."""
+        ...
 
     def encoded(self, events: tuple[object, ...], messages: tuple[Message, ...]) -> None:
         """Record the event of each message."""

@@ -135,7 +135,7 @@ class CommitGuard:
         expected = self.expected
         if expected is None:
             return False
-        connection, client = self.joined
+        connection, client = self.joined.connection, self.joined.client
         return client.reported_setting(connection, expected.name) == expected.value
 
     def _autoflush(self) -> None:
@@ -307,7 +307,7 @@ def _undone(statement: Statement, savepoints: SavepointSql) -> Statement:
 
 def _changed_setting(joined: JoinedTransaction) -> _Setting | None:
     """Return a setting that the server reports, with a value other than its current one."""
-    connection, client = joined
+    connection, client = joined.connection, joined.client
     iterations = client.reported_setting(connection, _ITERATIONS)
     if iterations is not None:
         return _Setting(_ITERATIONS, str(int(iterations) + 1))

@@ -1,7 +1,8 @@
 """Wrap the caller's transaction in one async interface for sync and async clients."""
 
 from contextlib import AbstractAsyncContextManager
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from typing import Any
 
 from postroom.connections import AsyncConnection, SyncConnection, explain
 from postroom.connections.clients import (
@@ -21,7 +22,8 @@ _NOT_BEGUN = (
 )
 
 
-class JoinedTransaction(NamedTuple):
+@dataclass(slots=True)
+class JoinedTransaction:
     """The caller's connection, with async methods regardless of its client."""
 
     connection: Any

@@ -5,6 +5,7 @@ sends them, and the other messages of a development database stay as they are.
 """
 
 import asyncio
+import secrets
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -30,7 +31,6 @@ from postroom.message import Entry, Message, State
 from postroom.route import DEFAULT_BROKER
 from postroom.store import Addressed, Query, Store, inbox_route
 from postroom.testing.assertions import PutAssertions, Record, snapshot
-from postroom.testing.capturing import intercept_puts
 from postroom.testing.delivering import ImmediateConsumer, deliver, runnable
 from postroom.testing.handler_check import Effects, HandlerCheck
 
@@ -53,8 +53,16 @@ class _Puts:
         self.routes: dict[str, set[str]] = {}
         self.webhooks: set[str] = set()
         self.debounce_starts: Counter[str | None] = Counter()
+        """How often a debounced call has started, by `debounce_name`; its row stays scheduled."""
+        self._salt = secrets.token_bytes(16)
         self.recording = False
         """False outside a test's block, where nothing would delete the rows."""
+
+    def salt(self, message: Message, *, until_start: bool) -> bytes:
+        if not until_start:
+            return self._salt
+        starts = self.debounce_starts[debounce_name(message.id, message.headers)]
+        return self._salt + starts.to_bytes(8)
 
     def encoded(self, events: tuple[object, ...], messages: tuple[Message, ...]) -> None:
         for event, message in zip(events, messages, strict=True) if self.recording else ():
@@ -141,7 +149,6 @@ class Harness(PutAssertions):
             other = Postroom.from_engine(self._engine, settings=app.settings, broker="memory:")
             resources = resources.with_database_of(resources_of(other))
         undo.enter_context(installed(app, resources, IdleRunner(resources)))
-        intercept_puts()
         # An outer harness may also capture the store that its `engine` replaced.
         outer = [key for key, puts in captures.items() if puts is captures.get(id(original))]
         stores = (id(original), id(app.store), *outer)
