@@ -4,6 +4,8 @@ import gc
 from contextlib import suppress
 from types import FrameType
 
+from postroom._internal.sensitive_errors import linked_errors
+
 
 def clear_locals(error: BaseException) -> None:
     """Drop the variables of the finished frames behind an error and its causes.
@@ -11,17 +13,8 @@ def clear_locals(error: BaseException) -> None:
     An error that a frame has stored forms a cycle with that frame, and so keeps all its variables.
     The tracebacks can still be printed afterwards.
     """
-    pending = [error]
-    seen: set[int] = set()
     frames: set[FrameType] = set()
-    while pending:
-        current = pending.pop()
-        if id(current) in seen:
-            continue
-        seen.add(id(current))
-        pending += [link for link in (current.__cause__, current.__context__) if link is not None]
-        if isinstance(current, BaseExceptionGroup):
-            pending += current.exceptions
+    for current in linked_errors(error):
         trace = current.__traceback__
         while trace is not None:
             frame: FrameType | None = trace.tb_frame

@@ -211,7 +211,7 @@ def _sqlalchemy_async(cls: type) -> AsyncClient:
         sqlalchemy.require_async,
         sqlalchemy.savepoint_async,
         database=sqlalchemy.database(cls),
-        driver_connections=sqlalchemy.driver_connections_async,
+        driver_connections=sqlalchemy.driver_connections,
     )
 
 

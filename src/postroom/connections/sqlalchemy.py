@@ -88,7 +88,7 @@ def _run_unlogged(connection: Connection, statement: Statement) -> int:
 
 def autoflush(caller: Caller) -> None:
     """Write a session's pending changes, as a query would."""
-    caller = _session_of(caller) if isinstance(caller, scoped_session) else caller
+    caller = caller() if isinstance(caller, scoped_session) else caller
     if isinstance(caller, Session) and caller.autoflush and not getattr(caller, "_flushing", False):
         caller.flush()
 
@@ -186,7 +186,7 @@ def reported_setting(caller: Caller, setting: str) -> str | None:
     Returns None outside of a healthy transaction, and with asyncpg, which cannot detect a failed
     one.
     """
-    caller = _session_of(caller) if isinstance(caller, scoped_session) else caller
+    caller = caller() if isinstance(caller, scoped_session) else caller
     if not caller.in_transaction():
         return None
     connection = _connection(caller)
@@ -211,7 +211,7 @@ def database(cls: type[Caller | AsyncCaller]) -> Callable[[Any], str]:
     return _dialect if issubclass(cls, Connection | AsyncConnection) else _dialect_of_session
 
 
-def driver_connections(caller: Caller) -> list[Any]:
+def driver_connections(caller: Caller | AsyncCaller) -> list[Any]:
     """Return the open DB-API connections behind a connection or session."""
     opened = _opened(caller)
     return [
@@ -260,20 +260,9 @@ async def _dispose(engine: Engine) -> None:
         await asyncio.to_thread(engine.dispose)
 
 
-def driver_connections_async(caller: AsyncCaller) -> list[Any]:
-    """Return the driver's open connections behind an async connection or session."""
-    joined = _joined(caller)
-    inner = joined.sync_session if isinstance(joined, AsyncSession) else joined.sync_connection
-    return [] if inner is None else driver_connections(inner)
-
-
 def joined_connection(caller: Caller | AsyncCaller) -> Connection | None:
     """Return the connection on which a statement has just run; None if a session has several."""
-    inner: Any = caller
-    if isinstance(caller, AsyncConnection | AsyncSession | async_scoped_session):
-        joined = _joined(caller)
-        inner = joined.sync_session if isinstance(joined, AsyncSession) else joined.sync_connection
-    opened = _opened(inner)
+    opened = _opened(caller)
     return opened.pop() if len(opened) == 1 else None
 
 
@@ -339,18 +328,15 @@ def _execute(connection: Connection, statement: Statement) -> int:
     return result.rowcount
 
 
-def _session_of(scoped: scoped_session[Any]) -> Session:
-    session: Session = scoped()
-    return session
-
-
-def _opened(caller: Caller) -> set[Connection]:
-    caller = _session_of(caller) if isinstance(caller, scoped_session) else caller
-    return {caller} if isinstance(caller, Connection) else sessions.connections_of(caller)
+def _opened(caller: Caller | AsyncCaller) -> set[Connection]:
+    target = sessions.sync_target(caller)
+    if isinstance(target, Session):
+        return sessions.connections_of(target)
+    return set() if target is None else {target}  # an async connection may not have started
 
 
 def _connection(caller: Caller) -> Connection:
-    caller = _session_of(caller) if isinstance(caller, scoped_session) else caller
+    caller = caller() if isinstance(caller, scoped_session) else caller
     if isinstance(caller, Connection):
         if caller.closed:
             raise NoTransaction("the connection is closed; put the message before closing it")

@@ -140,7 +140,7 @@ def _last_commit_listener(session: Session) -> object:
 
 def has_commit_listener(session: Any) -> bool:
     """Return whether the application listens to the session's `before_commit`."""
-    listeners = _sync_target(session).dispatch.before_commit
+    listeners = sync_target(session).dispatch.before_commit
     modules = (str(getattr(listener, "__module__", "")) for listener in listeners)
     return any(not module.startswith("postroom.") for module in modules)
 
@@ -276,7 +276,7 @@ def check_commit(target: Any, check: Callable[[], None]) -> Callable[[], None]:
 
     Returns a function that removes the check.
     """
-    target = _sync_target(target)
+    target = sync_target(target)
     connections = connections_of(target) if isinstance(target, Session) else {target}
 
     def before_commit(connection: Connection) -> None:
@@ -297,7 +297,7 @@ def check_commit(target: Any, check: Callable[[], None]) -> Callable[[], None]:
 
 def refuse_commit(target: Any, reason: str) -> None:
     """Make the commit of a session's or connection's transaction raise TypeError."""
-    target = _sync_target(target)
+    target = sync_target(target)
     is_refused = True
 
     def check(*_: object) -> None:
@@ -325,7 +325,8 @@ def refuse_commit(target: Any, reason: str) -> None:
         event.listen(target, "after_begin" if _is_committing(target) else "before_commit", check)
 
 
-def _sync_target(target: Any) -> Any:
+def sync_target(target: Any) -> Any:
+    """Return the `Session` or `Connection` behind a scoped or async one."""
     if callable(target):  # a scoped session
         target = target()
     target = getattr(target, "sync_session", target)

@@ -284,6 +284,13 @@ def _moment_or_none(value: Any) -> datetime | None:
         return None
 
 
+def entry_of_any_client(row: Sequence[Any]) -> Entry:
+    """Like `entry_of`, for a row that was read on the application's connection."""
+    # MySQL stores ids, routes and keys as bytes, and psycopg2 returns a memoryview for bytea.
+    cells = [text_of(value) if isinstance(value, bytes) else value for value in row[:_PAYLOAD]]
+    return entry_of([*cells, bytes(row[_PAYLOAD]), *row[_PAYLOAD + 1 :]])
+
+
 def text_or_bytes(data: bytes) -> str | bytes:
     """Decode UTF-8, or return the bytes if they are invalid."""
     try:

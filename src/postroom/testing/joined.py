@@ -16,10 +16,8 @@ from postroom.connections.sqlalchemy_sessions import INTERNAL
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.message import Entry
-from postroom.stores.rows import entry_of, text_of
+from postroom.stores.rows import entry_of_any_client
 
-_PAYLOAD = 19
-"""The payload's position in the rows of the query `find`."""
 _ENDS_SAVEPOINT = ("RELEASE", "ROLLBACK")
 
 
@@ -96,17 +94,8 @@ class JoinedConnection:
         # On the driver's cursor, so that a test which counts its statements sees none.
         with closing(self._connection.connection.cursor()) as cursor:
             cursor.execute(self._query)
-            return [
-                entry_of([_cell(*cell) for cell in enumerate(row)]) for row in cursor.fetchall()
-            ]
+            return [entry_of_any_client(row) for row in cursor.fetchall()]
 
 
 def _owner_of_begin(consumer: Consumer) -> object:
     return getattr(consumer.begin, "__self__", None)
-
-
-def _cell(index: int, value: object) -> object:
-    if isinstance(value, memoryview):  # psycopg2's bytea
-        return bytes(value)
-    # MySQL stores ids, routes and keys as bytes.
-    return text_of(value) if isinstance(value, bytes) and index != _PAYLOAD else value

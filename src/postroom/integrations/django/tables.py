@@ -16,13 +16,11 @@ from postroom.integrations.django.conf import databases, settings_of
 from postroom.message import Entry
 from postroom.stores.ddl import LATEST, Tables, table_names, tables_for
 from postroom.stores.postgresql.names import Names
-from postroom.stores.rows import entry_of, text_of
+from postroom.stores.rows import entry_of_any_client
 from postroom.stores.sql.queries import load_queries
 
 _log = logging.getLogger(__name__)
 _LABEL = "postroom"
-_PAYLOAD = 19
-"""The payload's position in the rows of the query `find`."""
 _NOT_FLUSHED = {"schema", "lane", "relay"}
 """These hold no messages, and running relays depend on their rows."""
 _SCHEMAS = """
@@ -98,7 +96,7 @@ def outbox_entries(alias: str) -> list[Entry]:
     names = _names(alias)
     find = load_queries(f"postroom.stores.{connections[alias].vendor}", names.prefix)["find"]
     rows = _run(alias, f"{names.qualified(find)} order by entry.seq")
-    return [entry_of([_cell(index, value) for index, value in enumerate(row)]) for row in rows]
+    return [entry_of_any_client(row) for row in rows]
 
 
 def delete_entry(alias: str, seq: int) -> None:
@@ -111,13 +109,6 @@ def end_debounce(alias: str, seq: int) -> None:
     debounce, outbox = map(_names(alias).quoted, ("debounce", "outbox"))
     call = f"select id from {outbox} where seq = {seq:d}"  # noqa: S608
     _run(alias, f"delete from {debounce} where message_id in ({call})")  # noqa: S608
-
-
-def _cell(index: int, value: Any) -> Any:
-    if isinstance(value, memoryview):  # psycopg2's bytea
-        return bytes(value)
-    # MySQL stores ids, routes and keys as bytes.
-    return text_of(value) if isinstance(value, bytes) and index != _PAYLOAD else value
 
 
 def _altering(alias: str) -> AbstractContextManager[object]:
