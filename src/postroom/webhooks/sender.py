@@ -97,6 +97,7 @@ class WebhookSender:
         self._trusts_lookup = allow_private is True
         self._resolver = _left_to_proxy if proxy and resolver is resolve else resolver
         self._last_key_numbers = BoundedCache[str, int]()
+        """By endpoint. An evicted one continues at a random key."""
         self._type = local_type(name, "webhook")
         defaults: ConsumerArguments = {
             "concurrency": 200,

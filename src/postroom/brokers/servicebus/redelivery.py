@@ -16,6 +16,7 @@ class RedeliveryDetector:
     def __init__(self) -> None:
         self._started_at = datetime.now(UTC)
         self._given_back = BoundedCache[tuple[Source, int | None], bool]()
+        """An evicted message may pass as a first delivery, whose crash is not counted."""
 
     def note_given_back(self, source: Source, raw: ServiceBusReceivedMessage) -> None:
         """Record a delivered message whose session this process is closing."""

@@ -40,6 +40,7 @@ class Topics:
     def __init__(self, client: Client) -> None:
         self._client = client
         self._topics = BoundedCache[str, _Topic]()
+        """By name. An evicted topic has its subscriptions and limits read again."""
 
     def forget(self) -> None:
         """Read everything again, because this process has changed the topology."""

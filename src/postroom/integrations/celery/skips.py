@@ -41,7 +41,8 @@ class LockHolders:
 
     def __init__(self) -> None:
         self._latest = BoundedCache[int, tuple[str, str]]()
-        """The message id and task id of the last recorded call with the same arguments."""
+        """The message id and task id of the last recorded call with the same arguments.
+        After an eviction, a skipped call that names no holder is dropped with a warning."""
 
     def note(self, signature: Any, message_id: str) -> None:
         """Remember a call that was not skipped."""
@@ -74,7 +75,8 @@ class Replacements:
 
     def __init__(self) -> None:
         self._sent_by = BoundedCache[str, str]()
-        """For each call that this process knows to be sent, the id of the message that does so."""
+        """For each call that this process knows to be sent, the id of the message that does so.
+        After an eviction the store is asked, and if it has no record, the task is sent again."""
 
     def note(self, message: Message) -> None:
         """Remember a committed call."""
