@@ -201,18 +201,28 @@ BUGS = {
         "overlap",
     ),
     "cancellation-is-ignored": Bug(
-        "consumer/heartbeat.py", "running.cancel(requests)", "pass", "not ended", seed=4
+        "consumer/attempts/cancellations.py",
+        "running.cancel({name: self._actors[name] for name in due})",
+        "pass",
+        "not ended",
+        seed=4,
+    ),
+    "cancellation-ends-only-one-attempt": Bug(
+        "consumer/attempts/cancellations.py",
+        "return None if actor is None else CancelledByRequest(message_id, actor)",
+        "return None",
+        "started although cancelled",
     ),
     "time-limit-is-ignored": Bug(
         "consumer/attempts/stopping.py",
-        "if attempt.forced is None and self._seconds_left(attempt) < 0:",
-        "if False:",
+        "elif attempt.forced is None and self._seconds_left(attempt) < 0:",
+        "elif False:",
         "not ended",
         seed=156,
     ),
     "hung-thread-keeps-running": Bug(
         "consumer/attempts/stopping.py",
-        "elif attempt.scope is not None:",
+        "elif not attempt.is_abandoned:",
         "elif False:",
         "not ended",
         seed=4,

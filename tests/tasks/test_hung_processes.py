@@ -82,11 +82,11 @@ def swallow(context):
 @app.task(transaction=False, time_limit="2s", retry=RetryPolicy(max_attempts=1))
 def fan_out():
     with ThreadPoolExecutor(1) as pool:
-        for _ in range(20):
+        for _ in range(200):
             pool.submit(lambda: note("item") or time.sleep(1))
 
 async def items():
-    for _ in range(20):
+    for _ in range(200):
         note("item")
         await asyncio.sleep(1)
 
@@ -264,16 +264,16 @@ def test_a_hung_job_in_a_lifespans_pool_does_not_prevent_the_exit(sqlite_url, mo
     monkeypatch.setenv("WARM_POOL", "1")
     prepare(sqlite_url, "compute")
 
-    assert subprocess.run([*COMMAND, "run"], check=False, timeout=120).returncode == 75
+    assert subprocess.run([*COMMAND, "consume"], check=False, timeout=120).returncode == 75
 
 
 @pytest.mark.parametrize("task", ["fan_out", "bridge"])
-async def test_a_time_limit_ends_the_work_in_a_calls_own_pool(sqlite_url, task):
-    with workers(sqlite_url, 1, task, "neighbour"):
+async def test_the_work_in_a_calls_own_pool_ends_with_the_process(sqlite_url, task):
+    with workers(sqlite_url, 1, task):
         await finished_rows(sqlite_url)
+        await until(lambda: not is_running(int(pids("item")[0])))
 
-    assert pids("neighbour-done")
-    assert 0 < len(pids("item")) < 15
+    assert 0 < len(pids("item")) < 200
 
 
 async def test_a_job_that_ends_when_empty_resumes_the_call_of_a_killed_worker(sqlite_url, capfd):

@@ -1,5 +1,7 @@
 """Run blocking calls so that a hung one blocks neither other calls nor the exit."""
 
+import inspect
+import queue
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -9,12 +11,17 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
+def thread_queue() -> "SimpleQueue[Any]":
+    """Return a queue for the current kind of threads; gevent may patch both after our import."""
+    return SimpleQueue() if inspect.isbuiltin(threading.get_ident) else queue.SimpleQueue()
+
+
 class DaemonThreads:
     """An unbounded pool, whose threads end after `idle_seconds` without work."""
 
     def __init__(self, name: str, *, idle_seconds: float) -> None:
         self._name, self._idle_seconds = name, idle_seconds
-        self._jobs: SimpleQueue[tuple[Callable[[], Any], Future[Any]]] = SimpleQueue()
+        self._jobs: SimpleQueue[tuple[Callable[[], Any], Future[Any]]] = thread_queue()
         self._idle = threading.Semaphore(0)
 
     def submit(self, work: Callable[[], T]) -> Future[T]:

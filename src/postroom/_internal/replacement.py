@@ -1,6 +1,8 @@
 """End this process so that a new one takes its place; nothing else stops a thread that hangs."""
 
+import _thread
 import asyncio
+import atexit
 import logging
 import os
 import sys
@@ -20,6 +22,8 @@ _DEFAULT_GRACE = timedelta(seconds=30)
 _EXIT_TIMEOUT = 5.0
 """Seconds for closing connections, joining threads and `atexit`, once the work has stopped."""
 _FLUSH_TIMEOUT = 1.0
+_FROZEN = 10
+"""Seconds without a sign of life after which a process with an interrupted thread exits."""
 _LOG = logging.getLogger("postroom")
 
 Announce = Callable[[float | None], object]
@@ -44,6 +48,11 @@ class _State:
     reason: str | None = None
     is_urgent: bool = False
     is_signalled: bool = False
+    is_armed: bool = False
+    is_blocked: Callable[[], bool] | None = None
+    silent_seconds: int = 0
+    """Counted, because the time also passes while the whole process is suspended."""
+    restart: Callable[[], object] | None = None
 
 
 _state = _State()
@@ -109,6 +118,7 @@ def effective_grace(grace: timedelta | None) -> timedelta | None:
 def note_stop_signal() -> None:
     """Apply `grace` from now on, also if the process was already stopping without a limit."""
     _state.is_signalled = _state.owner is not None
+    _state.restart = None
 
 
 @contextmanager
@@ -159,14 +169,61 @@ def replaceable(
             is_requested = state.reason is not None
         if is_requested:
             _exit_after(_EXIT_TIMEOUT)
+        elif state.is_blocked is not None:
+            _exit_after(_EXIT_TIMEOUT, 0, state.is_blocked)
     if is_requested:
         raise SystemExit(EXIT_CODE)
 
 
-def exit_if_blocked(is_blocked: Callable[[], bool], *, before_lifespans: bool) -> None:
+def arm_exit(reason: str, patience: float) -> None:
+    """Make a worker exit if it freezes, and stop after `patience` seconds at the latest.
+
+    The thread that does so needs no lock, no log and no event loop.
+    """
+    state = _state
+    owner = state.owner
+    if owner is None or state.is_armed:
+        return
+    state.is_armed = True
+
+    def watch() -> None:
+        while state.silent_seconds < _FROZEN:
+            time.sleep(1)
+            state.silent_seconds += 1
+        if owner.announce is not None:
+            owner.announce(_EXIT_TIMEOUT)
+        _exit(EXIT_CODE, f"postroom: replacing this process, which has frozen: {reason}\n")
+
+    threading.Thread(target=watch, name="postroom-exit", daemon=True).start()
+    asyncio.get_running_loop().call_later(patience, request_replacement, reason)
+
+
+def postpone_armed_exit() -> None:
+    """Note that the event loop runs; this blocks instead if no thread can log any more."""
+    if not _state.is_armed:
+        return
+    # Given a name, `getLogger` takes the lock of the module.
+    loggers = logging.getLogger(__name__).manager.loggerDict.copy()
+    for logger in (logging.root, *loggers.values()):
+        for handler in getattr(logger, "handlers", ()):
+            handler.acquire()
+            handler.release()
+    _state.silent_seconds = 0
+
+
+def restart_after_interruption(restart: Callable[[], object] | None) -> None:
+    """Call the function in place of an exit that a stuck handler has caused.
+
+    Call it early, so that the application's `atexit` functions run first.
+    """
+    _state.restart = restart
+    atexit.register(_restart)
+
+
+def exit_if_blocked(is_blocked: Callable[[], bool]) -> None:
     """Bound the exit of a process that has stopped: a pool's shutdown waits for its jobs."""
-    seconds = SHUTDOWN if before_lifespans else _EXIT_TIMEOUT
-    _exit_after(seconds, 0 if _state.reason is None else EXIT_CODE, is_blocked)
+    _state.is_blocked = is_blocked
+    _exit_after(SHUTDOWN, 0 if _state.reason is None else EXIT_CODE, is_blocked)
 
 
 def _urgent_grace(grace: timedelta | None) -> timedelta:
@@ -189,19 +246,33 @@ def _exit_after(
 
     def watch() -> None:
         time.sleep(seconds)
-        if not is_needed():
-            return
-        # In another thread, because the one that hangs may hold the lock of a stream.
-        with suppress(RuntimeError):  # Python 3.12 starts no thread during its shutdown
-            flushing = threading.Thread(target=_flush, daemon=True)
-            flushing.start()
-            flushing.join(_FLUSH_TIMEOUT)
-        os._exit(code)
+        if is_needed():
+            _exit(code)
 
     threading.Thread(target=watch, name="postroom-exit", daemon=True).start()
 
 
-def _flush() -> None:
+def _exit(code: int, last_line: str = "") -> None:
+    # In another thread, because a stream may be locked or full; `threading` has locks too.
+    with suppress(RuntimeError):  # Python 3.12 starts no thread during its shutdown
+        _thread.start_new_thread(_flush, (last_line,))
+        time.sleep(_FLUSH_TIMEOUT)
+    try:
+        _restart(flush=False)
+    finally:
+        os._exit(code)
+
+
+def _restart(*, flush: bool = True) -> None:
+    if _state.is_armed and (restart := _state.restart) is not None:
+        if flush:
+            _flush()
+        restart()
+
+
+def _flush(last_line: str = "") -> None:
+    with suppress(OSError):
+        os.write(2, last_line.encode(errors="replace"))
     for stream in (sys.stdout, sys.stderr):
         with suppress(AttributeError, OSError, ValueError):  # missing or closed
             stream.flush()

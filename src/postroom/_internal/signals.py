@@ -55,6 +55,7 @@ def stopped_by_signals(
     def on_signal(number: int, _: FrameType | None) -> None:
         if not first:
             first.append(time.monotonic())
+            note_stop_signal()  # here, because the event loop may be blocked
             loop.call_soon_threadsafe(_request_stop, stop, notify, signal.Signals(number))
         elif time.monotonic() - first[0] > _DUPLICATE_WINDOW:
             earlier = signal.SIG_DFL if kill_on_repeat else before[signal.Signals(number)]
@@ -73,7 +74,6 @@ def stopped_by_signals(
 def _request_stop(
     stop: asyncio.Event, notify: Callable[[signal.Signals], object], kind: signal.Signals
 ) -> None:
-    note_stop_signal()
     if not stop.is_set():
         try:
             notify(kind)

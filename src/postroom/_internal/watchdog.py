@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple, Protocol
 from weakref import WeakSet
 
-from postroom._internal.replacement import request_replacement
+from postroom._internal.replacement import postpone_armed_exit, request_replacement
 
 _BLOCKED = 10
 """Seconds for which the loop or the interpreter must stand still."""
@@ -40,6 +40,11 @@ class Watched(Protocol):
 
 
 watched: WeakSet[Watched] = WeakSet()
+
+
+def running_handlers() -> list[Running]:
+    """Return those of all consumers in this process."""
+    return [handler for consumer in watched for handler in consumer.handlers()]
 
 
 class _Deadline:
@@ -84,7 +89,8 @@ def watching_loop() -> Iterator[None]:
             with suppress(RuntimeError):  # the loop has closed, or a consumer has just started
                 if not silent:
                     loop.call_soon_threadsafe(answered.set)
-                running = [handler for consumer in watched for handler in consumer.handlers()]
+                    postpone_armed_exit()
+                running = running_handlers()
                 first = min(running, key=lambda handler: handler.seconds_left, default=None)
                 deadline.set(math.inf if first is None else first.seconds_left)
                 if silent == _BLOCKED:

@@ -59,6 +59,10 @@ _ORDER_FIXES = {
 }
 
 
+class CannotStart(CommandFailed):
+    """A worker has failed before any was ready."""
+
+
 class Supervisor:
     """Restarts every worker that exits or asks for its replacement, until `stop` is set."""
 
@@ -136,7 +140,7 @@ class Supervisor:
                 code = worker.process.returncode
                 exit_code = Exit(code) if code in _START_ERRORS else Exit.BUG
                 reason = f"the workers cannot start: {ending}"
-                self._failures.append(CommandFailed(exit_code, reason, fix="see its error above"))
+                self._failures.append(CannotStart(exit_code, reason, fix="see its error above"))
                 self._stop.set()
                 return
             crashes = crashes + 1 if uptime < _STABLE else 1
@@ -236,7 +240,7 @@ def sharing_metrics(launcher: Launcher) -> Iterator[None]:
         try:
             yield
         finally:
-            del os.environ[_METRICS_DIRECTORY]
+            del launcher.environ[_METRICS_DIRECTORY], os.environ[_METRICS_DIRECTORY]
 
 
 def worker_metrics() -> list[Observer]:

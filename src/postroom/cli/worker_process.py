@@ -27,6 +27,7 @@ else:
 
 _VARIABLE = "_POSTROOM_WORKER"
 """Marks a worker; its value is the arguments of `Parent` as JSON."""
+_RESTARTED = "_POSTROOM_RESTARTED"
 _INTERVAL = 0.25
 """Seconds between two heartbeats."""
 _NOT_READY_AFTER = 5.0
@@ -39,6 +40,13 @@ _KILL_MARGIN = 2.0
 _PR_SET_PDEATHSIG = 1
 
 
+def is_command_line() -> bool:
+    """Return whether this process is the command, and not another program that calls it."""
+    program = Path(sys.argv[0])
+    name = program.parent.name if program.stem == "__main__" else program.stem
+    return "postroom" in (name, *sys.argv[1:2])  # the second as in `manage.py postroom`
+
+
 class Launcher:
     """Starts workers. Create it before the application's import can change the environment."""
 
@@ -49,6 +57,21 @@ class Launcher:
             raise InvalidUsage(reason, fix="run it from a shell or as a subprocess")
         self.environ = dict(os.environ)
         self._directory = Path.cwd()
+
+    def restart(self) -> None:
+        """Run the command again in this process, without a supervisor; not on Windows."""
+        # A forked child would keep the sockets of this process open, and never see it end.
+        if multiprocessing := sys.modules.get("multiprocessing"):
+            for child in multiprocessing.active_children():
+                child.kill()
+        os.chdir(self._directory)
+        environ = {**self.environ, _RESTARTED: str(os.getpid())}
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environ)  # noqa: S606
+
+    @property
+    def has_restarted(self) -> bool:
+        """Whether this process comes from `restart`."""
+        return self.environ.get(_RESTARTED) == str(os.getpid())
 
     @asynccontextmanager
     async def started(

@@ -15,6 +15,7 @@ from functools import update_wrapper
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, Self, TypeVar, cast
 
+from postroom._internal.handler_work import HandlerWork
 from postroom.connections.detect import unwrapped
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -76,9 +77,11 @@ class _Failure(NamedTuple):
 class AwaitCheck:
     """Collects the `must_await` calls of a handler, which runs in its `with` block."""
 
-    __slots__ = ("failures", "token", "unfinished")
+    __slots__ = ("failures", "token", "unfinished", "work")
 
     def __init__(self) -> None:
+        self.work = HandlerWork()
+        """Kept here, because this object identifies the handler in its context."""
         self.unfinished: dict[_Call, Coroutine[Any, Any, Any]] = {}
         self.failures: list[_Failure] = []
         self.token: Token[AwaitCheck | None] | None = None

@@ -77,6 +77,7 @@ async def _async_call() -> AsyncIterator[CallScope]:
 
     from postroom.connections.tracked_threads import TrackingExecutor
 
+    django_db()  # from now on, new connections are noted
     has_returned, ended = False, None
     async with ThreadSensitiveContext() as context:
         executor = SyncToAsync.context_to_thread_executor[context] = TrackingExecutor(max_workers=1)

@@ -24,6 +24,8 @@ from postroom.statement import Statement
 
 _BLOCKED = 0.1
 """Seconds after which a SQLite connection counts as busy with a long statement."""
+_ACTIVE = 1
+"""libpq's status while a statement runs."""
 _resizing = threading.Lock()
 
 
@@ -56,12 +58,44 @@ def note_pool(connection: Any) -> None:
             release_when_idle(joined.engine)
 
 
+def _opened_by(thread: int) -> list[Any]:
+    connections = (reference() for reference in opened_by.keyrefs())
+    return [opened for opened in connections if opened and opened_by.get(opened) == thread]
+
+
+def _psycopg_status(driver: object) -> int | None:
+    """Return libpq's transaction status; no other client tells whether a statement is running."""
+    return getattr(getattr(driver, "info", None), "transaction_status", None)
+
+
+def cancel_django_statements(thread: int) -> None:
+    """Cancel the PostgreSQL statement for which the thread waits, or it could autocommit."""
+    for connection in _opened_by(thread):
+        if _client_of(connection) == "django" and _psycopg_status(connection.connection) == _ACTIVE:
+            cancel = Interruption(connection).cancel_statement  # it may block on the network
+            threading.Thread(target=cancel, daemon=True).start()
+
+
+def is_in_commit_hook(joined: JoinedTransaction) -> bool:
+    """Return True if a commit that has not returned is known not to wait for the database."""
+    connection = joined.connection
+    with suppress(Exception):  # another thread is using the connection
+        if _client_of(connection) == "django" and connection.autocommit:
+            return True
+        if _client_of(connection).startswith("sqlalchemy"):
+            from postroom.connections.sqlalchemy import joined_connection
+
+            opened = joined_connection(connection)
+            if opened is not None and not opened.in_transaction():
+                return True
+        statuses = set(map(_psycopg_status, driver_connections(joined)))
+        return bool(statuses) and statuses.isdisjoint({None, _ACTIVE})
+    return False
+
+
 def roll_back_own_transactions(thread: int) -> None:
     """Release the locks of a thread that has been stopped, but waits in C code; it may block."""
-    for reference in opened_by.keyrefs():
-        connection = reference()
-        if connection is None or opened_by.get(connection) != thread:
-            continue
+    for connection in _opened_by(thread):
         # A closed connection of SQLAlchemy has no driver any more.
         if getattr(connection, "in_atomic_block", True) and opened_by.pop(connection, None):
             interruption = Interruption(connection, on_mysql=True)

@@ -1,15 +1,18 @@
-"""Record which handler a pool's thread works for, so that it can be stopped with that handler."""
+"""Record the threads and programs that an async handler uses, so that they stop with it."""
 
+import asyncio
 import sys
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, copy_context
-from types import FrameType
-from typing import ParamSpec, TypeVar
+from functools import partial
+from types import NoneType
+from typing import Any, ParamSpec, TypeVar
 
+from postroom._internal.handler_work import HandlerWork, WorkingThread
 from postroom.connections.await_check import AwaitCheck, check_of_context, current_check
 
 P = ParamSpec("P")
@@ -17,40 +20,101 @@ T = TypeVar("T")
 
 _SESSION_VARIABLES = ("postroom_own_sessions", "postroom_used_sessions")
 """The context variables of `postroom.sessions`, a higher layer that needs SQLAlchemy."""
-working_for: dict[int, AwaitCheck] = {}
-"""By thread id: the check of a handler's scope, which identifies the handler in its context."""
 
 
 def threads_working_for(check: AwaitCheck) -> set[int]:
-    """Return the ids of the pool threads that are running a function of this handler."""
-    threads = {thread for thread, owner in working_for.copy().items() if owner is check}
-    by_thread = sys._current_frames()  # noqa: SLF001 - documented
-    # A frame that refers to itself would keep its callers' variables until a collection.
-    by_thread.pop(threading.get_ident(), None)
-    for thread, innermost in by_thread.items():
+    """Return the ids of the threads that are running a function of this handler."""
+    return {thread.ident for thread in check.work.threads.copy()} | anyio_threads(check)
+
+
+def anyio_threads(check: AwaitCheck) -> set[int]:
+    """Return the handler's threads in AnyIO's pool, which has no hook; none if AnyIO changes."""
+    threads: set[int] = set()
+    for thread in threading.enumerate():
+        if thread.name != "AnyIO worker thread" or thread.ident is None:
+            continue
+        innermost = sys._current_frames().get(thread.ident)  # noqa: SLF001 - documented
+        # In older versions, an idle worker keeps the context of its last function.
+        if innermost is None or thread in tuple(getattr(thread, "idle_workers", ())):
+            continue
         for frame, _ in traceback.walk_stack(innermost):
-            context = _context_run_by(frame)
-            if isinstance(context, Context) and check_of_context(context) is check:
-                threads.add(thread)
+            if frame.f_globals.get("__name__") == type(thread).__module__:
+                context = frame.f_locals.get("context")
+                if isinstance(context, Context) and check_of_context(context) is check:
+                    threads.add(thread.ident)
     return threads
 
 
-def _context_run_by(frame: FrameType) -> object:
-    """Read the pools that Postroom does not own: AnyIO's, and a web server's default executor."""
-    if frame.f_code.co_name not in {"run", "_run_job"}:  # the second from AnyIO 4.17
-        return None
-    module = frame.f_globals.get("__name__")
-    if module == "anyio._backends._asyncio":
-        worker = frame.f_locals.get("self")
-        # In older versions, an idle worker keeps the context of its last function.
-        is_idle = worker in tuple(getattr(worker, "idle_workers", ()))
-        return None if is_idle else frame.f_locals.get("context")
-    if module == "concurrent.futures.thread":
-        item = frame.f_locals.get("self")
-        # `to_thread` submits `partial(context.run, ...)`; Python 3.14 keeps it in `task`.
-        function = getattr(item, "fn", None) or getattr(item, "task", [None])[0]
-        return getattr(getattr(function, "func", None), "__self__", None)
-    return None
+def track_running_loop() -> None:
+    """Wrap the methods with which a coroutine starts work that its cancellation does not end."""
+    loop: Any = asyncio.get_running_loop()
+    if not isinstance(loop.run_in_executor, _RunInExecutor):
+        with suppress(AttributeError):  # a loop that is written in C may refuse it
+            loop.run_in_executor = _RunInExecutor(loop.run_in_executor)
+            loop.subprocess_exec = partial(_start_program, loop.subprocess_exec)
+            loop.subprocess_shell = partial(_start_program, loop.subprocess_shell)
+
+
+def bypass_blocked_threads(check: AwaitCheck) -> None:
+    """Keep the handler from filling the default executor, which also resolves host names."""
+    run_in_executor: object = asyncio.get_running_loop().run_in_executor
+    if isinstance(run_in_executor, _RunInExecutor):
+        run_in_executor.bypass(check.work)
+
+
+async def _start_program(start: Callable[..., Awaitable[Any]], /, *args: Any, **kwargs: Any) -> Any:
+    transport, protocol = await start(*args, **kwargs)
+    if (check := current_check()) is not None:
+        check.work.add_children({transport.get_pid()})
+    return transport, protocol
+
+
+class _RunInExecutor:
+    """A loop's `run_in_executor`; it sees a function before any instrumentation wraps it."""
+
+    def __init__(self, original: Callable[..., asyncio.Future[Any]]) -> None:
+        self._original = original
+        self._queued: dict[Future[Any], Callable[[], object]] = {}
+        """The handlers' functions that wait for the default executor."""
+        self._blocking: list[HandlerWork] = []
+        self._spare: ThreadPoolExecutor | None = None
+        """Takes the place of the default executor while an abandoned handler has a thread."""
+
+    def __call__(self, executor: object, func: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+        if self._spare is not None and not any(work.threads for work in self._blocking):
+            self._spare = None
+            self._blocking.clear()
+        check = current_check()
+        # Another kind of executor may pickle the function.
+        if check is None or type(executor) not in (NoneType, ThreadPoolExecutor, TrackingExecutor):
+            return self._original(self._spare if executor is None else executor, func, *args)
+
+        def tracked() -> T:
+            with WorkingThread(check.work, is_helper=True):
+                return func(*args)
+
+        if executor is not None:
+            return self._original(executor, tracked)
+        result = Future[T]()
+        self._queued[result] = tracked
+        self._original(self._spare, self._run_queued, result)
+        return asyncio.wrap_future(result)
+
+    def bypass(self, work: HandlerWork) -> None:
+        if any(thread.is_helper for thread in work.threads.copy()):
+            self._blocking.append(work)
+            self._spare = TrackingExecutor(thread_name_prefix="asyncio")
+            for result in self._queued.copy():
+                self._spare.submit(self._run_queued, result)
+
+    def _run_queued(self, result: Future[Any]) -> None:
+        function = self._queued.pop(result, None)  # another executor may have been first
+        if function is not None and result.set_running_or_notify_cancel():
+            try:
+                result.set_result(function())
+            except BaseException as error:  # noqa: BLE001 - the caller gets it
+                result.set_exception(error)
+                del result, function  # the traceback would lead back to them
 
 
 def _release_django_connections() -> None:
@@ -68,7 +132,7 @@ def _release_django_connections() -> None:
 
 
 class TrackingExecutor(ThreadPoolExecutor):
-    """Runs the functions of `run_in_executor` and of Django's `sync_to_async`."""
+    """Tracks the sessions and connections of `run_in_executor` and Django's `sync_to_async`."""
 
     is_used = False
     is_shared = True
@@ -77,8 +141,7 @@ class TrackingExecutor(ThreadPoolExecutor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Run the function in a thread."""
         self.is_used = True
-        check = current_check()
-        if check is None:
+        if current_check() is None:
             return super().submit(fn, *args, **kwargs)
 
         # `run_in_executor` passes no context. A full copy would also change the ids of the
@@ -88,14 +151,12 @@ class TrackingExecutor(ThreadPoolExecutor):
 
         def tracked() -> T:
             tokens = [variable.set(context[variable]) for variable in inherited]
-            working_for[threading.get_ident()] = check
             try:
                 return fn(*args, **kwargs)
             finally:
                 if self.is_shared and "django.db" in sys.modules:
                     with suppress(Exception):  # must not turn a success into a failure
                         _release_django_connections()
-                working_for.pop(threading.get_ident(), None)
                 for token in tokens:
                     token.var.reset(token)
 

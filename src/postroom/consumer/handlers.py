@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, NoReturn, TypeVar, U
 from postroom._internal.arguments import check_arguments, check_run
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
+from postroom._internal.reserved_rows import NO_HANDLER
 from postroom.chain import OUTBOX
 from postroom.codecs import PutOptions, decode
 from postroom.codecs.encoding import may_block
@@ -70,6 +71,7 @@ class _BaseContext:
         """Raise after a cancellation, a timeout or a lost lease, which cannot stop a thread."""
         block = self._scope.block
         if block is not None and block.error is not None:
+            self._scope.has_raised = True
             raise block.error
 
     def idempotency_key(self, step: str) -> str:
@@ -493,12 +495,10 @@ class Handlers:
         kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
         if not self.tasks:
             is_untyped = kind == message.topic and made_at(message.id) is None
-            return UnknownType(f"no handler takes {kind}{_TYPE_HINT if is_untyped else ''}")
+            return UnknownType(f"{NO_HANDLER}{kind}{_TYPE_HINT if is_untyped else ''}")
         from postroom.consumer.task_lookup import explain_unknown  # noqa: PLC0415 - rarely needed
 
-        return UnknownType(
-            f"no handler takes {kind}; {explain_unknown(self.tasks.values(), message)}"
-        )
+        return UnknownType(f"{NO_HANDLER}{kind}; {explain_unknown(self.tasks.values(), message)}")
 
     def rename_task(self, task: TaskRules, name: str, message_type: str) -> None:
         """Change the name and the type of a task, and those of its hook."""

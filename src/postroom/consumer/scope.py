@@ -9,6 +9,7 @@ from postroom._internal.derived_ids import DerivedIds, connections_in_use
 from postroom.chain import caused_by
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import AwaitCheck, running_task_or_thread
+from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import NoTransaction
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
@@ -46,7 +47,10 @@ class ContextScope:
         "await_check",
         "block",
         "ended",
+        "has_raised",
+        "has_returned",
         "is_committing",
+        "joined",
         "progress",
         "puts",
         "runner",
@@ -60,6 +64,12 @@ class ContextScope:
         self.progress = ""
         self.ended = False
         """Whether the handlers have returned."""
+        self.has_returned = False
+        """Whether the latest handler has succeeded, so that only the commit is left."""
+        self.has_raised = False
+        """Whether `raise_if_cancelled` has raised, so that the handler has left work undone."""
+        self.joined: JoinedTransaction | None = None
+        """The handlers' transaction, in a form that other threads can read."""
         self.runner: object = None
         """The transaction's task or thread."""
         self.is_committing = False

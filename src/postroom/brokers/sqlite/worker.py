@@ -12,6 +12,7 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 
+from postroom._internal.daemon_threads import thread_queue
 from postroom.brokers.sqlite.file import BrokerFile, LockTimeout
 from postroom.errors import BrokerUnavailable, DeliveryLost
 
@@ -66,7 +67,7 @@ class Worker:
         self._heartbeat = heartbeat
         self._interval = interval
         self._committed = committed
-        self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
+        self._jobs: SimpleQueue[_Job | None] = thread_queue()
         self._lock = threading.Lock()
         self._stopped = False
         self._thread = threading.Thread(target=self._run, name="postroom-broker", daemon=True)

@@ -11,7 +11,7 @@ import typer
 
 from postroom import events
 from postroom._internal.loops import LoopFactory, for_databases
-from postroom._internal.replacement import replaceable
+from postroom._internal.replacement import replaceable, restart_after_interruption
 from postroom._internal.watchdog import watching_loop
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
@@ -52,15 +52,21 @@ from postroom.cli.runtime import (
     warn_of_new_broker,
 )
 from postroom.cli.serving import run_consumers, run_together
-from postroom.cli.supervisor import Supervisor, require_shareable, sharing_metrics, worker_metrics
+from postroom.cli.supervisor import (
+    CannotStart,
+    Supervisor,
+    require_shareable,
+    sharing_metrics,
+    worker_metrics,
+)
 from postroom.cli.worker_limits import WorkerLimits
-from postroom.cli.worker_process import Launcher, Parent
+from postroom.cli.worker_process import Launcher, Parent, is_command_line
 from postroom.connections.tracked_threads import TrackingExecutor
 from postroom.consumer import Consumer
 from postroom.consumer.attempts.stopping import end_unfinished_handlers
 from postroom.consumer.lifespans import within_lifespans
 from postroom.consumer.task_lookup import broken_modules
-from postroom.drivers import scheme_of
+from postroom.drivers import MEMORY, scheme_of
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
 from postroom.outboxes.outboxes import sample_of
@@ -148,6 +154,7 @@ def run_command(  # noqa: PLR0913 - one parameter per option
         raise InvalidUsage("--unordered needs --workers")
     until, results = RunUntil(timeout, until_empty=until_empty), Results[Summary]()
     launcher = Launcher("--workers") if workers else limits.launcher()
+    own_launcher = None if launcher or until_empty else _own_launcher()
     consumers = consumers_to_run(context, paths)
     if launcher:
         count = workers or 1
@@ -159,6 +166,8 @@ def run_command(  # noqa: PLR0913 - one parameter per option
     elif until_empty:
         factory = _handlers_loop(context, loop)
         done, results = run(_run_until_empty(context, consumers, until, health), factory)
+    elif own_launcher and _needs_supervisor(context, consumers, own_launcher):
+        done = _supervise_if_possible(context, consumers, own_launcher, health)
     else:
         done = serve(context, consumers, loop=loop, health=health, limits=limits)
     names = [consumer.name for consumer in consumers]
@@ -286,6 +295,44 @@ def consume(
         finish(done, results, as_json=as_json)
 
 
+def _own_launcher() -> Launcher | None:
+    """Let a plain `run` replace itself after a stuck handler, so that its relay continues."""
+    if not is_command_line() or "run" not in sys.orig_argv:
+        return None
+    launcher = Launcher("run")
+    if sys.platform != "win32":
+        restart_after_interruption(launcher.restart)
+    return launcher
+
+
+def _needs_supervisor(
+    context: typer.Context, consumers: Sequence[AnyConsumer], launcher: Launcher
+) -> bool:
+    """Return whether a time limit makes replacements routine, and another process can work."""
+    settings = global_options(context).settings()
+    samples = list(map(sample_of, consumers))
+    stores = [consumer.store for consumer in consumers if isinstance(consumer, Consumer)]
+    if MEMORY in (scheme_of(settings.store), *(getattr(store, "name", "") for store in stores)):
+        restart_after_interruption(None)  # a restart would hide the loss of its messages
+        return False
+    if launcher.has_restarted or MEMORY in map(scheme_of, settings.by_broker.values()):
+        return False
+    return any(sample.handlers.time_limits(sample.time_limit) for sample in samples)
+
+
+def _supervise_if_possible(
+    context: typer.Context, consumers: Sequence[AnyConsumer], launcher: Launcher, health: str | None
+) -> Summary:
+    """Fall back on one process: an application that binds a port cannot be imported twice."""
+    try:
+        return run(_supervise(context, consumers, launcher, workers=1, health=health))
+    except CannotStart:
+        if sys.platform != "win32":
+            eprint("warning: a supervised worker cannot start, so this process runs the handlers")
+            launcher.restart()
+        raise
+
+
 def _handlers_loop(context: typer.Context, loop: Loop) -> LoopFactory | None:
     if sys.platform == "win32" and loop is Loop.AUTO:
         # A store from the settings imports its client only once the loop runs.
@@ -365,8 +412,7 @@ async def _working(
             if not has_started:
                 raise typer.Exit
             yield
-            end_unfinished_handlers(before_lifespans=True)
-        end_unfinished_handlers(before_lifespans=False)
+            await end_unfinished_handlers(process_exits=is_command_line())
 
 
 @asynccontextmanager

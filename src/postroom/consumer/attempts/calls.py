@@ -7,7 +7,6 @@ commit keeps a process that was frozen from committing puts after its successor 
 
 import asyncio
 import math
-import threading
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import copy_context
@@ -20,6 +19,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.call_groups import CallGroups
 from postroom._internal.combinations import warn_once
 from postroom._internal.frames import clear_locals
+from postroom._internal.handler_work import WorkingThread
 from postroom._internal.observers import Observers
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
@@ -27,9 +27,9 @@ from postroom.connections import persistently_async
 from postroom.connections.await_check import AwaitCheck
 from postroom.connections.call_scope import CallScope, call_sessions_of
 from postroom.connections.outages import caused_by_data
-from postroom.connections.tracked_threads import working_for
+from postroom.connections.tracked_threads import bypass_blocked_threads
 from postroom.consumer.attempts.deduplication import Deduplicator, Progress
-from postroom.consumer.attempts.handler_threads import replace_pool_threads, threads_of
+from postroom.consumer.attempts.handler_threads import threads_of
 from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
@@ -125,13 +125,6 @@ class Calls:
 
         An eviction repeats a call, as a crash would; its puts still commit once.
         """
-        self.running: set[object] = set()
-        """An item for each running handler, also for a thread that is no longer awaited."""
-        self._cancelled: list[ContextScope] = []
-
-    def has_running(self) -> bool:
-        """Return whether a handler runs, or a pool's thread that a cancelled one has left."""
-        return bool(self.running) or any(map(threads_of, self._cancelled))
 
     def awaits_record(self, row: StoredRow) -> bool:
         """Return whether the row's call has succeeded, and only its commit is missing."""
@@ -377,6 +370,7 @@ class Calls:
             raise
         finally:
             scope.runner = None
+        scope.has_returned = True
         while scope.puts:  # noqa: ASYNC110 - rare: another thread began one in time
             await asyncio.sleep(0.001)
         self._emit(events.Handled(consumer=options.name, message=message))
@@ -394,7 +388,6 @@ class Calls:
         awaited = isinstance(context, AsyncCallContext)
         # Only `context.put` commits with the inbox row; it takes its ids from the scope.
         ids = self._options.follow_up_ids(message, own_transaction=True)
-        self.running.add(scope)
         try:
             with caused_by(message, ids), attempt.span.current(), scope.await_check as await_check:
                 result = await handler(context) if awaited else handler(context)
@@ -406,7 +399,6 @@ class Calls:
                     await_check.require_started()
         finally:
             scope.ended = True
-            self.running.discard(scope)
 
     async def _in_task(self, call: _Call, state: CallState) -> BaseException | None:
         try:
@@ -424,14 +416,9 @@ class Calls:
         self, call: _Call, await_check: AwaitCheck, sessions: CallScope, job: ThreadJob
     ) -> object:
         job.in_call = True
-        self.running.add(job)
-        working_for[threading.get_ident()] = await_check
-        try:
-            with sessions():
-                return await call()
-        finally:
-            working_for.pop(threading.get_ident(), None)
-            self.running.discard(job)
+        is_helper = await_check.token is not None  # of a coroutine, through `run_sync`
+        with WorkingThread(await_check.work, is_helper=is_helper), sessions():
+            return await call()
 
     def _run_sync(
         self, await_check: AwaitCheck, function: Callable[[], object], sessions: CallScope
@@ -464,13 +451,11 @@ class Calls:
             for work in (task, *state.threads):
                 work.cancel()
             await asyncio.wait((task,))
-            scopes = [*self._cancelled, attempt.scope]
-            self._cancelled = [scope for scope in scopes if scope and threads_of(scope)]
             raise
         # A coroutine may have swallowed its cancellation, whereas a thread has done all its work,
-        # unless `raise_if_cancelled` has raised a cancellation or time limit in it.
-        has_raised = attempt.forced is not None and attempt.forced.__traceback__ is not None
-        error = state.error if registration.is_async or has_raised or not task.done() else None
+        # unless an exception was raised in it.
+        has_raised = attempt.is_abandoned or (attempt.scope and attempt.scope.has_raised)
+        error = state.error if registration.is_async or has_raised else None
         error = error or task.result()
         if attempt.is_abandoned:
             for work in (task, *state.threads):
@@ -488,10 +473,10 @@ class Calls:
                 problem = f"handler {handler} has failed, and its key continues beside its thread"
                 fix = "give the thread's client a timeout, or set `time_limit`"
                 self._emit(warning(self._options.name, problem, fix))
-                replace_pool_threads(attempt.scope)
+                bypass_blocked_threads(attempt.scope.await_check)
                 return
             await asyncio.sleep(delay)
-            delay = min(2 * delay, _LEASE_CHECK)  # each check reads the stacks of all threads
+            delay = min(2 * delay, _LEASE_CHECK)
 
     async def _wait_while_allowed(
         self, task: CallTask, state: CallState, timeout: Timeout, attempt: Attempt

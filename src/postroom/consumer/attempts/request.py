@@ -65,12 +65,18 @@ class Attempt:
     backlog: Backlog = NO_BACKLOG
     is_batch: bool = False
     """Whether it stands for the handler that a batch is running."""
+    batch: Sequence[Message] = ()
+    """All messages of that batch."""
 
     # Set as the attempt proceeds.
     span: ProcessSpan = NO_SPAN
+    awaits_turn: bool = False
+    """Whether it waits for other suspects of a crash."""
     began: float = 0
     started: float = math.inf
     """When its handler was called, by `time.monotonic`."""
+    commit_wait: float = 0
+    """The seconds since then that do not count towards its time limit."""
     scope: ContextScope | None = None
     """That of the handler's call."""
     is_recorded: bool = False

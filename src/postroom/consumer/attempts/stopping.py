@@ -1,17 +1,24 @@
-"""End a handler that is cancelled or passes its time limit.
+"""Stop a handler that is cancelled, passes its time limit, or outlasts the grace period.
 
-Invariant: such a handler ends, and its neighbours do not. It is interrupted first. If it continues
-anyway, its threads are stopped, and the process is replaced once that cuts no long attempt short.
+Invariant: such a handler ends. There are three steps:
+
+1. Tell it: cancel its task or its transaction, and make `raise_if_cancelled` raise.
+2. Interrupt it, once: raise an exception in its threads, and kill its programs.
+3. Replace the process, when its other handlers have finished. Only this step is certain to work,
+   and the second can leave any lock held, so it is armed first.
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Mapping
 from threading import Thread
 from typing import Protocol
 
 from postroom._internal import watchdog
+from postroom._internal.handler_work import is_running_child
 from postroom._internal.replacement import (
+    arm_exit,
     ends_by_itself,
     exit_if_blocked,
     has_standby,
@@ -19,27 +26,29 @@ from postroom._internal.replacement import (
     request_replacement,
 )
 from postroom.abilities.workers import fingerprint
-from postroom.connections.interrupts import roll_back_own_transactions
+from postroom.connections.interrupts import is_in_commit_hook, roll_back_own_transactions
+from postroom.connections.tracked_threads import bypass_blocked_threads, track_running_loop
+from postroom.consumer.attempts.deduplication import is_cancelled
 from postroom.consumer.attempts.handler_threads import (
-    kill_subprocesses_later,
+    kill_children,
     location,
-    replace_pool_threads,
     stop_threads,
     threads_of,
 )
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats
 from postroom.consumer.failures import CancelledByRequest, TimeLimitError
+from postroom.consumer.handlers import is_async
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.scope import ContextScope
 from postroom.errors import HandlerTimeout, printable
 
 _RETURN_WITHIN = 3.0
-"""Seconds that an interrupted handler has to end before its threads are stopped."""
+"""Seconds that a handler has to end after it was told, and again after it was interrupted."""
 PATIENCE = 900.0
 """Seconds for which a replacement that would interrupt long attempts is put off."""
-_unfinished: list[tuple[ContextScope, float]] = []
-"""The handlers that a stop or a limit has left running in a worker process, each with its start."""
+_stopped: "list[HandlerStopper]" = []
+"""Those whose consumer has stopped before its handlers, in a worker process."""
 
 
 class Record(Protocol):
@@ -66,7 +75,7 @@ class HandlerStopper:
         self._options = options
         self._running = running
         self._forced: dict[Attempt, float] = {}
-        """When each was first interrupted or passes its limit; its thread may outlast it."""
+        """When each was first told to stop, or passes its limit; its thread may outlast it."""
         self._needs_checks = asyncio.Event()
         self._replacement: tuple[str, float] | None = None
         """Why the process must be replaced, and since when."""
@@ -77,20 +86,22 @@ class HandlerStopper:
     def guard(self, attempt: Attempt) -> None:
         """Enforce the attempt's time limit even if its handler never releases the GIL."""
         self._needs_checks.set()
+        attempt.commit_wait = 0  # the handlers of a batch share an attempt
         watchdog.deadline.lower(self._running.time_limit(attempt))
 
     def note_failure(self, attempt: Attempt) -> None:
-        """Keep the time limit of a thread that outlasts its attempt."""
-        if attempt.scope is None:
-            return
-        if self.limits and _is_in_handler(attempt):
+        """Keep following a handler that outlasts its attempt, as after a `timeout` or a stop."""
+        is_cut_short = is_cancelled()
+        is_stop = self._running.is_stopping or is_cut_short
+        leaves_threads = (is_stop or self.limits) and _is_in_handler(attempt)
+        if leaves_threads or (is_cut_short and _has_children(attempt)):
             self._forced.setdefault(attempt, attempt.started + self._running.time_limit(attempt))
-        if (
-            (self._running.is_stopping or attempt.is_abandoned)
-            and owns_process()
-            and _is_in_handler(attempt)
-        ):
-            _unfinished.append((attempt.scope, attempt.started))
+            self._tell(attempt)
+
+    def has_running_call(self) -> bool:
+        """Return whether a handler without a transaction runs, or a thread that one has left."""
+        attempts = (*self._running.attempts, *self._forced)
+        return any(_is_call(attempt) and _is_in_handler(attempt) for attempt in attempts)
 
     def cancel(self, requests: Mapping[str, str]) -> None:
         """Interrupt the attempts with these fingerprints; the values say who has asked."""
@@ -104,22 +115,44 @@ class HandlerStopper:
     async def enforce_limits(self) -> None:
         """End the handlers that must end, until cancelled."""
         interval = min([self._running.tick, *(max(limit / 4, 0.01) for limit in self.limits)])
+        if any(map(is_async, self._options.handlers)):
+            track_running_loop()
         try:
             while True:
-                if not (
-                    (self.limits and self._running.attempts) or self._forced or self._replacement
-                ):
+                may_pass_limit = self.limits and self._running.attempts
+                if not (may_pass_limit or self._forced or self._replacement):
                     self._needs_checks.clear()
                     await self._needs_checks.wait()
+                slept_at = time.monotonic()
                 await asyncio.sleep(interval)
-                self._check()
+                self._check(slept_at)
         finally:
+            if self._forced and owns_process():
+                _stopped.append(self)
             if self._replacement is not None:  # a hung thread could keep the process from exiting
                 request_replacement(self._replacement[0])
 
-    def _check(self) -> None:
+    async def end_handlers(self, *, process_exits: bool) -> None:
+        """End what the stopped consumer has left running; it would run beside its repeat."""
+        attempts = self._forced
+        if any(map(_is_in_handler, attempts)):
+            exit_if_blocked(lambda: process_exits or any(map(_is_in_handler, attempts)))
+        for attempt, told_at in attempts.items():
+            if attempt.scope is None:
+                continue
+            if attempt.is_abandoned:
+                cleanup_ends = told_at + 2 * _RETURN_WITHIN + self._running.tick
+                while _is_in_handler(attempt) and time.monotonic() < cleanup_ends:  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+            else:
+                stop_threads(attempt.scope, time.monotonic() - attempt.started)
+            kill_children(attempt.scope, with_pools=True)
+
+    def _check(self, last_check: float) -> None:
         for attempt in self._running.attempts if self.limits else ():
-            if attempt.forced is None and self._seconds_left(attempt) < 0:
+            if _waits_for_database(attempt):
+                attempt.commit_wait += time.monotonic() - max(last_check, attempt.started)
+            elif attempt.forced is None and self._seconds_left(attempt) < 0:
                 self._force(attempt, self._limit_error(attempt))
         for attempt in tuple(self._forced):
             self._follow_up(attempt)
@@ -140,7 +173,8 @@ class HandlerStopper:
 
     def _seconds_left(self, attempt: Attempt) -> float:
         """Return the time until its limit; all of it, if its handler has not been called yet."""
-        return self._running.time_limit(attempt) - max(time.monotonic() - attempt.started, 0)
+        used = time.monotonic() - attempt.started - attempt.commit_wait
+        return self._running.time_limit(attempt) - max(used, 0)
 
     def _limit_error(self, attempt: Attempt) -> TimeLimitError:
         name = self._options.handlers.name_of(attempt.message)
@@ -152,57 +186,86 @@ class HandlerStopper:
         place = "" if attempt.scope is None else location(attempt.scope)
         if place:  # the interruption destroys the evidence
             self._running.stats.note(attempt.message, f"{error}, while at {place}")
-        if attempt.scope is not None:
-            seconds = time.monotonic() - attempt.started
-            kill_subprocesses_later(attempt.scope, seconds, delay=_RETURN_WITHIN)
-        self._interrupt(attempt)
+        self._tell(attempt)
 
-    def _interrupt(self, attempt: Attempt) -> None:
+    def _tell(self, attempt: Attempt) -> None:
         self._forced.setdefault(attempt, time.monotonic())
         self._needs_checks.set()
-        if attempt.scope is not None and attempt.scope.block and attempt.forced is not None:
-            attempt.scope.block.interrupt(attempt.forced)
+        if (scope := attempt.scope) is not None:
+            scope.await_check.work.must_stop = True
+            if scope.block is not None and attempt.forced is not None:
+                scope.block.interrupt(attempt.forced)
 
     def _follow_up(self, attempt: Attempt) -> None:
-        if attempt not in self._running.attempts and not _is_in_handler(attempt):
+        scope = attempt.scope
+        is_running = _is_in_handler(attempt)
+        is_over = not (is_running or attempt in self._running.attempts or _has_children(attempt))
+        if scope is None or is_over:
             del self._forced[attempt]
-        elif time.monotonic() - self._forced[attempt] < _RETURN_WITHIN:
-            self._interrupt(attempt)  # after a deadlock, it may have begun again
-        elif attempt.scope is not None:
-            # At each check, because a handler may catch the exception.
-            scope = attempt.scope
-            problem = attempt.forced or self._limit_error(attempt)
-            if scope.is_committing and scope.block is not None:
-                scope.block.abandon_commit(problem)
-            stop_threads(scope, time.monotonic() - attempt.started)
-            is_call = attempt.registration is not None and not attempt.registration.transaction
-            if attempt.is_abandoned and is_call:  # its threads have had time to roll back
-                for thread in threads_of(scope):
-                    Thread(target=roll_back_own_transactions, args=(thread,), daemon=True).start()
-            elif not attempt.is_abandoned:
-                attempt.is_abandoned = True
-                replace_pool_threads(scope)
-                reason = f"{self._describe(attempt)} does not end ({problem})"
-                self._replacement = self._replacement or (reason, time.monotonic())
+            return
+        self._tell(attempt)  # after a deadlock, it may have begun again
+        if time.monotonic() - self._forced[attempt] < _RETURN_WITHIN:
+            return
+        if not is_running:
+            kill_children(scope)
+        elif not attempt.is_abandoned:
+            self._interrupt(attempt, scope)
+        elif _is_call(attempt):  # its threads have had time to roll back
+            for thread in threads_of(scope):
+                Thread(target=roll_back_own_transactions, args=(thread,), daemon=True).start()
+
+    def _interrupt(self, attempt: Attempt, scope: ContextScope) -> None:
+        problem = attempt.forced or self._limit_error(attempt)
+        reason = f"{self._describe(attempt)} does not end ({problem})"
+        self._replacement = self._replacement or (reason, time.monotonic())
+        # A neighbour without a time limit may wait for ever for a lock of this handler.
+        seconds_left = (handler.seconds_left for handler in watchdog.running_handlers())
+        arm_exit(reason, max([PATIENCE, *filter(math.isfinite, seconds_left)]))
+        attempt.is_abandoned = True
+        if scope.has_returned and scope.block is not None:
+            scope.block.abandon_commit(problem)
+        bypass_blocked_threads(scope.await_check)
+        stop_threads(scope, time.monotonic() - attempt.started)
 
     def _describe(self, attempt: Attempt) -> str:
         name = self._options.handlers.name_of(attempt.message)
         return f"{name} ({printable(attempt.message.id)}) of consumer {self._options.name}"
 
 
-def end_unfinished_handlers(*, before_lifespans: bool) -> None:
-    """Before a worker exits, end the handlers that continue; they would run beside their repeats.
+async def end_unfinished_handlers(*, process_exits: bool) -> None:
+    """End the handlers that a worker's consumers have left; a program may go on after a command."""
+    while _stopped:
+        await _stopped.pop().end_handlers(process_exits=process_exits)
 
-    With `before_lifespans`, the exit leaves time for the worker lifespans to stop.
-    """
-    _unfinished[:] = [(scope, started) for scope, started in _unfinished if threads_of(scope)]
-    scopes = [scope for scope, _ in _unfinished]
-    if scopes:
-        exit_if_blocked(lambda: any(map(threads_of, scopes)), before_lifespans=before_lifespans)
-    for scope, started in _unfinished:
-        stop_threads(scope, time.monotonic() - started)
+
+def _is_call(attempt: Attempt) -> bool:
+    return attempt.registration is not None and not attempt.registration.transaction
 
 
 def _is_in_handler(attempt: Attempt) -> bool:
+    """Return whether code of the handler may be running, which includes its commit hooks."""
     scope = attempt.scope
-    return scope is not None and (not scope.ended or scope.is_committing or bool(threads_of(scope)))
+    if scope is None:
+        return False
+    if scope.has_returned:
+        return scope.runner is not None and (scope.is_committing or not scope.ended)
+    has_task = _is_call(attempt) and scope.runner is not None
+    return has_task or scope.await_check.token is not None or bool(threads_of(scope))
+
+
+def _waits_for_database(attempt: Attempt) -> bool:
+    """Return whether the handler has ended, and its outcome is being written."""
+    scope = attempt.scope
+    if scope is None:
+        return False
+    if scope.has_returned:
+        return scope.joined is None or not is_in_commit_hook(scope.joined)
+    return not _is_in_handler(attempt)
+
+
+def _has_children(attempt: Attempt) -> bool:
+    """Return whether the handler has left a process running that must end with it."""
+    scope = attempt.scope
+    if scope is None or (scope.has_returned and attempt.forced is None):
+        return False
+    return any(map(is_running_child, scope.await_check.work.children.copy()))

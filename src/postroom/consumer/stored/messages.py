@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from datetime import timedelta
 from typing import cast
 
 from postroom import events
@@ -28,16 +27,11 @@ from postroom.errors import (
 )
 from postroom.events import Event, Observer
 from postroom.message import State
-from postroom.outcome import Retry
 from postroom.relay import RelayOptions
 from postroom.relay.lane_owner import LaneOwner
 from postroom.store import Query, Store, driver_of, inbox_route
 
 _CANCEL_SECONDS = 0.1
-STILL_RUNNING = Retry(
-    delay=timedelta(milliseconds=500), error="its handler is still running", attempted=False
-)
-"""What a consumer of release 0.2 records for a slow handler's row."""
 
 
 class StoredMessages(LaneOwner):
@@ -68,7 +62,7 @@ class StoredMessages(LaneOwner):
         )
         self._workers = [self._worker]
         self._begin = options.begin
-        self._calls = parts.attempts.calls if options.handlers.has_calls else None
+        self._stopper = parts.attempts.running.stopper
         parts.versions.wake = lambda: self.wake(due=True)
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -97,9 +91,9 @@ class StoredMessages(LaneOwner):
     async def _leave(self, *, silently: bool) -> None:
         """Let the lease expire if a cancelled call continues, so that the process exits first."""
         has_call = False
-        if self._calls is not None and self._calls.has_running():
+        if self._stopper.has_running_call():
             await asyncio.sleep(_CANCEL_SECONDS)
-            has_call = self._calls.has_running()
+            has_call = self._stopper.has_running_call()
         if not (silently or has_call or self._worker.has_tasks):
             await self._worker.handovers.release()
         silently |= has_call and self._worker.has_running_rows

@@ -15,11 +15,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
 from contextvars import Context as EmptyContext
 from contextvars import copy_context
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, TypeVar, cast
 
 from postroom._internal.derived_ids import connections_in_use, without_cause
+from postroom._internal.handler_work import WorkingThread
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after
 from postroom.codecs.unique import options_of
@@ -34,6 +35,7 @@ from postroom.connections.interrupts import (
     driver_connections,
     interrupt_aiosqlite,
     kill_query,
+    resolved,
 )
 from postroom.connections.outages import outage, tag_commit_error, too_many_connections
 from postroom.connections.transaction import join, join_async
@@ -172,8 +174,11 @@ class Executor:
         scope.runner = running_task_or_thread()
         hook_check = HookAwaitCheck(scope.runner)
         transaction = None
+        in_thread: AbstractContextManager[None] = _NOTHING
+        if isinstance(job, ThreadJob):
+            in_thread = WorkingThread(scope.await_check.work, is_helper=False)
         try:
-            with as_cause, span.current(), hook_check:
+            with in_thread, as_cause, span.current(), hook_check:
                 async with self._begin(job) as connection:
                     try:
                         transaction = Transaction(self, job, connection, scope)
@@ -202,7 +207,7 @@ class Executor:
             raise
         finally:
             scope.is_committing = False
-            scope.runner = None
+            scope.runner = scope.joined = None
         # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
         self.must_confirm = True
         raise failure
@@ -299,6 +304,9 @@ class Transaction:
             task = cast("asyncio.Task[Any]", self.scope.runner)
             block = TaskBlock(job.drivers, job.parent, task, timeout)
         self.scope.block = block
+        joined = self.scope.joined = self.joined
+        if callable(joined.connection):  # only this task or thread finds its scoped session
+            self.scope.joined = replace(joined, connection=resolved(joined.connection))
         return block
 
     async def call(
@@ -308,11 +316,13 @@ class Transaction:
         # The handlers of a batch each get a copy of the context variables. A single handler shares
         # the transaction's own copy with the commit hooks.
         is_isolated = self._executor.options.batch > 1
+        self.scope.has_returned = False
         try:
             with guard or _NOTHING:
                 if isinstance(self._job, TaskJob):
                     steps = self._await_handler(handler, event, context)
                     await (_in_copied_context(steps) if is_isolated else steps)
+                    self.scope.has_returned = True
                     return
                 with self.scope.await_check as await_check:
                     try:
@@ -327,6 +337,7 @@ class Transaction:
                         require_run(result)
                     if await_check.unfinished:
                         await_check.require_started()
+                self.scope.has_returned = True
         except Exception as error:
             if guard is not None:
                 await guard.note_failure(error)

@@ -15,6 +15,7 @@ from contextvars import Context, copy_context
 from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple
 
+from postroom._internal.daemon_threads import thread_queue
 from postroom._internal.tasks import timeout_after
 from postroom.connections.at_once import at_once
 from postroom.connections.idle import PoolKind, after_backlog, handler_pools, thread_connections
@@ -205,7 +206,7 @@ class ThreadPool:
     def __init__(self, size: int, name: str) -> None:
         self._size = size
         self._name = name
-        self._queue: SimpleQueue[ThreadJob | None] = SimpleQueue()
+        self._queue: SimpleQueue[ThreadJob | None] = thread_queue()
         self._threads: list[threading.Thread] = []
         self._awaited = 0
         self._unfinished: dict[ThreadJob, bool] = {}
@@ -273,7 +274,7 @@ class ThreadPool:
             self._stop()
             self._threads = []
             self._unfinished = {}
-            self._queue = SimpleQueue()
+            self._queue = thread_queue()
             self._stop = weakref.finalize(self, self._queue.put, None)
 
     def _submit(self, job: ThreadJob) -> None:

@@ -7,6 +7,8 @@ from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
+from postroom._internal.daemon_threads import thread_queue
+
 T = TypeVar("T")
 
 
@@ -17,7 +19,7 @@ class ConnectionThread:
     """
 
     def __init__(self, connect: Callable[[], Any]) -> None:
-        self._jobs: SimpleQueue[tuple[Callable[[Any], Any], Future[Any]] | None] = SimpleQueue()
+        self._jobs: SimpleQueue[tuple[Callable[[Any], Any], Future[Any]] | None] = thread_queue()
         threading.Thread(
             target=self._work, args=(connect,), name="postroom-mssql", daemon=True
         ).start()

@@ -21,7 +21,7 @@ from postroom._internal.derived_ids import DerivedIds
 from postroom.chain import caused_by
 from postroom.connections.await_check import AwaitCheck
 from postroom.connections.django_scope import call_sessions
-from postroom.connections.tracked_threads import threads_working_for
+from postroom.connections.tracked_threads import threads_working_for, track_running_loop
 from postroom.errors import InvalidMessage, NoTransaction, UnknownType
 from postroom.integrations.django.celery import OutboxTask
 from postroom.integrations.django.tables import outbox_entries
@@ -228,6 +228,7 @@ class Running(TransactionTestCase):
 
     def test_the_thread_of_sync_to_async_belongs_to_its_handler(self):
         async def call():
+            track_running_loop()
             async with call_sessions(awaited=True):
                 with AwaitCheck() as check:
                     return await sync_to_async(threads_working_for)(check)

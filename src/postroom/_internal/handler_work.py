@@ -1,0 +1,116 @@
+"""Record the threads that work for a handler, and the child processes that they start."""
+
+import os
+import signal
+import sys
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+_local = threading.local()
+
+
+class HandlerWork:
+    """What runs on behalf of one handler."""
+
+    __slots__ = ("children", "must_stop", "threads")
+
+    def __init__(self) -> None:
+        self.threads: set[WorkingThread] = set()
+        self.children: set[int] = set()
+        """Process ids; `WorkingThread.children` has those of a thread that is still working."""
+        self.must_stop = False
+
+    def add_children(self, pids: set[int]) -> None:
+        """Also forget those that have exited, because their ids may be reused."""
+        self.children -= {pid for pid in self.children.copy() if not is_running_child(pid)}
+        self.children |= pids
+
+
+class WorkingThread:
+    """A block in which the calling thread works for a handler."""
+
+    __slots__ = ("_earlier", "_native_id", "_work", "ident", "is_helper")
+
+    def __init__(self, work: HandlerWork, *, is_helper: bool) -> None:
+        """The handler continues after a helper's block, and so may still be stopped."""
+        self._work = work
+        self.is_helper = is_helper
+        self.ident = threading.get_ident()
+        self._native_id = threading.get_native_id()
+        self._earlier = children_of_thread(self._native_id)
+
+    def __enter__(self) -> None:
+        """Add the thread to the handler's."""
+        self._work.threads.add(self)
+        if self.is_helper:
+            _local.helper = self
+
+    def __exit__(self, error_type: object, *_: object) -> None:
+        """Remove it; its later children belong to other handlers."""
+        try:
+            if self.is_helper or error_type is not None or self._work.must_stop:
+                self._work.add_children(self.children())
+        finally:
+            self._work.threads.discard(self)
+
+    def done(self) -> bool:
+        """Return whether the block has ended."""
+        return self not in self._work.threads
+
+    def children(self) -> set[int]:
+        """Return the processes that the thread has started in the block."""
+        return children_of_thread(self._native_id) - self._earlier
+
+
+def current_helper() -> WorkingThread | None:
+    """Return the block in which the calling thread runs a function for an async handler."""
+    helper: WorkingThread | None = getattr(_local, "helper", None)
+    return None if helper is None or helper.done() else helper
+
+
+def children_of_thread(native_id: int | None) -> set[int]:
+    """Only Linux lists them. The main thread has none of its own: all greenlets share it."""
+    if sys.platform == "linux" and native_id != os.getpid():
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            return _children(f"/proc/self/task/{native_id}")
+        except OSError:  # usually the process has no child, which `waitid` tells faster
+            pass
+    return set()
+
+
+def is_running_child(pid: int) -> bool:
+    """Return whether it is a child of this process that has not exited; False except on Linux."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            return os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
+    return False
+
+
+def is_of_multiprocessing(pid: int) -> bool:
+    """Return whether the child is a worker, fork server or resource tracker of that package."""
+    multiprocessing = sys.modules.get("multiprocessing")
+    if multiprocessing and any(child.pid == pid for child in multiprocessing.active_children()):
+        return True
+    with suppress(OSError):  # it has ended
+        return b"from multiprocessing." in Path(f"/proc/{pid}/cmdline").read_bytes()
+    return False
+
+
+def kill_with_descendants(pid: int) -> None:
+    """Kill the process and all that it has started."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # it has ended
+            os.kill(pid, signal.SIGSTOP)  # or it could start another meanwhile
+            try:
+                for thread in Path(f"/proc/{pid}/task").iterdir():
+                    for child in _children(thread):
+                        kill_with_descendants(child)
+            finally:
+                os.kill(pid, signal.SIGKILL)
+
+
+def _children(thread: str | Path) -> set[int]:
+    with open(f"{thread}/children", "rb", buffering=0) as file:  # noqa: PTH123 - faster
+        return set(map(int, file.read().split()))
