@@ -16,6 +16,7 @@ from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, convert_durations, duration
 from postroom._internal.endpoint import Endpoint
+from postroom._internal.long_attempts import DEFAULT_LIMIT
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import (
     COUNT,
@@ -105,7 +106,7 @@ class HealthOptions:
 
     max_age: timedelta = timedelta(minutes=5)
     """The longest acceptable wait of a due message in the outbox."""
-    max_queue_age: timedelta = timedelta(minutes=15)
+    max_queue_age: timedelta = DEFAULT_LIMIT
     """The same in a broker's queue or an inbox, where consumers retry after a delay."""
 
     def __post_init__(self) -> None:

@@ -81,6 +81,8 @@ tests:
       - {series: 'postroom_consumer_lag_messages{consumer="catching-up"}', values: 9000-100x30}
       - {series: 'postroom_consumer_lag_messages{consumer="busy"}', values: 3x10 0 3x19}
       - {series: 'postroom_consumer_lag_messages{consumer="burst"}', values: 0x10 500x19}
+      - {series: 'postroom_consumer_lag_messages{consumer="long-call"}', values: 1x30}
+      - {series: 'postroom_consumer_lag_seconds{consumer="long-call"}', values: 0x30}
     alert_rule_test:
       - {eval_time: 19m, alertname: PostroomConsumerBehind}
       - eval_time: 25m

@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from postroom import Consumer, Message, Postroom, Query, Settings, State
+from postroom._internal.reserved_rows import AWAITS_VERSION
 from postroom.connections import run, sqlite3_transactions
-from postroom.consumer.versions import _WAIT_PREFIX
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.events import Committed
 from postroom.operations import Operations, Search, Selection
@@ -212,7 +212,7 @@ async def test_a_discarded_message_is_not_reported_as_handled(system):
 async def test_a_paused_route_and_a_version_gap(system):
     with sqlite3_transactions(system.path / "shop.db")() as connection:
         system.postroom.sync_outbox.put(connection, ready := order())
-    early = system.stored(Retry(delay=DAY, error=f"{_WAIT_PREFIX}2", blocks=False))
+    early = system.stored(Retry(delay=DAY, error=f"{AWAITS_VERSION}2", blocks=False))
     routes = {"default": False, "inbox:billing": True}
     await system.postroom.store.lease("relay", routes=routes, lease=DAY, renewal=DAY)
 

@@ -14,8 +14,8 @@ from secrets import token_hex
 from typing import Any, NamedTuple, Self
 
 from postroom._internal.clock import nearest_moment
-from postroom.abilities.workers import worker_named_by
 from postroom.lane import Pause
+from postroom.message import Entry
 from postroom.store import IDENTIFIED_AGAIN, Failure, inbox_route
 
 RELAYS = ""
@@ -33,6 +33,7 @@ SQL_FRAGMENTS = {
 AWAITS_PEER = "it waits for another worker's attempt at it"
 AWAITS_KEY = "it waits for a running message of its key"
 AWAITS_HANDLER = "its handler is still running"
+"""Only release 0.2 writes it."""
 WAS_INTERRUPTED = "its handler was interrupted"
 LEASE_LOST = "the process lost its lease during the call"
 HAS_EXPIRED = "expired while it waited"
@@ -41,6 +42,7 @@ LOCKED = f"another transaction has locked its inbox row: {LOCK_ADVICE}"
 # The beginning of such an error.
 CANCELLED_BY = "cancelled by "
 NO_HANDLER = "no handler takes "
+RUNNING_IN = "its handler is still running in "
 AWAITS_VERSION = "waits for version "
 
 _NO_CONSUMER = ""
@@ -53,10 +55,20 @@ _SENT_CUTOFF = re.compile(r"sent before ([^ ,]+)")
 _INBOX_CUTOFF = re.compile(r"(?:^|, )inbox(?: of (.+?))? before (\d{4}-[^ ,]+)")
 
 
-def is_no_failure(error: str | None) -> bool:
-    """Return whether the error only says that a handler runs, or is about to."""
+def worker_named_by(error: str) -> str | None:
+    """Return the worker that has handed over a row with this error."""
+    return error.removeprefix(RUNNING_IN) if error.startswith(RUNNING_IN) else None
+
+
+def waits_without_failure(row: Entry) -> bool:
+    """Return whether the row's error only says that a handler runs, or is about to."""
     states = (AWAITS_PEER, AWAITS_KEY, AWAITS_HANDLER, WAS_INTERRUPTED, IDENTIFIED_AGAIN)
-    return error in states or worker_named_by(error or "") is not None
+    return row.error in states or worker_named_by(row.error or "") is not None
+
+
+def met_other_attempt(row: Entry) -> bool:
+    """Return whether the row was postponed, because another process may be handling it."""
+    return row.error in (LOCKED, AWAITS_PEER)
 
 
 def lacks_handler(error: str) -> bool:

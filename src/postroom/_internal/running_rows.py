@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from postroom._internal.optional import Abilities
+from postroom._internal.reserved_rows import AWAITS_PEER
 from postroom.abilities.workers import running_in
 from postroom.errors import InvalidOperation, printable
 from postroom.message import Entry, State
@@ -13,8 +14,8 @@ _NAMED = 3
 
 
 def is_handed_over(row: Entry) -> bool:
-    """Return whether the row waits only for the end of its running attempt."""
-    return row.state is State.WAITING and running_in(row) is not None
+    """Return whether the row waits only for the end of its running attempt, or of a peer's."""
+    return row.state is State.WAITING and (running_in(row) is not None or row.error == AWAITS_PEER)
 
 
 def shown_state(row: Entry) -> str:

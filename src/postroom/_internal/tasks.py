@@ -98,6 +98,13 @@ def cancel_until_done(
     if task.cancel():
         timer = task.get_loop().call_later(_CANCEL_INTERVAL, repeat)
         task.add_done_callback(lambda _: timer.cancel())
+        task.add_done_callback(discard_error)
+
+
+def discard_error(task: asyncio.Future[Any]) -> None:
+    """Keep asyncio from logging the error of a finished task whose result nobody needs."""
+    if not task.cancelled():
+        task.exception()
 
 
 async def to_its_end(work: Awaitable[T]) -> T:
@@ -106,6 +113,7 @@ async def to_its_end(work: Awaitable[T]) -> T:
     try:
         return await asyncio.shield(task)
     except asyncio.CancelledError:
+        task.add_done_callback(discard_error)
         await asyncio.wait((task,))
         raise
 

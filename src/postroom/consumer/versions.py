@@ -10,6 +10,7 @@ from postroom._internal.arguments import check_fields
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import check_span
 from postroom._internal.durations import convert_durations
+from postroom._internal.reserved_rows import AWAITS_VERSION
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import printable
 from postroom.message import Message
@@ -19,7 +20,6 @@ from postroom.store import Writer
 FIRST_GAP_RETRY = timedelta(milliseconds=250)
 """The delay before the first retry of a message that waits for the previous version."""
 
-_WAIT_PREFIX = "waits for version "
 _WAIT = re.compile(r", since (\S+)(?: \(([\d.]+) s of patience used by (\S+)\))?")
 _LOWEST, _HIGHEST = -(2**63), 2**63 - 1
 
@@ -73,7 +73,7 @@ class VersionGapError(Exception):
 
     def __init__(self, key: str, version: int, *, too_large: bool) -> None:
         """Describe the missing version; `too_large` is true if the gap is too large to wait for."""
-        self.reason = printable(f"{_WAIT_PREFIX}{version - 1} of {key}")
+        self.reason = printable(f"{AWAITS_VERSION}{version - 1} of {key}")
         super().__init__(self.reason)
         self.too_large = too_large
 
@@ -101,11 +101,6 @@ class VersionGapError(Exception):
             return None
 
 
-def waits_for_version(error: str) -> bool:
-    """Return whether a row with this error waits for another version."""
-    return error.startswith(_WAIT_PREFIX)
-
-
 class VersionTracker:
     """Tracks the version of each key, in the handlers' transactions."""
 
@@ -117,7 +112,9 @@ class VersionTracker:
         self._consumer = consumer
         self._rule = rule
         self._has_successor = BoundedCache[str, bool]()
+        """By message id. After an eviction, the successor waits for the next poll."""
         self._unmarked = BoundedCache[str, None]()
+        """See `unmarked`. The retry of an evicted message is skipped as stale."""
         self.wake: Callable[[], None] = lambda: None
         """Called after a commit that a stored message was waiting for."""
         self.on_stored: Callable[[Message], None] = lambda _: None

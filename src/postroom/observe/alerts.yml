@@ -66,7 +66,7 @@ groups:
           runbook: guides/runbook.md#postroomconnectordown
 
       - alert: PostroomConsumerBehind
-        # Kafka and RabbitMQ report no age, so a lag that does not shrink stands for one.
+        # Where no age is known, as on RabbitMQ, a lag that does not shrink stands for one.
         expr: |
           max by (outbox, consumer) (postroom_inbox_oldest_age_seconds) > 900
           or max by (outbox, consumer) (postroom_consumer_lag_seconds) > 900
@@ -75,6 +75,7 @@ groups:
             and max by (outbox, consumer) (postroom_consumer_lag_messages offset 15m) > 0
             and max by (outbox, consumer) (min_over_time(postroom_consumer_lag_messages[15m]))
               >= max by (outbox, consumer) (postroom_consumer_lag_messages offset 15m)
+            unless max by (outbox, consumer) (postroom_consumer_lag_seconds)
           )
           or max by (outbox, consumer) (postroom_problems{code="consumer_behind"})
         for: 5m

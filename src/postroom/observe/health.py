@@ -3,7 +3,7 @@
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
@@ -11,6 +11,13 @@ from threading import Lock
 from typing import Any
 
 from postroom import events
+from postroom._internal.long_attempts import (
+    DEFAULT_LIMIT,
+    ReadHandlers,
+    RunningHandler,
+    is_overdue,
+    running_handlers,
+)
 from postroom._internal.redact import redacted
 from postroom._internal.replacement import replacement_reason
 from postroom.observe.probe_server import Response, Routes, json_response, served
@@ -21,8 +28,8 @@ from postroom.store import route_title
 _HUNG_FACTOR = 3
 """A loop that takes this many times its expected interval counts as permanently hung."""
 
-_SLOW = 3.0
-"""Seconds after which a running handler is listed as a warning."""
+_NEXT_TRY = 3.0
+"""Seconds for which a failure still counts after its retry was due."""
 
 _RECENT = 30.0
 """Seconds for which a failed reply to the broker, or a repeated pause, is listed as a warning."""
@@ -35,10 +42,9 @@ _OF_OUTAGES = (
     *(events.StoreLost, events.StoreBack),
     *(events.Paused, events.Resumed, events.Reached),
 )
-_OF_HANDLERS = (events.Handling, events.Committed, events.RolledBack, events.HandlerFailed)
 _OF_CONSUMERS = (
-    *(events.ConsumerStarted, events.ConsumerStopped),
-    *(events.ConsumerPaused, events.ConsumerResumed, events.Subscribed),
+    *(events.Subscribed, events.ConsumerStopped),
+    *(events.ConsumerPaused, events.ConsumerResumed),
 )
 
 
@@ -98,6 +104,15 @@ def _merged(report: Report, name: str, worker: Report) -> Report:
     )
 
 
+def _oldest_calls(handlers: Iterable[RunningHandler]) -> Iterable[str]:
+    """Describe the first call of each handler."""
+    calls: dict[str, str] = {}
+    for handler in handlers:
+        text = f"{handler.name} began {handler.seconds:.0f} s ago, on {handler.message}"
+        calls.setdefault(handler.name, text)
+    return calls.values()
+
+
 @dataclass(slots=True)
 class _Component:
     """The state of a relay, a route or a consumer."""
@@ -109,8 +124,7 @@ class _Component:
     """When the lease was renewed, and when it expires."""
     loops: dict[str, tuple[float, float]] = field(default_factory=dict)
     """By loop: when it last ran, and the time within which it should run again."""
-    handlers: dict[str, tuple[float, events.Handling]] = field(default_factory=dict)
-    """By message id: the start time and event of each running handler."""
+    handlers: ReadHandlers = field(default=lambda _now: ())
     failed: bool = False
     warnings: tuple[str, ...] = ()
     resumed_at: float = -math.inf
@@ -122,7 +136,7 @@ class _Component:
     last_warning: tuple[float, str] = (-math.inf, "")
     """Each with its expiry: these are reported again while they last, and have no end event."""
 
-    def reasons(self, now: float, longest_handler: float) -> Iterator[str]:
+    def reasons(self, now: float, longest_handler: timedelta) -> Iterator[str]:
         """Yield the current problems."""
         for subject, problem in self.problems.items():
             if not (self.operator_pause and subject == "broker"):  # it needs none meanwhile
@@ -135,19 +149,14 @@ class _Component:
         for name, (since, within) in self.loops.items():
             if now - since > within:
                 yield f"hangs: its loop {name} last ran {now - since:.0f} s ago"
-        for running in self.slow_handlers(now, longest_handler):
+        overdue = (
+            handler
+            for handler in self.handlers(now)
+            if is_overdue(handler.seconds, handler.limit, longest_handler)
+            if handler.is_long or handler.limit is None  # a short timeout needs a moment to act
+        )
+        for running in _oldest_calls(overdue):
             yield f"has a handler that does not finish: {running}"
-
-    def slow_handlers(self, now: float, seconds: float) -> Iterator[str]:
-        """Describe the oldest call of each handler that has run for more than `seconds`."""
-        seen: set[str] = set()
-        for began, event in self.handlers.values():
-            if now - began > seconds and event.handler not in seen:
-                seen.add(event.handler)
-                yield (
-                    f"{event.handler or 'it'} began {now - began:.0f} s ago, on "
-                    f"{event.message.type} {event.message.id}"
-                )
 
     def notes(self, now: float) -> Iterator[str]:
         """Yield the warnings."""
@@ -156,7 +165,7 @@ class _Component:
         yield from self.warnings
         if now < self.last_warning[0]:
             yield self.last_warning[1]
-        for running in self.slow_handlers(now, _SLOW):
+        for running in _oldest_calls(handler for handler in self.handlers(now) if handler.is_long):
             yield f"a handler is still running: {running}"
 
     def needs_restart(self, now: float) -> bool:
@@ -186,11 +195,11 @@ class Health:
     def __init__(
         self,
         *,
-        longest_handler: timedelta = timedelta(minutes=10),
+        longest_handler: timedelta = DEFAULT_LIMIT,
         longest_rejection: timedelta = timedelta(minutes=2),
         elapsed: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Report not ready while a handler has run for longer than `longest_handler`.
+        """Report not ready while a handler is past its limit or, without one, `longest_handler`.
 
         Report not live once a server has rejected the credentials for `longest_rejection`.
         """
@@ -207,8 +216,9 @@ class Health:
         self._notes: dict[type[events.Event], Callable[[Any], None]] = {
             **dict.fromkeys(_OF_RELAYS, self._note_relay),
             **dict.fromkeys(_OF_OUTAGES, self._note_outage),
-            **dict.fromkeys(_OF_HANDLERS, self._note_message),
             **dict.fromkeys(_OF_CONSUMERS, self._note_consumer),
+            events.ConsumerStarted: self._note_start,
+            events.Committed: self._note_commit,
             events.OperatorPaused: self._note_operator_pause,
             events.OperatorResumed: self._note_operator_resume,
             events.LockWait: self._note_lock_wait,
@@ -239,12 +249,11 @@ class Health:
 
     def report(self) -> Report:
         """Return the current health."""
-        longest = self.longest_handler.total_seconds()
         with self._lock:
             now = self._elapsed()
             report = Report(
                 parts={
-                    name: tuple(map(redacted, part.reasons(now, longest)))
+                    name: tuple(map(redacted, part.reasons(now, self.longest_handler)))
                     for name, part in self._parts.items()
                 },
                 stopping=self._stopping,
@@ -299,15 +308,17 @@ class Health:
         """Return what holds up a consumer of this process."""
         with self._lock:
             now, part = self._elapsed(), self._part(f"consumer {consumer}")
-            starts = [now, *(began for began, _ in part.handlers.values())]
+            handlers = part.handlers(now)
+            starts = [now - handler.seconds for handler in handlers]
             # The attempt after a pause may take long to fail again; an earlier one says nothing.
             reasons = (
                 reason
                 for until, reason in part.pauses.values()
-                if now < until or any(until - _SLOW <= start < until for start in starts)
+                if now < until or any(until - _NEXT_TRY <= start < until for start in starts)
             )
-            reason, began = next(reasons, ""), min(starts)
-        return Stall(redacted(reason.partition("\n")[0]), now - began if now - began > _SLOW else 0)
+            reason = next(reasons, "")
+        seconds = next((handler.seconds for handler in handlers if handler.is_long), 0)
+        return Stall(redacted(reason.partition("\n")[0]), seconds)
 
     def served(self, address: str) -> AbstractAsyncContextManager[str]:
         """Serve HTTP probes at `HOST:PORT` during the block; yields the URL.
@@ -393,7 +404,7 @@ class Health:
             part.resumed_at = now
             _, reason = part.pauses.pop(event.stored, (0, ""))
             if reason:  # it resumes to try again, which is no recovery yet
-                part.pauses[event.stored] = now + _SLOW, reason
+                part.pauses[event.stored] = now + _NEXT_TRY, reason
             return
         self._rejections.note(f"consumer {event.consumer}", event, now)
         part.pauses[event.stored] = math.inf, event.error
@@ -405,8 +416,6 @@ class Health:
         if isinstance(event, events.ConsumerPaused | events.ConsumerResumed):
             self._note_repeated_pause(event)
         match event:
-            case events.ConsumerStarted(consumer=name):
-                self._parts[f"consumer {name}"] = _Component({"broker": "has not subscribed yet"})
             case events.Subscribed(consumer=name, warnings=warnings):
                 part = self._part(f"consumer {name}")
                 part.problems.pop("broker", None)
@@ -422,15 +431,16 @@ class Health:
             case events.ConsumerStopped(consumer=name, error=error):
                 self._end(f"consumer {name}", error)
 
-    def _note_message(self, event: Any) -> None:
+    def _note_start(self, event: events.ConsumerStarted) -> None:
+        read = running_handlers.get()
+        offset = time.monotonic() - self._elapsed()
+        self._parts[f"consumer {event.consumer}"] = _Component(
+            {"broker": "has not subscribed yet"}, handlers=lambda now: read(now + offset)
+        )
+
+    def _note_commit(self, event: events.Committed) -> None:
         part = self._parts.get(f"consumer {event.consumer}")
-        if part is None:
-            return
-        if isinstance(event, events.Handling):
-            part.handlers[event.message.id] = self._elapsed(), event
-            return
-        part.handlers.pop(event.message.id, None)
-        if part.pauses and isinstance(event, events.Committed):
+        if part is not None and part.pauses:
             # Between repeated pauses, a commit is no recovery until it has stayed up for a while.
             ended_before = self._elapsed() if part.repeats_pause else math.inf
             part.pauses = {
@@ -455,7 +465,7 @@ class Health:
     def _note_refusal(self, event: events.Retried) -> None:
         part = self._part(f"route {event.entry.route}")
         warning = f"the broker refused message {event.entry.message.id}: {event.error}"
-        expiry = self._elapsed() + event.delay.total_seconds() + _SLOW
+        expiry = self._elapsed() + event.delay.total_seconds() + _NEXT_TRY
         part.last_warning = max(part.last_warning, (expiry, warning))
 
     def _note_failed_reply(self, event: events.AcknowledgeFailed | events.DeadLetterFailed) -> None:

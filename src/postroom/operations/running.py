@@ -6,12 +6,14 @@ from datetime import datetime
 
 from postroom._internal.clock import span
 from postroom._internal.optional import Abilities
-from postroom.abilities.workers import RunningAttempt, Worker, running_in
-from postroom.consumer.stored.handovers import INTERRUPTED
-from postroom.consumer.stored.messages import STILL_RUNNING
-from postroom.message import Entry
+from postroom.abilities.workers import RunningAttempt, Worker
+from postroom.consumer.failure_hooks import hook_type_of
 from postroom.operations.sources import Database, Sources
-from postroom.store import IDENTIFIED_AGAIN
+
+AWAITS_TURN = (
+    "a message that was running during repeated crashes runs alone, after the other such messages "
+    "of its process have ended"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -62,12 +64,20 @@ async def read_running(sources: Sources) -> list[RunningMessage]:
     return running_messages(worker for _, worker in await read_workers(sources))
 
 
+def cancel_effects(attempt: RunningMessage, workers: Iterable[Worker]) -> str:
+    """Return what an operator must know before cancelling the attempt."""
+    types = {stats.type for worker in workers for stats in worker.handlers}
+    text = (
+        "The handler is interrupted, and its message becomes a dead letter. Its transaction is "
+        "rolled back; other effects stay. A handler that does not stop is ended with its process."
+    )
+    if hook_type_of(attempt.type) in types:
+        text += f" Then the on_failure hook of {attempt.handler} runs, as after a final failure."
+    if attempt.key is not None:
+        text += ' With on_dead="park", its key waits for a replay or a release.'
+    return text
+
+
 def running_for(attempt: RunningMessage, now: datetime) -> str:
     """Return `running for 2m in pid 412 on web-1`."""
     return f"running for {span(now - attempt.started_at)} in {attempt.process}"
-
-
-def waits_without_failure(row: Entry) -> bool:
-    """Return whether the row's error only says that its handler runs, or is about to."""
-    reasons = {STILL_RUNNING.error, INTERRUPTED.error, IDENTIFIED_AGAIN}
-    return running_in(row) is not None or row.error in reasons

@@ -4,11 +4,12 @@ from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
+from postroom._internal.reserved_rows import HAS_EXPIRED
 from postroom.lane import lane_of
 from postroom.message import Entry
 from postroom.outcome import Dead, Settled
 
-EXPIRED = Dead(error="expired while it waited", blocks=False, attempted=False)
+EXPIRED = Dead(error=HAS_EXPIRED, blocks=False, attempted=False)
 
 
 @dataclass(slots=True)

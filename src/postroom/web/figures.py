@@ -57,8 +57,10 @@ def consumer_rows(
         running = consumer.running or max((queue.consumers or 0 for queue in queues), default=0)
         running = running or len({attempt.worker for attempt in consumer.attempts})
         times = [consumer.oldest_at, *(queue.oldest_at for queue in queues)]
+        oldest_at = min(filter(None, times), default=None)
+        counts = {**consumer.counts, State.READY: consumer.counts[State.READY] - consumer.started}
         yield (
-            replace(consumer, running=running, oldest_at=min(filter(None, times), default=None)),
+            replace(consumer, running=running, oldest_at=oldest_at, counts=counts),
             Figure(queued, all_listed or bool(queues)),
             Figure(dead, bool(queues) or not any_unread),
         )

@@ -217,18 +217,21 @@ def _relay_table(status: Status) -> RenderableType:
 
 
 def _consumer_table(status: Status) -> RenderableType:
-    states = (State.READY, State.WAITING, State.HELD, State.DEAD)
+    states = (State.WAITING, State.HELD, State.DEAD)
     rows = [
         (
-            one.name,
-            *(one.counts[state] for state in states),
-            age(one.oldest_at, status.at),
-            one.running,
-            one.handled_ids,
+            inbox.name,
+            inbox.counts[State.READY] - inbox.started,
+            len(inbox.attempts),
+            *(inbox.counts[state] for state in states),
+            age(inbox.oldest_at, status.at),
+            max(inbox.running, sum(worker.is_alive for worker in inbox.workers)),
+            inbox.handled_ids,
         )
-        for one in status.consumers
+        for inbox in status.consumers
     ]
-    return build_table(("consumer", *states, "oldest", "running", "handled ids"), rows)
+    columns = ("consumer", "ready", "running", *states, "oldest", "workers", "handled ids")
+    return build_table(columns, rows)
 
 
 def _schedule_table(status: Status) -> RenderableType:
@@ -247,6 +250,8 @@ def _schedule_table(status: Status) -> RenderableType:
 
 def _last_run(status: Status, schedule: ScheduleRecord) -> str:
     runs = status.runs_of(schedule)
+    if runs.last_run_at is None and runs.activity == "running":
+        return "running now"
     if runs.last_run_at is None:
         return "none yet" if schedule.last_tick is None else "none recorded"
     return f"{format_time(runs.last_run_at)} {runs.last_result}"

@@ -18,7 +18,6 @@ class Job:
     deliveries: Sequence[Delivery]
     slots: set[Hashable]
     """Other deliveries of these slots wait for it."""
-    started: float
     postponed: bool = False
     """Whether the task only waits for the next try."""
 

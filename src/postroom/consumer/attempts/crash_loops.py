@@ -64,7 +64,10 @@ class CrashLoopGuard:
         One that is evicted is counted again, and therefore tried alone.
         """
         self._succeeded = BoundedCache[str, None]()
-        """Messages that kept their count, which must not make a duplicate look like a crash."""
+        """Messages that kept their count, which must not make a duplicate look like a crash.
+
+        The duplicate of an evicted one waits for a turn.
+        """
 
     async def take_turn(self, attempt: Attempt) -> Failed | Unavailable | None:
         """Wait until the attempt may run; `end_turn` must follow.
@@ -80,7 +83,9 @@ class CrashLoopGuard:
             del self._succeeded[name]
             self._ended.add(name)
         for turn, most in self._allowed_turns(attempt.after_crash):
+            attempt.awaits_turn = True
             await self._turns.take(attempt, turn, attempt.admission)
+            attempt.awaits_turn = False
             try:
                 await self._reset_ended()
                 allowed = name in self._started or await self._start(name, attempt.number, most)

@@ -6,6 +6,7 @@ import time
 from collections.abc import Mapping
 from weakref import WeakSet
 
+from postroom._internal.long_attempts import RunningHandler
 from postroom._internal.replacement import (
     has_standby,
     owns_process,
@@ -19,7 +20,7 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 
 _LONG = 3.0
-"""The most seconds after which an attempt is recorded."""
+"""The most seconds after which an attempt is long."""
 _in_process: "WeakSet[RunningAttempts]" = WeakSet()
 
 
@@ -30,7 +31,10 @@ class RunningAttempts:
         self._options = options
         self.stats = stats
         """Counts those that have ended."""
-        self.attempts: dict[Attempt, None] = {}
+        self.attempts: dict[Attempt, float] = {}
+        """When each began, which includes its waits for a turn, a connection or a lock."""
+        self.long_after = min(options.stalled_after, _LONG)
+        """Seconds after which an attempt is listed, and other keys stop waiting for it."""
         self.are_recorded = False
         """Whether the store has the tables for heartbeats."""
         self.is_stopping = False
@@ -45,7 +49,7 @@ class RunningAttempts:
 
     def begin(self, attempt: Attempt) -> None:
         """Add the attempt; `end` must follow."""
-        self.attempts[attempt] = None
+        self.attempts[attempt] = time.monotonic()
         if self.limits:
             self.stopper.guard(attempt)
 
@@ -62,9 +66,43 @@ class RunningAttempts:
 
     def long(self) -> list[Attempt]:
         """Return the attempts to record and to hand over; during a stop, all but the quick ones."""
-        seconds = min(self._options.stalled_after, _LONG)
-        before = time.monotonic() - (self.tick / 2 if self.is_stopping else seconds)
+        before = time.monotonic() - (self.tick / 2 if self.is_stopping else self.long_after)
         return [attempt for attempt in self.attempts.copy() if attempt.started < before]
+
+    def stalled(self) -> list[Attempt]:
+        """Return the attempts that have held their keys for long, also before their handlers."""
+        before = time.monotonic() - self.long_after
+        return [attempt for attempt, began in self.attempts.items() if began < before]
+
+    def stalled_by_id(self) -> dict[str, Attempt]:
+        """Return `stalled` by message id; a batch is listed for each of its messages."""
+        return {
+            message.id: attempt
+            for attempt in self.stalled()
+            for message in attempt.batch or [attempt.message]
+        }
+
+    def handlers(self, now: float) -> list[RunningHandler]:
+        """Return the handlers that have been called, oldest first; any thread may ask."""
+        return [
+            RunningHandler(
+                name=attempt.registration.name,
+                message=f"{attempt.message.type} {attempt.message.id}",
+                seconds=now - attempt.started,
+                is_long=now - attempt.started > self.long_after,
+                limit=self.limit(attempt),
+            )
+            for attempt in sorted(self.attempts.copy(), key=lambda attempt: attempt.started)
+            if attempt.registration is not None and attempt.started < math.inf
+        ]
+
+    def limit(self, attempt: Attempt) -> float | None:
+        """Return the lower of the attempt's `timeout` and its `time_limit`, in seconds."""
+        timeout = (attempt.registration and attempt.registration.timeout) or self._options.timeout
+        limit = self.time_limit(attempt)
+        if timeout is not None:
+            limit = min(limit, timeout.total_seconds())
+        return limit if math.isfinite(limit) else None
 
     def time_limit(self, attempt: Attempt) -> float:
         """Return the seconds after which the attempt's handler is ended."""

@@ -93,6 +93,7 @@ class SubscriptionChecks:
         self._observers = observers
         self._reported: set[Problem] = set()
         self._topic_of = BoundedCache[str, str]()
+        """By key. An eviction can miss a warning."""
         has_one_source = options.source.queue or options.source.stream or len(options.topics) <= 1
         self._watching = not has_one_source and not _orders_across_topics(broker)
 

@@ -141,6 +141,7 @@ class RequeuedIds:
 
     def __init__(self) -> None:
         self._ids = BoundedCache[Hashable, list[str]]()
+        """By content. An evicted message gets a new id, as it does in another process."""
 
     def put(self, message: Message, assigned: str) -> None:
         """Remember the id of a message that returns to the broker."""

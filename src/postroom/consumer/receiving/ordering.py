@@ -1,13 +1,13 @@
 """Handle deliveries concurrently, but those of one key in arrival order."""
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Hashable, Sequence
 from datetime import timedelta
 from itertools import chain
 from typing import Any, cast
 
+from postroom._internal.tasks import discard_error
 from postroom.broker import Delivery
 from postroom.consumer.attempts.active import ActiveTasks, Job
 from postroom.consumer.attempts.admission import Slot
@@ -147,9 +147,7 @@ class KeyScheduler:
 
     def _done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
-        if not task.cancelled():
-            # Already reported; retrieved so that asyncio does not log it.
-            task.exception()
+        discard_error(task)  # it has ended the subscription
 
     async def _run_next(self) -> None:
         """Wait for the semaphore, then handle the next batch of deliveries."""
@@ -160,7 +158,7 @@ class KeyScheduler:
             taken = self._take()
             keys = {slot_of(delivery) for delivery in taken}
             task = cast("asyncio.Task[None]", asyncio.current_task())
-            job = Job(task, taken, keys, time.monotonic())
+            job = Job(task, taken, keys)
             self._active.jobs.add(job)
             self._queued |= {key: [] for key in keys}
             self._schedule()
@@ -235,7 +233,7 @@ class KeyScheduler:
         self._queued[slot][:0] = deliveries
         task = self._active.start(asyncio.sleep(delay.total_seconds()))
         # A job, so that the prefetch window grows if the key's messages fill it.
-        job = Job(task, deliveries, {slot}, time.monotonic(), postponed=True)
+        job = Job(task, deliveries, {slot}, postponed=True)
 
         def resume(_: object) -> None:
             self._waits.remove(task)

@@ -61,9 +61,10 @@ class Rules:
         self._max_bytes = options.max_payload_bytes
         self._warn = warn
         self._warnings = BoundedCache[str, None]()
+        """The reported problems; an evicted one is reported again."""
         self._compared: dict[str, int] = {}
         self._broker_keys = BoundedCache[str, str]()
-        """By the key from a rule or a class: the key that its last message had in the broker."""
+        """By the consumer's key: its last key in the broker. An eviction can miss a warning."""
 
     def id_of(self, delivery: Delivery, body: Body) -> str:
         """Return the id. Raises UnidentifiedError."""

@@ -42,6 +42,7 @@ class StallMonitor:
         self._database = parts.database
         self._acks = acks
         self._active = parts.active
+        self._running = parts.attempts.running
         per_handler = max(8, parts.options.batch * 2)
         self._normal = parts.options.prefetch or parts.options.concurrency * per_handler
         self.prefetch = self._normal
@@ -51,14 +52,17 @@ class StallMonitor:
 
     async def watch(self, work: KeyScheduler) -> None:
         """Watch the deliveries of one subscription until cancelled."""
-        threshold = self._options.stalled_after
+        threshold = self._running.long_after
         delay = threshold / 4
         while True:
             await asyncio.sleep(delay)
             delay = min(delay * 2, threshold / 4)
             now = time.monotonic()
+            attempts = self._running.stalled_by_id()
             stalled = {
-                job for job in self._active.jobs if job.postponed or now - job.started > threshold
+                job
+                for job in self._active.jobs
+                if job.postponed or any(each.message.id in attempts for each in job.deliveries)
             }
             self._reported &= stalled
             if stalled:
@@ -76,8 +80,7 @@ class StallMonitor:
         if len(waiting) < max(1, self.prefetch // 2):
             return False
         for job in stalled - self._reported:
-            if not job.postponed:
-                self._report(job)
+            self._report(job)
         if driver_of(self._options.store) == "sqlite":
             return False  # the handler holds the only write lock
         if self._options.mode == "broker":
@@ -125,12 +128,14 @@ class StallMonitor:
             self._acks.subscription.end(f"subscribing again with a prefetch of {prefetch}")
 
     def _report(self, job: Job) -> None:
+        """Warn of the job's handler, unless a limit will end it."""
+        attempt = self._running.stalled_by_id().get(job.deliveries[0].message.id)
+        if attempt is None or attempt.scope is None or self._running.limit(attempt) is not None:
+            return
         self._reported.add(job)
-        message = job.deliveries[0].message
-        name, _ = self._options.handlers.name_and_timeout(message)
+        name, _ = self._options.handlers.name_and_timeout(attempt.message)
         problem = (
-            f"handler {name} has been running for "
-            f"{time.monotonic() - job.started:.0f} s on message {message.id}, and later messages "
-            "of its key are waiting"
+            f"handler {name} has been running for {time.monotonic() - attempt.started:.0f} s on "
+            f"message {attempt.message.id}, and later messages of its key are waiting"
         )
         self._acks.observers.emit(warning(self._options.name, problem, _FIX))

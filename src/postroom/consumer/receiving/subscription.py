@@ -69,7 +69,7 @@ class Subscription:
         failures = 0
         self._options.introduce_to(broker)
         checks = SubscriptionChecks(self._options, broker, self._observers)
-        reason = await self._probe_until(stop)
+        reason = await unless_stopped(self._probe(), stop)
         if reason is not None:
             failures = await self._pause(reason, 1, stop)
         while not stop.is_set():
@@ -87,22 +87,8 @@ class Subscription:
             failures = 1 if self._state.progressed else failures + 1
             failures = await self._pause(reason, failures, stop)
 
-    async def _probe_until(self, stop: asyncio.Event) -> str | None:
-        """Return why the database cannot be used; None if it can, or if `stop` is set first.
-
-        A pool can wait half a minute for a connection, which must not delay the shutdown.
-        """
-        probing = asyncio.ensure_future(self._probe())
-        stopping = asyncio.ensure_future(stop.wait())
-        try:
-            await asyncio.wait((probing, stopping), return_when=asyncio.FIRST_COMPLETED)
-            return probing.result() if probing.done() else None
-        finally:
-            for task in (probing, stopping):
-                cancel_until_done(task)
-            await asyncio.wait((probing, stopping))
-
     async def _probe(self) -> str | None:
+        """Return why the database cannot be used; a pool can wait half a minute to connect."""
         reason = await self._database.probe() or await self._operator_pause.read()
         return reason or await self._read_clock()
 
@@ -289,7 +275,7 @@ class Subscription:
             with suppress(TimeoutError):
                 async with timeout_after(delay.total_seconds()):
                     await stop.wait()
-            reason = await self._probe_until(stop)
+            reason = await unless_stopped(self._probe(), stop)
             if reason is None:
                 break
             error = reason

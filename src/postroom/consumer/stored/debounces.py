@@ -33,10 +33,13 @@ class DebouncedCalls:
         store = parts.options.store
         self._store = store if isinstance(store, Debounces) else None
         self._covered = BoundedCache[tuple[int, str], str]()
-        """By seq and id: the id of the call whose run has covered it."""
+        """By seq and id: the id of the call whose run has covered it. An evicted call runs."""
         self._failovers = 0
         self._started_after = BoundedCache[tuple[int, str], int]()
-        """By seq and id: the number of failovers before the call's last attempt."""
+        """By seq and id: the number of failovers before the call's last attempt.
+
+        After an eviction, a success from before a failover is recorded, and not repeated.
+        """
 
     def forget(self) -> None:
         """After a failover, a call may be scheduled again, and take further edits."""

@@ -7,6 +7,7 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 
 from postroom import events
+from postroom._internal.reserved_rows import waits_for_version
 from postroom._internal.tasks import cancel_until_done, task_group
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.catch_up import CatchUp
@@ -14,7 +15,6 @@ from postroom.consumer.versions import (
     FIRST_GAP_RETRY,
     GapWait,
     VersionGapError,
-    waits_for_version,
 )
 from postroom.message import Entry, Message, State
 from postroom.outcome import Retry

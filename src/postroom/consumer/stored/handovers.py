@@ -13,6 +13,7 @@ from datetime import timedelta
 from typing import cast
 
 from postroom._internal.cache import BoundedCache
+from postroom._internal.reserved_rows import AWAITS_KEY, WAS_INTERRUPTED
 from postroom._internal.tasks import timeout_after, to_its_end
 from postroom.abilities.workers import HandOver, RecordsWorkers, running_in
 from postroom.consumer.attempts.shared import SharedParts
@@ -25,13 +26,12 @@ from postroom.outcome import Outcome, Retry, Settled
 from postroom.relay.leases import LaneLeases
 from postroom.store import Query, Store, inbox_route
 
-INTERRUPTED = Retry(delay=timedelta(0), error="its handler was interrupted", attempted=False)
+INTERRUPTED = Retry(delay=timedelta(0), error=WAS_INTERRUPTED, attempted=False)
 _LOST = (
     "%s runs again, because %s was killed or lost during it; that counts no attempt, so if it "
     "recurs, allow more time for a stop, or split the work"
 )
 _LOG = logging.getLogger("postroom")
-_KEY_IS_RUNNING = "it waits for a running message of its key"
 _RELEASE_TIMEOUT = 1.0
 _MAX_WAITING = 1000
 
@@ -50,15 +50,13 @@ class Handovers:
         self._ahead = ahead
         self.rows: dict[str, Row] = {}
         """By message id, until they are settled."""
-        self.starts: dict[Row, float] = {}
-        """When each of them was taken."""
         self._valid_until: dict[Row, float] = {}
         self.keys: set[str] = set()
         """The keys of the rows that any worker had handed over at the last look."""
         self._seen_lanes: set[Lane] = set()
         self._added = asyncio.Event()
         self._overdue = BoundedCache[tuple[int, str], None]()
-        """The rows of other workers that have been given more time."""
+        """The rows of other workers that were given more time; an evicted one gets it again."""
 
     @property
     def covers_transactions(self) -> bool:
@@ -89,7 +87,6 @@ class Handovers:
             row.handover = HandOver(row.entry, self._name, row.lane)
             self.rows[row.entry.message.id] = row
             self.keys.update(filter(None, [row.entry.message.key]))
-            self.starts[row], _ = self._ahead.running[row.key]
             self._valid_until[row] = clock.elapsed() + self._leases.granted_for(row.lane)
         self._added.set()
         for row in await self._extend(rows, may_be_ready=True):
@@ -156,7 +153,7 @@ class Handovers:
             return Retry(delay=renewal, error=error, attempted=False)
         worker = running_in(entry)
         if worker is None and entry.message.key in self.keys:
-            return Retry(delay=renewal, error=_KEY_IS_RUNNING, attempted=False)
+            return Retry(delay=renewal, error=AWAITS_KEY, attempted=False)
         if worker is None:
             return None
         if (entry.seq, worker) in self._overdue:
@@ -182,7 +179,7 @@ class Handovers:
 
     def remove(self, row: Row) -> None:
         """Stop extending the row."""
-        del self.rows[row.entry.message.id], self.starts[row], self._valid_until[row]
+        del self.rows[row.entry.message.id], self._valid_until[row]
 
     def forget(self) -> None:
         """Drop the outcomes of all rows, because their server has been replaced."""

@@ -6,6 +6,7 @@ from datetime import datetime
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.load import Load
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.stored.read_ahead import Key, ReadAhead, Row
 from postroom.lane import Lane
@@ -16,9 +17,10 @@ from postroom.store import inbox_route
 class OccupiedLanes:
     """A lane with rows in memory cannot move to a peer; it moves once it is no longer read."""
 
-    def __init__(self, options: ConsumerOptions, leases: LaneLeases, ahead: ReadAhead) -> None:
-        self._options = options
-        self._route = inbox_route(options.name)
+    def __init__(self, parts: SharedParts, leases: LaneLeases, ahead: ReadAhead) -> None:
+        self._options = parts.options
+        self._running = parts.attempts.running
+        self._route = inbox_route(parts.options.name)
         self._leases = leases
         self._ahead = ahead
         self._occupied: set[Lane] = set()
@@ -46,7 +48,7 @@ class OccupiedLanes:
         """Return the lanes with a stalled handler, whose other keys a handover would hold up."""
         if self._ahead.ready and self._options.handlers.has_calls:
             return set()  # long calls are normal, and other keys wait for a slot anyway
-        return {row.lane for row in self._ahead.stalled(self._options.stalled_after)}
+        return {row.lane for row in self._ahead.held_up_by(self._running.stalled_by_id())}
 
     def keep_only(self, lanes: Collection[Lane]) -> None:
         """Drop the queued rows of all other lanes, and vacate each lane that has no rows left."""
@@ -83,7 +85,7 @@ class Takeovers:
         self._read_ahead = read_ahead
         self._lanes: dict[Lane, _Takeover] = {}
         self._applied = BoundedCache[tuple[Lane, Key], int]()
-        """How many recovered messages of each key this process has applied since the takeover."""
+        """By key: the recovered messages applied here. An eviction costs a counted start."""
         self._epochs: dict[int, int] = {}
         """By lane number: the epoch at its last read."""
 

@@ -8,9 +8,8 @@ that read may return their successors. The key therefore refuses rows until the 
 """
 
 import math
-import time
 from collections import OrderedDict, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
 
@@ -77,8 +76,8 @@ class ReadAhead:
         self.queued = 0
         self.ready: OrderedDict[Key, None] = OrderedDict()
         """The keys with queued rows and no running one."""
-        self.running: dict[Key, tuple[float, deque[Row]]] = {}
-        """By key: the rows that were taken, and when."""
+        self.running: dict[Key, tuple[Sequence[Row], deque[Row]]] = {}
+        """By key: all rows that were taken together, and its own unfinished ones."""
         self.finished: dict[Row, Outcome] = {}
         self._queues: dict[Key, deque[Row]] = {}
         self._stopped: set[Key] = set()
@@ -114,7 +113,6 @@ class ReadAhead:
     def take(self, limit: int, may_share: Callable[[Row], bool]) -> list[Row]:
         """Return the rows for one transaction: a single row, or up to `limit` that may share it."""
         taken: list[Row] = []
-        now = time.monotonic()
         while self.ready and len(taken) < limit:
             key = next(iter(self.ready))
             queue = self._queues[key]
@@ -126,7 +124,7 @@ class ReadAhead:
             while queue and len(taken) + len(rows) < limit and may_share(queue[0]):
                 rows.append(queue.popleft())
             taken += rows
-            self.running[key] = now, rows
+            self.running[key] = taken, rows
             del self.ready[key]
             if not queue:
                 del self._queues[key]
@@ -203,7 +201,8 @@ class ReadAhead:
         """Return the lanes of the rows that were taken."""
         return {rows[0].lane for _, rows in self.running.values()}
 
-    def stalled(self, seconds: float) -> Iterator[Row]:
-        """Yield the first row of each key that has been running for longer than this."""
-        before = time.monotonic() - seconds
-        return (rows[0] for since, rows in self.running.values() if since < before)
+    def held_up_by(self, message_ids: Container[str]) -> Iterator[Row]:
+        """Yield the first row of each key that was taken together with one of these messages."""
+        for taken, rows in self.running.values() if message_ids else ():
+            if any(row.entry.message.id in message_ids for row in taken):
+                yield rows[0]

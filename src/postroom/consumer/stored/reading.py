@@ -6,9 +6,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from postroom._internal.observers import Observers
+from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.failures import warning
-from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.stored.read_ahead import ReadAhead, Row
 from postroom.errors import printable
 from postroom.lane import LANES, Lane
@@ -53,14 +52,9 @@ class ReadPlanner:
     """Sizes the reads, so that every lane gets a share and no key hides the others."""
 
     def __init__(
-        self,
-        options: ConsumerOptions,
-        ahead: ReadAhead,
-        leases: LaneLeases,
-        limits: RelayOptions,
-        observers: Observers,
+        self, parts: SharedParts, ahead: ReadAhead, leases: LaneLeases, limits: RelayOptions
     ) -> None:
-        self._options = options
+        self._options = options = parts.options
         self._ahead = ahead
         self._max_read_bytes = limits.max_batch_bytes
         self._slots = options.concurrency * options.batch
@@ -68,7 +62,7 @@ class ReadPlanner:
         self._size = self._min_size
         self._sized_at = -math.inf
         self.max_rows = max(_MAX_ROWS, 2 * self._min_size)
-        self._slow_keys = _SlowKeys(options, ahead, leases, observers)
+        self._slow_keys = _SlowKeys(parts, ahead, leases)
         self._backlog: set[int] = set()
         """The lanes that had more rows than their last read took."""
         self._blocked: set[int] = set()
@@ -160,12 +154,11 @@ class ReadPlanner:
 class _SlowKeys:
     """Finds the keys whose backlog fills a lane's share, so that no read reaches its other keys."""
 
-    def __init__(
-        self, options: ConsumerOptions, ahead: ReadAhead, leases: LaneLeases, observers: Observers
-    ) -> None:
+    def __init__(self, parts: SharedParts, ahead: ReadAhead, leases: LaneLeases) -> None:
         self._leases = leases
-        self._observers = observers
-        self._options = options
+        self._observers = parts.observers
+        self._options = parts.options
+        self._running = parts.attempts.running
         self._ahead = ahead
         self._held_at = -math.inf
         self._warned_at = -math.inf
@@ -184,16 +177,16 @@ class _SlowKeys:
         now = time.monotonic()
         if now < self._held_at + _HOLD_INTERVAL:  # a sweep may free them again
             return []
-        stalled_after = self._options.stalled_after
         crowded = set()
         if not self._ahead.ready:  # otherwise the hidden keys would find no free slot either
             for number in full:
-                if now - self._full_since.setdefault(number, now) > stalled_after:
+                if now - self._full_since.setdefault(number, now) > self._running.long_after:
                     crowded.add(number)
 
         rows: list[Row] = []
-        for key, (since, (head, *_)) in self._ahead.running.items():
-            is_stalled = head.lane.number in full and now - since > stalled_after
+        stalled = set(self._ahead.held_up_by(self._running.stalled_by_id()))
+        for key, (_, (head, *_)) in self._ahead.running.items():
+            is_stalled = head.lane.number in full and head in stalled
             if is_stalled or head.lane.number in crowded:
                 queued = self._ahead.drop_queued(key)
                 rows += queued

@@ -10,6 +10,7 @@ from datetime import datetime
 from typing import cast
 
 from postroom._internal.optional import Abilities
+from postroom._internal.reserved_rows import lacks_handler
 from postroom.abilities.tasks import is_replayed, skip_detail, tick_time
 from postroom.consumer.attempts.admission import Admission
 from postroom.consumer.attempts.shared import SharedParts
@@ -174,7 +175,7 @@ class StaleTicks:
 def _unattempted_tick(row: Row) -> datetime | None:
     entry = row.entry
     # A worker without the task has left it to the others, and has not started it.
-    has_started = entry.error is not None and not entry.error.startswith("no handler takes")
+    has_started = entry.error is not None and not lacks_handler(entry.error)
     if entry.attempts or has_started or is_replayed(entry.message):
         return None
     return tick_time(entry.message)

@@ -21,42 +21,37 @@ from functools import partial
 from postroom import events
 from postroom._internal.load import LOAD_AWARE_DRIVERS, Load
 from postroom._internal.observers import Observers
+from postroom._internal.reserved_rows import LEASE_LOST, met_other_attempt
 from postroom.abilities.failover import CommitsLostError, OtherServerError
-from postroom.abilities.tasks import TICK
 from postroom.abilities.workers import running_in
-from postroom.codecs.unique import DEBOUNCE
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission, RateToken, Slot
 from postroom.consumer.attempts.request import Attempt, LeasedRow
 from postroom.consumer.attempts.shared import SharedParts
-from postroom.consumer.failures import LeaseLostError, reason_of, warning
+from postroom.consumer.failures import reason_of
 from postroom.consumer.rate_limit import RateLimit, RateLimiter
 from postroom.consumer.result import Split, Unavailable
-from postroom.consumer.stored.debounces import DebouncedCalls
+from postroom.consumer.stored.discards import Discards
 from postroom.consumer.stored.gaps import GapScheduler
 from postroom.consumer.stored.handovers import INTERRUPTED, Handovers
-from postroom.consumer.stored.hung_handlers import HungHandlers
 from postroom.consumer.stored.lanes import OccupiedLanes, Takeovers
 from postroom.consumer.stored.outcomes import HANDLED, RowOutcomes
 from postroom.consumer.stored.peers import Peers
 from postroom.consumer.stored.read_ahead import ReadAhead, Row, rows_of
 from postroom.consumer.stored.reading import SETTLE_DELAY, ReadPlanner
 from postroom.consumer.stored.reidentification import Reidentification, Verdicts
-from postroom.consumer.stored.ticks import StaleTicks
-from postroom.consumer.task_rules import ERROR
+from postroom.consumer.stored.task_steps import TaskSteps
 from postroom.consumer.transactions.commit_check import Backlog
-from postroom.consumer.transactions.locks import LOCKED
 from postroom.errors import StoreError
 from postroom.lane import Lane
-from postroom.message import Entry, made_at
+from postroom.message import Entry
 from postroom.outcome import Dead, Outcome, Retry, Settled
 from postroom.relay import RelayOptions, Step
 from postroom.relay.leases import LaneLeases
-from postroom.relay.plan import EXPIRED, Plan, plan
+from postroom.relay.plan import EXPIRED, plan
 from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
 from postroom.store import Store, TokenBuckets, driver_of, inbox_route
 
-_MAX_CLOCK_SKEW = timedelta(minutes=1)
 _EXPIRY_GRACE = timedelta(seconds=1)
 """How long after its expiry a message that was taken in time may start.
 
@@ -102,16 +97,14 @@ class InboxWorker(RouteWorker):
             self._limiter = RateLimiter(store, consumer.name, consumer.rate_limit)
 
         self._ahead = ReadAhead()
-        self._lanes = OccupiedLanes(consumer, leases, self._ahead)
-        self._reads = ReadPlanner(consumer, self._ahead, leases, options, observers)
+        self._lanes = OccupiedLanes(parts, leases, self._ahead)
+        self._reads = ReadPlanner(parts, self._ahead, leases, options)
         self._takeovers = Takeovers(consumer, self._reads.max_rows)
+        self._discards = Discards(store, self._ahead)
         self._peers = Peers(parts)
         self._outcomes = RowOutcomes(parts, store, gaps, self._takeovers, self._peers)
-        self._stale_ticks = StaleTicks(parts, self._ahead)
-        self._checks_clocks = consumer.broker is None and parts.database.locks.has_row_locks
+        self._task_steps = TaskSteps(parts, self._ahead, self._outcomes, self.sweeper.now)
         self._identities = identities
-        self._hung = HungHandlers(parts)
-        self._debounced = DebouncedCalls(parts)
         self.handovers = Handovers(parts, leases, self._ahead)
 
         self._store_lock = asyncio.Lock()
@@ -159,12 +152,11 @@ class InboxWorker(RouteWorker):
             return Load.STALLED
         if not self._slots.locked():
             return Load.AVAILABLE
-        starts = [since for since, _ in self._ahead.running.values()]
-        starts += [since for row, since in self.handovers.starts.items() if not row.is_running]
-        starts += [job.started for job in self._active.jobs if not job.postponed]
-        slow_before = time.monotonic() - self.options.renewal.total_seconds()
-        # A slot without a start waits for a token, as it would in any other process.
-        is_stalled = len(starts) >= self._consumer.concurrency and max(starts) < slow_before
+        running = self._attempts.running
+        # A slot without an attempt waits for a token, as it would in any other process.
+        is_stalled = len(running.stalled()) >= max(
+            len(running.attempts), self._consumer.concurrency
+        )
         return Load.STALLED if is_stalled else Load.BUSY
 
     async def round(self) -> Step:
@@ -259,7 +251,7 @@ class InboxWorker(RouteWorker):
         """Read everything again: the server may lack these rows, their commits and the lease."""
         self._ahead.forget()
         self.handovers.forget()
-        self._debounced.forget()
+        self._task_steps.forget()
         self._is_read_outdated = True
         self.leases.invalidate()
         self.sweeper.restart()
@@ -311,7 +303,7 @@ class InboxWorker(RouteWorker):
         """Queue the rows that can run; return those that an earlier row blocks."""
         now = self.sweeper.now()
         todo = plan(entries, suspects=(), now=now, park=self._consumer.on_dead == "park")
-        self._queue_expired_calls(todo)
+        self._task_steps.queue_expired_calls(todo)
         rows = rows_of(todo.send, lanes)
         for row in rows if verdicts else ():
             row.verdict = verdicts.get(row.entry.seq)
@@ -319,7 +311,7 @@ class InboxWorker(RouteWorker):
         if rows or not entries:
             self._takeovers.mark_recovered(lanes, rows, abandoned=self.leases.abandoned, now=now)
         for message_id in self._takeovers.contested_ids(lanes, rows):
-            self._database.locks.contested[message_id] = None
+            self._database.locks.note_contested(message_id)
         self._ahead.add(rows)
         given_up = rows_of([settled.entry for settled in todo.give_up], lanes)
         for row, settled in zip(given_up, todo.give_up, strict=True):
@@ -330,17 +322,6 @@ class InboxWorker(RouteWorker):
         if entries:
             self.sweeper.soon()
         return todo.hold
-
-    def _queue_expired_calls(self, todo: Plan) -> None:
-        """Leave the expired calls with a hook to the tasks, which may wait for an inbox row."""
-        calls = {
-            settled.entry.seq: settled.entry
-            for settled in todo.give_up
-            if settled.outcome is EXPIRED and self._outcomes.may_have_hook(settled.entry.message)
-        }
-        if calls:
-            todo.send = sorted([*todo.send, *calls.values()], key=lambda entry: entry.seq)
-            todo.give_up = [settled for settled in todo.give_up if settled.entry.seq not in calls]
 
     async def _hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
         if await self.hold(lanes, entries):
@@ -382,6 +363,8 @@ class InboxWorker(RouteWorker):
                 await slot.acquire()
                 if not self._may_take() or (token is not None and not await token.take()):
                     break
+                if self._consumer.handlers.skips_inbox and await self._discards.drop():
+                    self.wakeup.set()
                 rows = self._ahead.take(self._consumer.batch, self._may_share_batch)
                 if self._reads.wakes_when_low and self._reads.is_low:
                     self._reads.wakes_when_low = False
@@ -409,8 +392,7 @@ class InboxWorker(RouteWorker):
                 continue
             is_open = partial(self._may_still_start, rows)
             admission = Admission(is_open, self._slots, token, stand_in=self._extra_task)
-            # The hooks of expired calls would use up the rate, and make newer calls expire too.
-            if token is not None and rows[0].entry.message.headers.get(ERROR) == EXPIRED.error:
+            if token is not None and not self._task_steps.needs_token(rows[0]):
                 token.give_back()
                 admission.token = None
             outcome: Outcome | Unavailable | Split
@@ -437,43 +419,11 @@ class InboxWorker(RouteWorker):
     ) -> Outcome | Unavailable:
         if row.verdict is not None:
             return row.verdict
-        expiry = row.entry.message.expires_at
-        if expiry and expiry <= self.sweeper.now() and self._may_expire_with_hook(row):
-            return await self._outcomes.of_expired(row)
-        if row.entry.message.deliver_at is not None and self._checks_clocks:
-            self._check_callers_clock(row.entry)
-        if TICK in row.entry.message.headers and await self._stale_ticks.skip(row, admission):
-            return HANDLED
-        is_debounced = DEBOUNCE in row.entry.message.headers
-        if is_debounced and await self._debounced.skip(row):
-            return HANDLED
         attempt = self._new_attempt(row, admission, backlog)
-        if self._hung.may_exist and not attempt.is_recovered:
-            postponed = await self._hung.postponement(attempt, self.sweeper.now())
-            if postponed is not None:
-                return postponed
-        running = self._debounced.run(row, attempt) if is_debounced else self._attempts.run(attempt)
-        result = await running
-        outcome = await self._outcomes.of(row, attempt, result)
+        outcome = await self._task_steps.run(row, attempt)
         if attempt.leased is not None and outcome is not HANDLED:
             outcome = await self._record_again(row, outcome, admission, backlog)
         return outcome
-
-    def _check_callers_clock(self, entry: Entry) -> None:
-        """Warn once if the caller's time, taken from the id, is far from the database's."""
-        callers_time = made_at(entry.message.id)
-        if callers_time is None or entry.created_at is None:
-            return
-        if abs(callers_time - entry.created_at) > _MAX_CLOCK_SKEW:
-            self._checks_clocks = False
-            problem = (
-                f"the delay of {entry.message.id} counts from {callers_time.isoformat()} by its "
-                f"caller's clock, but the database stored it at {entry.created_at.isoformat()}"
-            )
-            fix = (
-                "unless it was stored late, synchronize the clocks; `postroom doctor` compares them"
-            )
-            self.observers.emit(warning(self._consumer.name, problem, fix))
 
     def _runnable(self, rows: list[Row]) -> list[Row]:
         """Return the rows that may start now; the next read decides about the others."""
@@ -481,7 +431,9 @@ class InboxWorker(RouteWorker):
             expiry = row.entry.message.expires_at
             if self._is_paused() or row.is_forgotten or not self.leases.owns(row.lane):
                 self._abort(row)
-            elif expiry and expiry <= self.sweeper.now() and not self._may_expire_with_hook(row):
+            elif (
+                expiry and expiry <= self.sweeper.now() and not self._task_steps.handles_expiry(row)
+            ):
                 self._finish([row], EXPIRED)
             elif row.is_running and (row.entry.error or self.handovers.rows or self.handovers.keys):
                 postponed = self.handovers.postponement(row)
@@ -491,10 +443,6 @@ class InboxWorker(RouteWorker):
         if self._active.stored and len(rows) == 1 and self._leave_to_delivery(rows[0]):
             return []
         return rows
-
-    def _may_expire_with_hook(self, row: Row) -> bool:
-        message = row.entry.message
-        return message.expires_at is not None and self._outcomes.may_have_hook(message)
 
     def _leave_to_delivery(self, row: Row) -> bool:
         """If the row was stored while its delivery is still handled, wait without a slot."""
@@ -518,8 +466,7 @@ class InboxWorker(RouteWorker):
         entry = row.entry
         if entry.attempts or entry.error is not None or entry.message.id in self._active.stored:
             return False
-        headers = entry.message.headers
-        if self._may_expire_with_hook(row) or TICK in headers or DEBOUNCE in headers:
+        if self._task_steps.runs_alone(row):
             return False
         return row.verdict is None and self._attempts.batches.may_include(entry.message)
 
@@ -530,8 +477,8 @@ class InboxWorker(RouteWorker):
         is_recovered = row.is_recovered and self._takeovers.may_have_started(row)
         if row.entry.error and running_in(row.entry):
             is_recovered = True  # its worker has stopped extending it
-        elif row.entry.error == LOCKED:  # perhaps under the lane's previous owner
-            self._database.locks.since.setdefault(message.id, time.monotonic())
+        elif met_other_attempt(row.entry):  # perhaps under the lane's previous owner
+            self._database.locks.note_locked(message.id)
         leased = None
         if is_call:
             seconds_left = partial(self.handovers.seconds_left, row)
@@ -568,7 +515,7 @@ class InboxWorker(RouteWorker):
             return False
         if row.is_forgotten or not (row.handover or self.leases.is_current(row.lane)):
             return False
-        if isinstance(outcome, Retry) and outcome.error == LeaseLostError().reason:
+        if isinstance(outcome, Retry) and outcome.error == LEASE_LOST:
             return False
         return self._may_try_again(failed_at)
 

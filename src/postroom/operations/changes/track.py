@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Literal
 
 from postroom._internal.optional import Abilities
+from postroom._internal.reserved_rows import waits_without_failure
 from postroom.broker import QueueStatus
 from postroom.message import Entry, State
 from postroom.operations.changes.model import Action, Outcome
@@ -14,7 +15,6 @@ from postroom.operations.changes.select import pinned_source
 from postroom.operations.changes.token import Token
 from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.passive import broker_not_read, can_browse
-from postroom.operations.running import waits_without_failure
 from postroom.operations.selection import scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, Store, consumer_of, inbox_route

@@ -5,12 +5,11 @@ from dataclasses import dataclass
 from typing import Literal
 
 from postroom._internal.optional import Abilities
-from postroom.consumer.versions import waits_for_version
+from postroom._internal.reserved_rows import waits_for_version, waits_without_failure
 from postroom.message import Entry, State
 from postroom.operations.changes.refs import MessageRef, make_ref
 from postroom.operations.changes.track import arrivals, unsent_rows
 from postroom.operations.dead.sources import BrokerSource, message_of_row
-from postroom.operations.running import waits_without_failure
 from postroom.operations.selection import ALL, live_relays, scan_rows
 from postroom.store import Query, consumer_of, inbox_route, route_title
 

@@ -5,9 +5,13 @@ from datetime import datetime, timedelta
 
 from postroom._internal import shell
 from postroom._internal.clock import span
+from postroom._internal.long_attempts import is_overdue
+from postroom.abilities.workers import Worker
+from postroom.broker import QueueStatus
 from postroom.message import Entry, State
-from postroom.operations.running import RunningMessage
-from postroom.operations.status.model import UNSENT, ConsumerStatus, RouteStatus
+from postroom.operations.groups import consumer_of_group
+from postroom.operations.running import RunningMessage, running_messages
+from postroom.operations.status.model import UNSENT, ConsumerStatus, RouteStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding
 from postroom.store import Query, Store
 
@@ -22,10 +26,10 @@ def hung_attempts(
     about = f"consumer {inbox.name}"
     for attempt in inbox.attempts:
         age = now - attempt.started_at
-        limit = default if attempt.limit is None else timedelta(seconds=attempt.limit)
-        if age <= limit:
+        if not is_overdue(age.total_seconds(), attempt.limit, default):
             continue
-        beyond = "" if attempt.limit is None else f", beyond its limit of {span(limit)}"
+        limit = attempt.limit
+        beyond = "" if limit is None else f", beyond its limit of {span(timedelta(seconds=limit))}"
         separator = ["--"] if attempt.message_id.startswith("-") else []
         yield StatusFinding(
             code=ProblemCode.HANDLER_SLOW,
@@ -41,14 +45,40 @@ def hung_attempts(
         yield StatusFinding(code=ProblemCode.HANDLER_SLOW, about=about, problem=problem, fix=fix)
 
 
+def is_within_own_limit(attempt: RunningMessage, now: datetime) -> bool:
+    """Return whether the attempt has a limit and has not passed it, so that waits are expected."""
+    return not is_overdue((now - attempt.started_at).total_seconds(), attempt.limit, timedelta.min)
+
+
+def queue_waiting_since(queue: QueueStatus, status: Status, outbox: str | None) -> datetime | None:
+    """Return `oldest_at`, plus the time of the consumer's longest attempt within its own limit.
+
+    A broker does not tell whether its oldest message is that attempt's, or waits behind it.
+    """
+    name = consumer_of_group(outbox, queue.group)
+    for attempt in status.attempts if queue.consumers != 0 else ():
+        if attempt.consumer == name and is_within_own_limit(attempt, status.at):
+            return _not_aging(queue.oldest_at or status.at, attempt, status.at)
+    return queue.oldest_at
+
+
+def _not_aging(since: datetime, attempt: RunningMessage, now: datetime) -> datetime:
+    return min(since + (now - attempt.started_at), now)
+
+
 async def oldest_waiting(
-    store: Store, route: RouteStatus, attempts: Sequence[RunningMessage], now: datetime
+    store: Store, route: RouteStatus, workers: Sequence[Worker], now: datetime
 ) -> datetime | None:
     """Return since when the oldest stored message has waited.
 
-    A running message and those of its key do not age during the attempt. Their earlier wait counts,
-    or a key whose attempts follow each other could fall behind unnoticed.
+    A running message and those of its key do not age during the attempt, and none does while
+    attempts within their own limits fill all slots. The earlier wait counts, or a consumer whose
+    attempts follow each other could fall behind unnoticed.
     """
+    attempts = running_messages(workers)
+    expected = [attempt for attempt in attempts if is_within_own_limit(attempt, now)]
+    slots = sum(worker.concurrency for worker in workers if worker.is_alive)
+    in_last_slot = expected[-1] if len(expected) >= slots else None
     by_id = {attempt.message_id: attempt for attempt in attempts}
     by_key = {attempt.key: attempt for attempt in attempts if attempt.key is not None}
 
@@ -56,10 +86,10 @@ async def oldest_waiting(
         return max(filter(None, (row.created_at, row.message.deliver_at)), default=now)
 
     def waiting_since(row: Entry) -> datetime:
-        attempt = by_id.get(row.message.id) or by_key.get(row.message.key or "")
+        attempt = by_id.get(row.message.id) or by_key.get(row.message.key or "") or in_last_slot
         if attempt is None:
             return due_at(row)
-        return min(due_at(row) + (now - attempt.started_at), now)
+        return _not_aging(due_at(row), attempt, now)
 
     limit = _SAMPLED + len(attempts)
     times = []
@@ -68,6 +98,6 @@ async def oldest_waiting(
         query = Query(states=(state,), route=None if state is State.HELD else route.name)
         rows = await store.find(query, limit=limit)
         times += [waiting_since(row) for row in rows if row.route == route.name]
-        if len(rows) == limit:
+        if len(rows) == limit and rows[-1].route != route.name:
             times.append(due_at(rows[-1]))  # an unread row can be this old
     return max(min(times), route.oldest_at) if times and route.oldest_at else route.oldest_at

@@ -3,14 +3,15 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
+from datetime import timedelta
 from typing import cast
 
 from postroom._internal.optional import Abilities
+from postroom._internal.reserved_rows import AWAITS_HANDLER
 from postroom._internal.running_rows import is_handed_over, running_rows
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
-from postroom.consumer.stored.messages import STILL_RUNNING
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
 from postroom.message import State
 from postroom.operations.groups import queue_size
@@ -152,11 +153,11 @@ async def _has_stored_work(consumer: Consumer) -> bool:
     if await running_rows(store, Query(states=(State.WAITING,), route=route)):
         return True
     # The call of a killed worker is due within a lease; each new process then postpones it once.
-    soon = await store.now() + 2 * max(STILL_RUNNING.delay, consumer.lease)
+    soon = await store.now() + max(2 * consumer.lease, timedelta(seconds=1))
     waiting = await store.find(
         Query(states=(State.WAITING,), route=route, due_before=soon), limit=100
     )
-    if any(row.error == STILL_RUNNING.error or is_handed_over(row) for row in waiting):
+    if any(row.error == AWAITS_HANDLER or is_handed_over(row) for row in waiting):
         return True
     return await _has_work(store, route)
 

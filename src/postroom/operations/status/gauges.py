@@ -9,6 +9,7 @@ from postroom.observe import metrics
 from postroom.observe.metrics import Gauges, Labels, Metric, of_outbox
 from postroom.operations.groups import consumer_of_group, queue_size
 from postroom.operations.selection import live_relays
+from postroom.operations.status.attempts import queue_waiting_since
 from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.model import (
     PENDING,
@@ -173,14 +174,15 @@ class _Values:
 
     def add_queues(self, broker: BrokerStatus) -> None:
         with_dead = {queue.group for queue in broker.queues or () if queue.dead}
+        with_lag = {queue.group for queue in broker.queues or () if queue_size(queue)}
         for queue in broker.queues or ():
             if not queue.group:
                 continue
             labels = self._group(queue.group), broker.name
-            lag = queue_size(queue)
-            self.add(metrics.CONSUMER_LAG, labels, lag)
-            if queue.oldest_at is not None or not lag:
-                self._age(metrics.CONSUMER_LAG_AGE, labels, queue.oldest_at)
+            self.add(metrics.CONSUMER_LAG, labels, queue_size(queue))
+            since = queue_waiting_since(queue, self._status, self._outbox)
+            if since is not None or queue.group not in with_lag:
+                self._age(metrics.CONSUMER_LAG_AGE, labels, since)
             if queue.dead or queue.group not in with_dead:  # or an unknown age would read as 0
                 self._dead(("", *labels), queue.dead, broker.dead_since.get(queue.group))
 

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 from postroom._internal import shell
 from postroom._internal.clock import span
 from postroom._internal.external import ReplicationStatus
+from postroom._internal.reserved_rows import NO_HANDLER
 from postroom.app import Postroom
 from postroom.broker import (
     ALL_TOPICS,
@@ -27,8 +28,9 @@ from postroom.operations.groups import consumer_of_group
 from postroom.operations.members import AnyApp, outboxes_of
 from postroom.operations.notices import Notice, broker_title, counted, pause_ignored, paused_by
 from postroom.operations.passive import can_ping
+from postroom.operations.running import AWAITS_TURN
 from postroom.operations.sources import Sources
-from postroom.operations.status.attempts import hung_attempts
+from postroom.operations.status.attempts import hung_attempts, queue_waiting_since
 from postroom.operations.status.model import (
     PENDING,
     BrokerStatus,
@@ -47,7 +49,7 @@ from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 from postroom.store import Pause, inbox_route, route_title
 
-_NO_HANDLER = re.compile(r"no handler takes ([^\s;]+)(?:;|$)")
+_NO_HANDLER = re.compile(rf"{NO_HANDLER}([^\s;]+)(?:;|$)")
 _PAUSE_DELAY = timedelta(minutes=1)
 """The time in which a paused consumer should have left its broker."""
 
@@ -305,6 +307,7 @@ def _queue_problems(
         unconsumed = " and no consumer is alive" if _has_no_consumer(queue, status, outbox) else ""
         of_topic = f" of {queue.topic}" if queue.topic != ALL_TOPICS else ""
         name = consumer_of_group(outbox, queue.group)
+        since = queue_waiting_since(queue, status, outbox)
         if not queue.group:
             yield _problem(
                 ProblemCode.NO_SUBSCRIPTION, f"topic {queue.topic}", f"{ready} and no subscriber"
@@ -312,7 +315,7 @@ def _queue_problems(
         elif queue.ready and unconsumed and queue.oldest_at is None:
             # The broker reports no age, so the messages may be old.
             yield _problem(ProblemCode.NO_WORKER, about, f"{ready}{unconsumed}", consumer=name)
-        elif queue.oldest_at and (age := status.at - queue.oldest_at) > limits.max_queue_age:
+        elif since and (age := status.at - since) > limits.max_queue_age:
             problem = f"the oldest message{of_topic} has waited for {span(age)}{unconsumed}"
             yield _problem(ProblemCode.CONSUMER_BEHIND, about, problem, consumer=name)
         elif queue in broker.stalled:
@@ -334,6 +337,10 @@ def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[No
         reason = "its last one did not stop cleanly" if name in killed else "it has periodic tasks"
         message = f"consumer {name} has no worker, and {reason}"
         yield StatusNotice(code=ProblemCode.NO_WORKER, message=message, consumer=name)
+    for inbox in status.consumers:
+        if count := sum(len(worker.awaiting_turn) for worker in inbox.workers if worker.is_alive):
+            waiting = f"consumer {inbox.name}: {counted(count, 'message')} cannot start"
+            yield Notice(code="awaiting_turn", message=f"{waiting}, because {AWAITS_TURN}")
     running = [consumer for consumer in consumers if consumer.name in served]
     yield from unrecorded_schedules(status, running)
     yield from shared_schedule_notices(status)

@@ -75,6 +75,8 @@ class ConsumerStatus:
     """The live processes that are too old to obey `operator_pause`."""
     workers: Sequence[Worker] = ()
     """Its processes, including those that have recently stopped or were lost."""
+    started: int = 0
+    """How many of its ready messages are among `attempts`."""
 
     @property
     def attempts(self) -> Sequence[RunningMessage]:

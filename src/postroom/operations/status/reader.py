@@ -12,6 +12,7 @@ from typing import Any
 
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
+from postroom._internal.reserved_rows import waits_without_failure
 from postroom._internal.running_rows import is_handed_over
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.workers import Worker
@@ -37,7 +38,7 @@ from postroom.operations.members import (
 )
 from postroom.operations.notices import Notice, first_line
 from postroom.operations.passive import can_browse, ping
-from postroom.operations.running import running_messages, waits_without_failure
+from postroom.operations.running import running_messages
 from postroom.operations.selection import (
     ignoring_pauses,
     known_consumers,
@@ -572,8 +573,11 @@ async def _consumer_status(
 ) -> ConsumerStatus:
     route = await _route_status(store, stats, pauses, inbox_route(name))
     workers = tuple(worker for worker in workers if worker.consumer == name)
-    if route.oldest_at and (attempts := running_messages(workers)):
-        oldest_at = await oldest_waiting(store, route, attempts, await store.now())
+    started = 0
+    if route.oldest_at and (ids := [attempt.message_id for attempt in running_messages(workers)]):
+        query = Query(states=(State.READY, State.WAITING), route=route.name, ids=ids)
+        started = min(len(await store.find(query, limit=len(ids))), route.counts[State.READY])
+        oldest_at = await oldest_waiting(store, route, workers, await store.now())
         route = replace(route, oldest_at=oldest_at)
     processes = live_relays(stats.relays, route.name)
     heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]
@@ -587,4 +591,5 @@ async def _consumer_status(
         paused=bool(reason) or any(route.name in process.paused_routes for process in processes),
         handled_ids=stats.inbox.get(name, 0),
         workers=workers,
+        started=started,
     )

@@ -18,6 +18,8 @@ from postroom.consumer.shared_schedules import FIX, describe, modules_of, other_
 from postroom.errors import SchemaMismatch, SettingsError
 from postroom.message import Entry, State
 from postroom.operations.notices import Notice, paused_by
+from postroom.operations.running import running_messages
+from postroom.operations.status.attempts import is_within_own_limit
 from postroom.operations.status.model import ConsumerStatus, PeriodicStatus, Status
 from postroom.operations.status.problems import ProblemCode, StatusFinding, StatusNotice
 from postroom.route import local_type
@@ -60,6 +62,7 @@ async def read_runs(
 ) -> dict[tuple[str, str], PeriodicStatus]:
     """Return what has become of each task's ticks, by consumer and name."""
     by_name = {inbox.name: inbox for inbox in inboxes}
+    attempts = {(attempt.type, attempt.key): attempt for attempt in running_messages(workers)}
     statuses = {}
     for record in records:
         pause = pauses.get(periodic_route(record.consumer, record.name))
@@ -72,6 +75,11 @@ async def read_runs(
             is_due = activity == "waiting" and not is_replayed(head.message)
             due_since = head.created_at if is_due else _tick_after(record, head)
             runs = replace(runs, activity=activity, due_since=due_since)
+        # A triggered run is no tick, but has the same key.
+        if attempt := attempts.get((local_type(record.consumer, record.name), record.name)):
+            runs = replace(runs, activity="running")
+            if attempt.attempt == 1 and is_within_own_limit(attempt, await store.now()):
+                runs = replace(runs, due_since=None)
         statuses[record.consumer, record.name] = runs
     return statuses
 

@@ -6,11 +6,11 @@ from datetime import datetime
 
 from postroom._internal.external import is_external
 from postroom._internal.redact import redacted
+from postroom._internal.reserved_rows import waits_without_failure
 from postroom.chain import CAUSATION, header_of
 from postroom.message import Entry, State
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, counted
-from postroom.operations.running import waits_without_failure
 from postroom.operations.search import trace_id_of
 from postroom.operations.timeline.evidence import Evidence
 from postroom.operations.timeline.interventions import Intervention, discard_at_mark, interventions

@@ -5,19 +5,18 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
+from postroom._internal.reserved_rows import HAS_EXPIRED, waits_for_version, waits_without_failure
 from postroom._internal.running_rows import is_handed_over
-from postroom.abilities.workers import Worker, running_in
+from postroom.abilities.workers import Worker, fingerprint, running_in
 from postroom.app import Postroom
 from postroom.consumer.failure_hooks import queued_hook_id
-from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.notices import first_line, paused_by
-from postroom.operations.running import running_for, running_messages, waits_without_failure
+from postroom.operations.running import AWAITS_TURN, running_for, running_messages
 from postroom.operations.search_scan import newest
 from postroom.operations.selection import ALL, live_relays
 from postroom.operations.sources import Database
 from postroom.operations.timeline.evidence import Evidence
-from postroom.relay.plan import EXPIRED
 from postroom.store import Query, RelayStatus, consumer_of, inbox_route
 
 Action = Literal[
@@ -87,7 +86,7 @@ def is_extended(evidence: Evidence, row: Entry) -> bool:
         worker.name == running_in(row) and not worker.is_alive for worker in evidence.workers
     )
     is_due = row.due_at is None or row.due_at <= evidence.at
-    return is_handed_over(row) and not is_gone and not is_due
+    return is_handed_over(row) and running_in(row) is not None and not is_gone and not is_due
 
 
 async def row_waits(evidence: Evidence, database: Database, row: Entry) -> list[Wait]:
@@ -175,7 +174,9 @@ def _queued(row: Entry, workers: Sequence[Worker]) -> Wait | None:
         for attempt in worker.running
         if worker.state == "lost" and attempt.message_id == row.message.id
     ]
-    if lost:
+    if any(fingerprint(row.message.id) in worker.awaiting_turn for worker in alive):
+        text = f"it cannot start, because {AWAITS_TURN}"
+    elif lost:
         silence = f"which has sent no heartbeat since {_time(lost[0].seen_at)}"
         text = f"it was running in {lost[0].name}, {silence}; it will run again"
     elif alive and all(len(worker.running) >= worker.concurrency for worker in alive):
@@ -198,7 +199,7 @@ def _own_wait(row: Entry, head: Entry | None) -> Wait:
             if queued_hook_id(row.error):
                 advice = "check what its on_failure hook has done before you replay it"
             replay = _change("replay_dead", advice, row)
-            repairs = () if error == EXPIRED.error else (replay,)
+            repairs = () if error == HAS_EXPIRED else (replay,)
             text = f"it is dead{parks}: {error}"
             return Wait(code="dead", route=route, text=text, repairs=repairs)
         case State.WAITING if waits_for_version(error):

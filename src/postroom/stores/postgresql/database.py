@@ -9,7 +9,7 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from postroom._internal.redact import redacted
-from postroom._internal.tasks import timeout_after, to_its_end
+from postroom._internal.tasks import discard_error, timeout_after, to_its_end
 from postroom.connections.outages import too_many_connections
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.connecting import as_connection_error
@@ -375,6 +375,7 @@ async def _connect(connecting: Awaitable[Any]) -> Any:
     retrieved, which asyncio logs. So the attempt gets a moment to finish first.
     """
     attempt = asyncio.ensure_future(connecting)
+    attempt.add_done_callback(discard_error)
     try:
         return await asyncio.shield(attempt)
     except asyncio.CancelledError:

@@ -5,6 +5,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from postroom._internal.tasks import discard_error
+
 Request = TypeVar("Request")
 Result = TypeVar("Result")
 _Write = Callable[[Sequence[Request]], Awaitable[Sequence[Result]]]
@@ -64,5 +66,6 @@ class GroupCommit(Generic[Request, Result]):
 
         group = _Group[Request, Result]([], loop.create_task(collect_and_write()))
         group.task.add_done_callback(forget)
+        group.task.add_done_callback(discard_error)  # all callers may have been cancelled
         self._latest[loop] = group
         return group

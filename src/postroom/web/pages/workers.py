@@ -5,7 +5,7 @@ from starlette.responses import Response
 from postroom.errors import InvalidOperation
 from postroom.operations.changes.cancel import find_attempts
 from postroom.operations.handlers import handler_summaries
-from postroom.operations.running import read_workers, running_messages
+from postroom.operations.running import cancel_effects, read_workers, running_messages
 from postroom.operations.sources import Sources
 from postroom.web.context import Context
 
@@ -44,4 +44,8 @@ async def cancel(context: Context) -> Response:
         return context.render("cancel.html", id=message_id, result=result, attempts=())
     sources = await Sources(target.postroom, target.consumers).open()
     attempts = [request.attempt for request in await find_attempts(sources, message_id, consumer)]
-    return context.render("cancel.html", id=message_id, result=None, attempts=attempts)
+    workers = [worker for _, worker in await read_workers(sources)]
+    effects = cancel_effects(attempts[0], workers) if attempts else ""
+    return context.render(
+        "cancel.html", id=message_id, result=None, attempts=attempts, effects=effects
+    )

@@ -255,6 +255,7 @@ class MainTests(AdminCase):
         assert [refusal.status_code for refusal in refusals] == [403] * 4
         assert f"row {MARKUP}" in text(page)
         assert "pid 412 on web-1" in text(confirmation)
+        assert "becomes a dead letter" in text(confirmation)
         assert not any(b"<img src=x" in shown.content for shown in (page, confirmation, result))
         assert "/cancel/" not in text(read_only)
         assert "has not answered yet" in text(result)

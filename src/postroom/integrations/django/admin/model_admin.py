@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import django
@@ -39,6 +38,7 @@ from postroom.message import SENSITIVE, Message, is_sensitive
 from postroom.operations import Operations, RunningMessage
 from postroom.operations.changes.model import MAX_PREVIEWED, Applied, Preview
 from postroom.operations.notices import counted, has_outage
+from postroom.operations.running import cancel_effects, running_messages
 from postroom.route import type_title
 
 if TYPE_CHECKING:
@@ -304,8 +304,8 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
             rows, warnings, is_readable = [], [explanation(error)], False
         else:
             rows = [
-                self._attempt_row(request, outbox.name, attempt, running.at)
-                for attempt in running.attempts
+                self._attempt_row(request, outbox.name, attempt, running)
+                for attempt in running_messages(running.workers)
                 if chosen in {None, (attempt.consumer, attempt.message_id)}
             ]
             warnings = [explanation(warning.message) for warning in running.warnings]
@@ -335,7 +335,7 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
         return TemplateResponse(request, "admin/postroom/deadletter/running.html", context)
 
     def _attempt_row(
-        self, request: HttpRequest, outbox: str, attempt: RunningMessage, now: datetime
+        self, request: HttpRequest, outbox: str, attempt: RunningMessage, running: queries.Running
     ) -> dict[str, object]:
         # A progress text may quote the payload, as an error may.
         progress = attempt.progress and self.redact_error(request, redacted(attempt.progress))
@@ -352,7 +352,8 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
         return {
             "cells": list(map(encodable, cells)),
             "started_at": attempt.started_at,
-            "duration": span(now - attempt.started_at),
+            "duration": span(running.at - attempt.started_at),
+            "effects": cancel_effects(attempt, running.workers),
             "cancelled_by": attempt.cancelled_by,
             "cancel_url": self._url("cancel", query),
         }

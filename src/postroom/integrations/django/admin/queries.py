@@ -8,15 +8,16 @@ from typing import Literal, Self
 from django.contrib.admin.views.main import SEARCH_VAR
 from django.http import HttpRequest
 
+from postroom.abilities.workers import Worker
 from postroom.app import Postroom
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound, encodable
 from postroom.integrations.django.admin.references import Reference
-from postroom.operations import Notice, Operations, RunningMessage, Selection
+from postroom.operations import Notice, Operations, Selection
 from postroom.operations.changes.model import Preview
 from postroom.operations.dead.groups import DeadGroup, DeadGroups
 from postroom.operations.dead.sources import DeadMessage
 from postroom.operations.lists import DeadListing, Lists
-from postroom.operations.running import read_running
+from postroom.operations.running import read_workers
 from postroom.operations.selection import in_route, spellings
 from postroom.operations.sources import Sources
 
@@ -59,9 +60,9 @@ class Page:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Running:
-    """The running attempts of one outbox."""
+    """The workers of one outbox, with their running attempts."""
 
-    attempts: Sequence[RunningMessage]
+    workers: Sequence[Worker]
     at: datetime
     warnings: Sequence[Notice]
 
@@ -70,8 +71,8 @@ async def read_attempts(postroom: Postroom) -> Running:
     """Return what the workers list."""
     sources = Sources(postroom)
     await sources.check_migrations()
-    attempts = await read_running(sources)
-    return Running(attempts=attempts, at=await postroom.store.now(), warnings=sources.notices)
+    workers = [worker for _, worker in await read_workers(sources)]
+    return Running(workers=workers, at=await postroom.store.now(), warnings=sources.notices)
 
 
 async def read_page(postroom: Postroom, filters: Filters, number: int, size: int) -> Page:

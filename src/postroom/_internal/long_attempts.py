@@ -1,0 +1,31 @@
+"""The rule for an attempt that runs too long, which readiness, the status and alerts share."""
+
+from collections.abc import Callable, Sequence
+from contextvars import ContextVar
+from datetime import timedelta
+from typing import NamedTuple
+
+DEFAULT_LIMIT = timedelta(minutes=15)
+"""The default of `health.max_queue_age` and of `Health.longest_handler`."""
+
+
+def is_overdue(seconds: float, limit: float | None, default: timedelta) -> bool:
+    """Return whether an attempt has passed its own limit or, without one, the default."""
+    return seconds > (default.total_seconds() if limit is None else limit)
+
+
+class RunningHandler(NamedTuple):
+    """What `Health` needs to know of a running attempt."""
+
+    name: str
+    message: str
+    """Its type and id."""
+    seconds: float
+    is_long: bool
+    limit: float | None
+
+
+ReadHandlers = Callable[[float], Sequence[RunningHandler]]
+"""Returns a consumer's running handlers, oldest first, at a time of `time.monotonic`."""
+running_handlers: ContextVar[ReadHandlers] = ContextVar("running_handlers", default=lambda _: ())
+"""Set while `ConsumerStarted` is emitted; an event itself holds only data."""
