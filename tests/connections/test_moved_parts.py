@@ -1,7 +1,7 @@
 """Client libraries whose inner parts, which nobody promised, have moved."""
 
 import asyncio
-import concurrent.futures.thread
+import concurrent.futures
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -26,7 +26,7 @@ from postroom.connections import (
 )
 from postroom.connections import django as on_django
 from postroom.errors import PutRefused
-from postroom.sessions.uncommitted import current_worker, has_finished
+from postroom.sessions.uncommitted import UsedSessions, current_worker, has_finished
 from postroom.stores.mysql import connection as mysql_store
 from postroom.stores.postgresql.home import tolerate_unreadable_home
 from postroom.testing.effects import clients, recorder
@@ -203,17 +203,15 @@ def test_django_settings_that_hide_their_origin_count_as_overridden(monkeypatch)
     assert isolation._overridden() == {"POSTROOM_BROKER"}
 
 
-async def test_the_job_of_a_thread_pool_is_known_to_have_finished():
-    assert has_finished(await asyncio.to_thread(current_worker, None))
+async def test_the_job_of_a_thread_pool_is_known_to_have_finished(monkeypatch):
+    monkeypatch.setattr("concurrent.futures.thread.__name__", "elsewhere")
+
+    async with UsedSessions():
+        with await_check.AwaitCheck():
+            assert has_finished(await asyncio.to_thread(current_worker, None))
 
 
-@pytest.mark.parametrize("moved", ["module", "future"])
-async def test_a_thread_pool_that_hides_its_job_counts_as_a_running_thread(monkeypatch, moved):
-    if moved == "module":
-        monkeypatch.setattr(concurrent.futures.thread, "__name__", "elsewhere")
-    else:
-        monkeypatch.setattr("postroom.sessions.uncommitted.Future", type("Other", (), {}))
-
+def test_a_thread_pool_that_hides_its_job_counts_as_a_running_thread():
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         worker = pool.submit(current_worker, None).result()
 

@@ -15,6 +15,7 @@ from sqlalchemy.util import greenlet_spawn
 from postroom import Message
 from postroom._internal.combinations import warn_once
 from postroom.chain import caused_by
+from postroom.connections.await_check import AwaitCheck
 from postroom.sessions.handler_scope import call_sessions
 from postroom.sessions.uncommitted import UsedSessions
 from tests.integrations.conftest import Order
@@ -205,7 +206,8 @@ async def test_a_write_of_no_row_in_a_thread_releases_its_lock(simple):
     session = Session(engine)
 
     async with UsedSessions():
-        await asyncio.to_thread(execute, session, [NO_ROW])
+        with AwaitCheck():  # as in a handler
+            await asyncio.to_thread(execute, session, [NO_ROW])
 
     assert engine.pool.checkedout() == 0
     engine.dispose()

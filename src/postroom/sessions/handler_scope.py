@@ -22,15 +22,8 @@ from postroom.sessions.uncommitted import (
     end_reading,
     require_unchanged,
     sqlite_readers,
+    thread_lock,
 )
-
-
-class _HandlerThread(threading.local):
-    def __init__(self) -> None:
-        self.busy = threading.Lock()
-
-
-_thread = _HandlerThread()
 
 
 @contextmanager
@@ -73,10 +66,10 @@ def call_sessions(factory: Any, awaited: bool) -> CallSessions:
 @contextmanager
 def _sync_call(factory: Any) -> Iterator[None]:
     if not isinstance(factory, scoped_session):
-        with _thread.busy, UsedSessions():
+        with thread_lock(), UsedSessions():
             yield
         return
-    with _thread.busy, _own_sessions(factory) as own, UsedSessions():
+    with thread_lock(), _own_sessions(factory) as own, UsedSessions():
         yield
         require_unchanged(own.finished())
 
@@ -87,8 +80,7 @@ async def _async_call(factory: Any) -> AsyncIterator[CallScope]:
     scoped = _own_sessions_async(factory) if is_scoped else nullcontext()
     threads = _CallThreads(factory)
     try:
-        async with scoped as own, UsedSessions() as used:
-            used.finished_threads = threads.finished
+        async with scoped as own, UsedSessions():
             yield threads.scope
             if own:
                 await greenlet_spawn(require_unchanged, own.finished() + threads.idle_sessions())
@@ -123,21 +115,14 @@ class _CallThreads:
     def __init__(self, factory: Any) -> None:
         self._factory = factory
         self._lock = threading.Lock()
-        self.finished: dict[object, threading.Lock] = {}
-        """See `UsedSessions.finished_threads`."""
         self._idle: list[OwnSessions] = []
         self._ended = False
 
     @contextmanager
     def scope(self) -> Iterator[None]:
-        thread = threading.current_thread()
         is_scoped = isinstance(self._factory, scoped_session)
-        self.finished.pop(thread, None)
-        try:
-            with _thread.busy, self._sessions() if is_scoped else nullcontext():
-                yield
-        finally:
-            self.finished[thread] = _thread.busy
+        with thread_lock(), self._sessions() if is_scoped else nullcontext():
+            yield
 
     def idle_sessions(self) -> list[Session]:
         with self._lock:

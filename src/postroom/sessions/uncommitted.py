@@ -1,10 +1,8 @@
 """Find the work that a handler leaves uncommitted in any SQLAlchemy session, and discard it."""
 
 import asyncio
-import inspect
 import threading
-from collections.abc import Mapping
-from concurrent.futures import Future
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
@@ -18,6 +16,7 @@ from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 from sqlalchemy.util import greenlet_spawn
 
 from postroom._internal.combinations import warn_once
+from postroom._internal.handler_work import WorkingThread, current_helper
 from postroom.chain import type_of_cause
 from postroom.connections.await_check import running_task_or_thread
 from postroom.connections.call_scope import note_own_connection
@@ -58,6 +57,20 @@ _sqlite_readers = WeakKeyDictionary[SessionTransaction, int]()
 """Implicit transactions on those with SQLite, with the hash of their task or thread."""
 
 
+class _Thread(threading.local):
+    busy: "threading.Lock | None" = None
+
+
+_thread = _Thread()
+
+
+def thread_lock() -> threading.Lock:
+    """Return the lock that a handler thread holds while it may use its thread-local sessions."""
+    if _thread.busy is None:
+        _thread.busy = threading.Lock()
+    return _thread.busy
+
+
 class UsedSessions:
     """The sessions that one run of a handler has used, besides the one that Postroom commits."""
 
@@ -65,10 +78,9 @@ class UsedSessions:
         self._transactional = transactional
         self.has_ended = False
         self.dropped_changes: set[str] = set()
-        self.finished_threads: dict[object, threading.Lock] = {}
-        """The threads that have finished its `run_sync` functions; each lock is held while busy."""
         self._handler = running_task_or_thread()
-        self._last_users: dict[Session, object] = {}
+        self._last_users: dict[Session, tuple[object, threading.Lock | None]] = {}
+        """The result of `current_worker`, and the lock of its thread if it has one."""
 
     def __enter__(self) -> Self:
         """Collect the sessions that the block uses."""
@@ -86,6 +98,9 @@ class UsedSessions:
 
     async def __aenter__(self) -> Self:
         """The async form, which also ends the transactions of async sessions."""
+        from postroom.connections import tracked_threads  # noqa: PLC0415 - not for producers
+
+        tracked_threads.track_running_loop()  # in a test or a webhook view, no worker has
         return self.__enter__()
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -102,7 +117,7 @@ class UsedSessions:
         own = self._transactional
         if own is not None and own is not session and own.bind and own.bind is session.bind:
             warn_once(type_title(type_of_cause() or "a batch"), _SECOND_SESSION, _SECOND_FIX)
-        self._last_users[session] = current_worker(self._handler)
+        self._last_users[session] = current_worker(self._handler), _thread.busy
         _users.setdefault(session, set()).add(id(self))
 
     def _end_transactions(self, *, can_await: bool) -> None:
@@ -111,24 +126,17 @@ class UsedSessions:
         # This frees the sessions that no later run can reuse, whose objects must stay readable.
         self._last_users.clear()
         for session, busy in readers.items():
-            if busy is None:
-                _expire_for_reuse(session)
-            elif busy.acquire(blocking=False):
-                try:
-                    _expire_for_reuse(session)
-                finally:
-                    busy.release()
+            _unless_busy(busy, _expire_for_reuse, session)
 
     def _end_unshared(self, *, can_await: bool) -> "Mapping[Session, threading.Lock | None]":
         """Return the sessions to expire, weakly, each with the lock of its thread."""
         readers: WeakKeyDictionary[Session, threading.Lock | None] = WeakKeyDictionary()
-        for session, user in list(self._last_users.items()):
+        for session, (user, lock) in list(self._last_users.items()):
             users = _users[session]
             users.discard(id(self))
             if users or session in _used_outside:
                 continue
-            busy = self.finished_threads.get(user)
-            if not (user == self._handler or has_finished(user) or busy):
+            if not (user == self._handler or has_finished(user)):
                 continue
             changes = changes_in(session, is_final=True)
             if users or session in _used_outside:  # a pool's thread has used it meanwhile
@@ -136,25 +144,30 @@ class UsedSessions:
             self.dropped_changes |= changes or set()
             if async_session(session) is not None and not can_await:
                 continue
-            if _uses_given_engine(session) and not isinstance(user, Future):
+            busy = None if user == self._handler else lock
+            # Only Postroom's own threads show whether they already run other work.
+            is_in_executor = isinstance(user, WorkingThread) and lock is None
+            if _uses_given_engine(session) and not is_in_executor:
                 readers[session] = busy
             if changes:
                 with suppress(SQLAlchemyError):
                     session.rollback()
             elif changes is None or _has_tried_to_write(session):
                 _close_transaction(session)
-            else:
-                _end_reading_unless_busy(session, user, busy)
+            elif not is_in_executor:
+                _unless_busy(busy, end_reading, session)
         return readers
 
 
-def _end_reading_unless_busy(session: Session, user: object, busy: "threading.Lock | None") -> None:
+def _unless_busy(
+    busy: "threading.Lock | None", change: Callable[[Session], None], session: Session
+) -> None:
     """A pool's thread may already run other work, with the same thread-local session."""
-    if busy is None and not isinstance(user, Future):
-        end_reading(session)
-    elif busy is not None and busy.acquire(blocking=False):
+    if busy is None:
+        change(session)
+    elif busy.acquire(blocking=False):
         try:
-            end_reading(session)
+            change(session)
         finally:
             busy.release()
 
@@ -175,29 +188,21 @@ def _expire_for_reuse(session: Session) -> None:
 
 
 def current_worker(handler: object) -> object:
-    """Return the caller's task, the future of its job in a thread pool, or else its thread.
+    """Return the caller's task, its function's block in a pool's thread, or else its thread.
 
     In the handler's own task or thread, return `handler`.
     """
     worker = running_task_or_thread()
     if worker == handler or isinstance(worker, asyncio.Task):
         return worker
-    # A pool's thread outlives its job, as with `asyncio.to_thread`, and no API names the job.
-    frame = inspect.currentframe()
-    while frame is not None:
-        if frame.f_globals.get("__name__") == "concurrent.futures.thread":
-            future = getattr(frame.f_locals.get("self"), "future", None)
-            if isinstance(future, Future):
-                return future
-        frame = frame.f_back
-    return threading.current_thread()
+    return current_helper() or threading.current_thread()
 
 
 def has_finished(worker: object) -> bool:
     """Return whether a result of `current_worker` has ended."""
     if isinstance(worker, threading.Thread):
         return not worker.is_alive()
-    return isinstance(worker, asyncio.Task | Future) and worker.done()
+    return isinstance(worker, asyncio.Task | WorkingThread) and worker.done()
 
 
 def require_unchanged(sessions: list[Session]) -> None:
