@@ -2,6 +2,7 @@
 
 import asyncio
 import importlib
+import runpy
 import sys
 from dataclasses import replace
 from types import SimpleNamespace
@@ -193,6 +194,13 @@ def test_a_call_without_a_module_runs_only_if_one_task_has_its_name(project):
         run(project.start("invoicing.tasks", "postage.tasks")[0], call)
 
     assert project.ran == [("postage.tasks", 1)]
+
+
+def test_a_script_that_is_also_imported_is_told_where_to_declare_its_tasks(project):
+    project.start("invoicing.tasks")
+
+    with pytest.raises(SettingsError, match="declare its tasks in another module"):
+        runpy.run_path(sys.modules["invoicing.tasks"].__file__, run_name="__main__")
 
 
 def test_two_tasks_cannot_be_given_one_name(project):

@@ -96,7 +96,8 @@ class TaskRegistration:
             if other.module == rules.module or is_same_file:
                 raise SettingsError(
                     f"two tasks are called {rules.name}: give one another name=, and declare each "
-                    "only once"
+                    "only once; a script runs twice if it is imported, as by "
+                    'uvicorn.run("main:web"), so declare its tasks in another module'
                 )
         for task in (rules, *namesakes) if namesakes else ():
             if task.module is not None:
