@@ -729,6 +729,11 @@ BUGS = {
     "debounced-call-is-not-repeated-after-a-failover": Bug(
         "consumer/stored/debounces.py", "self._failovers += 1", "pass", "edit not seen", seed=796
     ),
+    "failed-call-covers-its-duplicates": Bug(
+        "consumer/stored/debounces.py",
+        "if outcome is Result.DONE and has_run and not row.is_forgotten:",
+        "if True:",
+    ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",
         "self.claims[digest] = now + window",
