@@ -14,7 +14,6 @@ from postroom.brokers.nats.publisher import PubAckParser
 from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing, printable
 
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
-DIFFERENT = 10058
 _DELETE_FAILED = 10057
 MAX_BYTES_REQUIRED = 10113
 _BAD_REQUEST = 400
