@@ -105,6 +105,7 @@ nav:
       - explain/guarantees.md
       - explain/ordering.md
       - explain/consumer.md
+      - explain/host-process.md
       - explain/lab.md
       - explain/performance.md
   - Drivers:
