@@ -212,7 +212,7 @@ async def test_a_time_limit_kills_only_the_programs_of_its_attempt(app, monkeypa
     programs = SimpleNamespace()
 
     def start(name: str):
-        setattr(programs, name, subprocess.Popen(["sleep", "600"]))
+        setattr(programs, name, subprocess.Popen(["/bin/sleep", "600"]))
 
     def convert(context, name: str):
         start(name)

@@ -4,6 +4,7 @@ import os
 import signal
 import sys
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,8 +24,13 @@ class HandlerWork:
 
     def add_children(self, pids: set[int]) -> None:
         """Also forget those that have exited, because their ids may be reused."""
-        self.children -= {pid for pid in self.children.copy() if not is_running_child(pid)}
+        self.children -= {pid for pid in self.children.copy() if not _is_running_child(pid)}
         self.children |= pids
+
+    def running_children(self) -> set[int]:
+        """Return the handler's processes that have not exited."""
+        of_threads = [thread.children() for thread in self.threads.copy()]
+        return set(filter(_is_running_child, self.children.union(*of_threads)))
 
 
 class WorkingThread:
@@ -80,7 +86,7 @@ def children_of_thread(native_id: int | None) -> set[int]:
     return set()
 
 
-def is_running_child(pid: int) -> bool:
+def _is_running_child(pid: int) -> bool:
     """Return whether it is a child of this process that has not exited; False except on Linux."""
     if sys.platform == "linux":
         with suppress(OSError):
@@ -98,15 +104,16 @@ def is_of_multiprocessing(pid: int) -> bool:
     return False
 
 
-def kill_with_descendants(pid: int) -> None:
-    """Kill the process and all that it has started."""
-    if sys.platform == "linux":
+def kill_with_descendants(pids: Iterable[int]) -> None:
+    """Kill the processes and all that they have started."""
+    if sys.platform != "linux":
+        return
+    for pid in pids:
         with suppress(OSError):  # it has ended
             os.kill(pid, signal.SIGSTOP)  # or it could start another meanwhile
             try:
                 for thread in Path(f"/proc/{pid}/task").iterdir():
-                    for child in _children(thread):
-                        kill_with_descendants(child)
+                    kill_with_descendants(_children(thread))
             finally:
                 os.kill(pid, signal.SIGKILL)
 

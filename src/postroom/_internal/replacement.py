@@ -22,8 +22,10 @@ _DEFAULT_GRACE = timedelta(seconds=30)
 _EXIT_TIMEOUT = 5.0
 """Seconds for closing connections, joining threads and `atexit`, once the work has stopped."""
 _FLUSH_TIMEOUT = 1.0
-_FROZEN = 10
-"""Seconds without a sign of life after which a process with an interrupted thread exits."""
+_FROZEN = 7
+"""Seconds without a sign of life after which a process with an interrupted thread exits.
+
+It is below the deadline of the watchdog, which cannot restart the process."""
 _LOG = logging.getLogger("postroom")
 
 Announce = Callable[[float | None], object]
@@ -175,7 +177,7 @@ def replaceable(
         raise SystemExit(EXIT_CODE)
 
 
-def arm_exit(reason: str, patience: float) -> None:
+def arm_exit(reason: str, patience: float, kill_children: Callable[[], None]) -> None:
     """Make a worker exit if it freezes, and stop after `patience` seconds at the latest.
 
     The thread that does so needs no lock, no log and no event loop.
@@ -192,6 +194,8 @@ def arm_exit(reason: str, patience: float) -> None:
             state.silent_seconds += 1
         if owner.announce is not None:
             owner.announce(_EXIT_TIMEOUT)
+        with suppress(Exception):
+            kill_children()
         _exit(EXIT_CODE, f"postroom: replacing this process, which has frozen: {reason}\n")
 
     threading.Thread(target=watch, name="postroom-exit", daemon=True).start()

@@ -14,7 +14,6 @@ from types import FrameType
 from postroom._internal.handler_work import (
     children_of_thread,
     is_of_multiprocessing,
-    is_running_child,
     kill_with_descendants,
 )
 from postroom.connections.interrupts import cancel_django_statements
@@ -78,7 +77,8 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
     That can leave any lock held, so arm the exit of the process first.
     The handler has run for `seconds`.
     """
-    _collect_children(scope, seconds)
+    _add_children_in_anyio(scope, seconds)
+    programs = programs_of(scope)  # a `finally` block may start others
     for thread in threads_of(scope) - {threading.get_ident()}:
         with suppress(ImportError, AttributeError):  # only CPython has it
             import ctypes  # noqa: PLC0415 - rarely needed
@@ -87,21 +87,18 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), error)
         cancel_django_statements(thread)
     # Only now, or a thread would take the kill for the end of its program, and continue.
-    kill_children(scope)
+    kill_with_descendants(programs)
 
 
-def kill_children(scope: ContextScope, *, with_pools: bool = False) -> None:
-    """Kill the handler's programs; a process of `multiprocessing` may also serve other handlers."""
-    for pid in filter(is_running_child, scope.await_check.work.children.copy()):
-        if with_pools or not is_of_multiprocessing(pid):
-            kill_with_descendants(pid)
+def programs_of(scope: ContextScope) -> list[int]:
+    """Return the handler's children, except those of `multiprocessing`, which others may use."""
+    children = scope.await_check.work.running_children()
+    return [pid for pid in children if not is_of_multiprocessing(pid)]
 
 
-def _collect_children(scope: ContextScope, seconds: float) -> None:
+def _add_children_in_anyio(scope: ContextScope, seconds: float) -> None:
+    """Only their age tells them from the children of the thread's earlier functions."""
     work = scope.await_check.work
-    for working in work.threads.copy():
-        work.add_children(working.children())
-    # Nothing has listed the earlier children of these threads.
     in_anyio = anyio_threads(scope.await_check)
     for thread in threading.enumerate():
         if thread.ident in in_anyio:

@@ -16,7 +16,7 @@ from threading import Thread
 from typing import Protocol
 
 from postroom._internal import watchdog
-from postroom._internal.handler_work import is_running_child
+from postroom._internal.handler_work import kill_with_descendants
 from postroom._internal.replacement import (
     arm_exit,
     ends_by_itself,
@@ -30,8 +30,8 @@ from postroom.connections.interrupts import is_in_commit_hook, roll_back_own_tra
 from postroom.connections.tracked_threads import bypass_blocked_threads, track_running_loop
 from postroom.consumer.attempts.deduplication import is_cancelled
 from postroom.consumer.attempts.handler_threads import (
-    kill_children,
     location,
+    programs_of,
     stop_threads,
     threads_of,
 )
@@ -54,7 +54,7 @@ _stopped: "list[HandlerStopper]" = []
 class Record(Protocol):
     """What `HandlerStopper` needs of `RunningAttempts`."""
 
-    attempts: dict[Attempt, None]
+    attempts: dict[Attempt, float]
     stats: AttemptStats
     is_stopping: bool
     tick: float
@@ -146,7 +146,13 @@ class HandlerStopper:
                     await asyncio.sleep(0.05)
             else:
                 stop_threads(attempt.scope, time.monotonic() - attempt.started)
-            kill_children(attempt.scope, with_pools=True)
+        self._kill_children()
+
+    def _kill_children(self) -> None:
+        """Call it in any thread, when the process exits and so needs no pool any more."""
+        for attempt in self._forced.copy():
+            if attempt.scope is not None:
+                kill_with_descendants(attempt.scope.await_check.work.running_children())
 
     def _check(self, last_check: float) -> None:
         for attempt in self._running.attempts if self.limits else ():
@@ -207,7 +213,7 @@ class HandlerStopper:
         if time.monotonic() - self._forced[attempt] < _RETURN_WITHIN:
             return
         if not is_running:
-            kill_children(scope)
+            kill_with_descendants(programs_of(scope))
         elif not attempt.is_abandoned:
             self._interrupt(attempt, scope)
         elif _is_call(attempt):  # its threads have had time to roll back
@@ -220,7 +226,8 @@ class HandlerStopper:
         self._replacement = self._replacement or (reason, time.monotonic())
         # A neighbour without a time limit may wait for ever for a lock of this handler.
         seconds_left = (handler.seconds_left for handler in watchdog.running_handlers())
-        arm_exit(reason, max([PATIENCE, *filter(math.isfinite, seconds_left)]))
+        patience = max([PATIENCE, *filter(math.isfinite, seconds_left)])
+        arm_exit(reason, patience, self._kill_children)
         attempt.is_abandoned = True
         if scope.has_returned and scope.block is not None:
             scope.block.abandon_commit(problem)
@@ -268,4 +275,4 @@ def _has_children(attempt: Attempt) -> bool:
     scope = attempt.scope
     if scope is None or (scope.has_returned and attempt.forced is None):
         return False
-    return any(map(is_running_child, scope.await_check.work.children.copy()))
+    return bool(scope.await_check.work.running_children())
