@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
+from weakref import WeakKeyDictionary
 
 _local = threading.local()
 
@@ -31,6 +32,14 @@ class HandlerWork:
         """Return the handler's processes that have not exited."""
         of_threads = [thread.children() for thread in self.threads.copy()]
         return set(filter(_is_running_child, self.children.union(*of_threads)))
+
+
+_by_handler = WeakKeyDictionary[object, HandlerWork]()
+
+
+def work_of(check: object) -> HandlerWork:
+    """Take the handler's `AwaitCheck`, which identifies it in its context."""
+    return _by_handler.setdefault(check, HandlerWork())
 
 
 class WorkingThread:

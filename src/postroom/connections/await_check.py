@@ -15,7 +15,6 @@ from functools import update_wrapper
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple, Self, TypeVar, cast
 
-from postroom._internal.handler_work import HandlerWork
 from postroom.connections.detect import unwrapped
 
 F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
@@ -77,11 +76,9 @@ class _Failure(NamedTuple):
 class AwaitCheck:
     """Collects the `must_await` calls of a handler, which runs in its `with` block."""
 
-    __slots__ = ("failures", "token", "unfinished", "work")
+    __slots__ = ("__weakref__", "failures", "token", "unfinished")
 
     def __init__(self) -> None:
-        self.work = HandlerWork()
-        """Kept here, because this object identifies the handler in its context."""
         self.unfinished: dict[_Call, Coroutine[Any, Any, Any]] = {}
         self.failures: list[_Failure] = []
         self.token: Token[AwaitCheck | None] | None = None

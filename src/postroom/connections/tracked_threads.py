@@ -12,7 +12,7 @@ from functools import partial
 from types import NoneType
 from typing import Any, ParamSpec, TypeVar
 
-from postroom._internal.handler_work import HandlerWork, WorkingThread
+from postroom._internal.handler_work import HandlerWork, WorkingThread, work_of
 from postroom.connections.await_check import AwaitCheck, check_of_context, current_check
 
 P = ParamSpec("P")
@@ -24,7 +24,7 @@ _SESSION_VARIABLES = ("postroom_own_sessions", "postroom_used_sessions")
 
 def threads_working_for(check: AwaitCheck) -> set[int]:
     """Return the ids of the threads that are running a function of this handler."""
-    return {thread.ident for thread in check.work.threads.copy()} | anyio_threads(check)
+    return {thread.ident for thread in work_of(check).threads.copy()} | anyio_threads(check)
 
 
 def anyio_threads(check: AwaitCheck) -> set[int]:
@@ -59,13 +59,13 @@ def bypass_blocked_threads(check: AwaitCheck) -> None:
     """Keep the handler from filling the default executor, which also resolves host names."""
     run_in_executor: object = asyncio.get_running_loop().run_in_executor
     if isinstance(run_in_executor, _RunInExecutor):
-        run_in_executor.bypass(check.work)
+        run_in_executor.bypass(work_of(check))
 
 
 async def _start_program(start: Callable[..., Awaitable[Any]], /, *args: Any, **kwargs: Any) -> Any:
     transport, protocol = await start(*args, **kwargs)
     if (check := current_check()) is not None:
-        check.work.add_children({transport.get_pid()})
+        work_of(check).add_children({transport.get_pid()})
     return transport, protocol
 
 
@@ -90,7 +90,7 @@ class _RunInExecutor:
             return self._original(self._spare if executor is None else executor, func, *args)
 
         def tracked() -> T:
-            with WorkingThread(check.work, is_helper=True):
+            with WorkingThread(work_of(check), is_helper=True):
                 return func(*args)
 
         if executor is not None:

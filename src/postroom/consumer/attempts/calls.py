@@ -19,7 +19,7 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.call_groups import CallGroups
 from postroom._internal.combinations import warn_once
 from postroom._internal.frames import clear_locals
-from postroom._internal.handler_work import WorkingThread
+from postroom._internal.handler_work import WorkingThread, work_of
 from postroom._internal.observers import Observers
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
@@ -417,7 +417,7 @@ class Calls:
     ) -> object:
         job.in_call = True
         is_helper = await_check.token is not None  # of a coroutine, through `run_sync`
-        with WorkingThread(await_check.work, is_helper=is_helper), sessions():
+        with WorkingThread(work_of(await_check), is_helper=is_helper), sessions():
             return await call()
 
     def _run_sync(

@@ -15,6 +15,7 @@ from postroom._internal.handler_work import (
     children_of_thread,
     is_of_multiprocessing,
     kill_with_descendants,
+    work_of,
 )
 from postroom.connections.interrupts import cancel_django_statements
 from postroom.connections.tracked_threads import anyio_threads, threads_working_for
@@ -92,13 +93,13 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
 
 def programs_of(scope: ContextScope) -> list[int]:
     """Return the handler's children, except those of `multiprocessing`, which others may use."""
-    children = scope.await_check.work.running_children()
+    children = work_of(scope.await_check).running_children()
     return [pid for pid in children if not is_of_multiprocessing(pid)]
 
 
 def _add_children_in_anyio(scope: ContextScope, seconds: float) -> None:
     """Only their age tells them from the children of the thread's earlier functions."""
-    work = scope.await_check.work
+    work = work_of(scope.await_check)
     in_anyio = anyio_threads(scope.await_check)
     for thread in threading.enumerate():
         if thread.ident in in_anyio:

@@ -16,7 +16,7 @@ from threading import Thread
 from typing import Protocol
 
 from postroom._internal import watchdog
-from postroom._internal.handler_work import kill_with_descendants
+from postroom._internal.handler_work import kill_with_descendants, work_of
 from postroom._internal.replacement import (
     arm_exit,
     ends_by_itself,
@@ -152,7 +152,7 @@ class HandlerStopper:
         """Call it in any thread, when the process exits and so needs no pool any more."""
         for attempt in self._forced.copy():
             if attempt.scope is not None:
-                kill_with_descendants(attempt.scope.await_check.work.running_children())
+                kill_with_descendants(work_of(attempt.scope.await_check).running_children())
 
     def _check(self, last_check: float) -> None:
         for attempt in self._running.attempts if self.limits else ():
@@ -198,7 +198,7 @@ class HandlerStopper:
         self._forced.setdefault(attempt, time.monotonic())
         self._needs_checks.set()
         if (scope := attempt.scope) is not None:
-            scope.await_check.work.must_stop = True
+            work_of(scope.await_check).must_stop = True
             if scope.block is not None and attempt.forced is not None:
                 scope.block.interrupt(attempt.forced)
 
@@ -275,4 +275,4 @@ def _has_children(attempt: Attempt) -> bool:
     scope = attempt.scope
     if scope is None or (scope.has_returned and attempt.forced is None):
         return False
-    return bool(scope.await_check.work.running_children())
+    return bool(work_of(scope.await_check).running_children())

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any, TypeVar, cast
 
 from postroom._internal.derived_ids import connections_in_use, without_cause
-from postroom._internal.handler_work import WorkingThread
+from postroom._internal.handler_work import WorkingThread, work_of
 from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after
 from postroom.codecs.unique import options_of
@@ -176,7 +176,7 @@ class Executor:
         transaction = None
         in_thread: AbstractContextManager[None] = _NOTHING
         if isinstance(job, ThreadJob):
-            in_thread = WorkingThread(scope.await_check.work, is_helper=False)
+            in_thread = WorkingThread(work_of(scope.await_check), is_helper=False)
         try:
             with in_thread, as_cause, span.current(), hook_check:
                 async with self._begin(job) as connection:
