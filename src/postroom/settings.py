@@ -14,9 +14,8 @@ from urllib.parse import quote, unquote
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
-from postroom._internal.durations import Duration, convert_durations, duration
+from postroom._internal.durations import DEFAULT_LIMIT, Duration, convert_durations, duration
 from postroom._internal.endpoint import Endpoint
-from postroom._internal.long_attempts import DEFAULT_LIMIT
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import (
     COUNT,

@@ -18,13 +18,35 @@ from postroom.consumer.attempts import running, turns
 from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sql.group_commit import GroupCommit
+from postroom.testing.clock import ManualClock
 from tests.observe.monitored import monitored, problems
-from tests.operations.test_running import MINUTE, app, clock, start  # noqa: F401
 from tests.support import postgresql, servers
 from tests.support.waiting import until
-from tests.support.workers import record
+from tests.support.workers import ROUTE, attempt_at, record, store_messages
 from tests.tasks.conftest import engine_url
 from tests.web.test_workers import console_of, visiting
+
+MINUTE = timedelta(minutes=1)
+
+
+@pytest.fixture
+def clock():
+    return ManualClock()
+
+
+@pytest.fixture
+async def app(clock):
+    store = MemoryStore(clock=clock)
+    async with Postroom(Settings(broker="memory:"), store=store, observers=()) as app:
+        await store.lease("w", routes={ROUTE: True}, lease=1000 * MINUTE, renewal=MINUTE)
+        yield app
+
+
+async def start(app, *keys, limit):
+    """Store a message for each key, and return an attempt at the first."""
+    messages = [Message(type="t", key=key, payload=b"") for key in keys]
+    await store_messages(app.store, messages)
+    return attempt_at(await app.store.now(), messages[0], limit=limit)
 
 
 @pytest.fixture(autouse=True)
@@ -54,7 +76,7 @@ async def exporting(calls=1, cron=None, **options):
             with store.begin() as transaction:
                 for _ in range(calls):
                     export.defer(transaction)
-            await status_with(shop, lambda status: len(status.attempts) == calls)
+            await status_with(shop, lambda status: len(status.attempts) >= calls)
             yield shop
         finally:
             release.set()
@@ -94,7 +116,7 @@ async def test_readiness_and_status_apply_the_same_limit(options, longest, is_re
 
 
 @pytest.mark.parametrize(("keys", "concurrency"), [(["k"] * 150, 8), (["k", "other", None], 1)])
-async def test_stored_messages_do_not_age_behind_a_call(app, clock, keys, concurrency):  # noqa: F811
+async def test_stored_messages_do_not_age_behind_a_call(app, clock, keys, concurrency):
     attempt = await start(app, *keys, limit=3600)
     clock.advance(30 * MINUTE)
     await record(app.store, attempt, concurrency=concurrency)
@@ -103,7 +125,7 @@ async def test_stored_messages_do_not_age_behind_a_call(app, clock, keys, concur
 
 
 @pytest.mark.parametrize(("minutes_before", "is_behind"), [(0, False), (20, True), (None, False)])
-async def test_a_queue_does_not_age_behind_a_call(app, clock, minutes_before, is_behind):  # noqa: F811
+async def test_a_queue_does_not_age_behind_a_call(app, clock, minutes_before, is_behind):
     attempt = await start(app, "k", limit=3600)
     since = None if minutes_before is None else clock.now() - minutes_before * MINUTE
     clock.advance(30 * MINUTE)
@@ -138,6 +160,14 @@ async def test_a_triggered_run_is_shown_as_running():
 
     assert status.state_of(status.schedules[0]) == "running"
     assert "running now" in screen(status)
+
+
+@pytest.mark.parametrize(("time_limit", "is_late"), [("1h", False), (None, True)])
+async def test_a_tick_is_not_late_behind_a_run_within_its_limit(time_limit, is_late):
+    async with exporting(calls=0, cron="1s", time_limit=time_limit) as shop:
+        status = await status_with(shop, lambda status: status.attempts)
+
+    assert (status.runs_of(status.schedules[0]).due_since is not None) is is_late
 
 
 async def test_the_confirmation_of_a_cancel_names_the_hook():
@@ -213,7 +243,10 @@ async def test_a_rolling_deploy_during_a_long_handler_is_healthy(server, mode, t
     def worker(url):
         settings = Settings(broker=f"sqlite:///{tmp_path}/broker.db")
         shop = Postroom.from_url(engine_url(url), settings=settings, observers=[seen.append])
-        consumer = shop.consumer("billing", mode=mode, lease=6, poll=0.05, time_limit="1h")
+        # With one slot, "other" starts only after the new worker has tried the redelivery.
+        consumer = shop.consumer(
+            "billing", mode=mode, concurrency=1, lease=6, poll=0.05, time_limit="1h"
+        )
 
         @consumer.on("t")
         def charge(message, _context):
@@ -237,8 +270,13 @@ async def test_a_rolling_deploy_during_a_long_handler_is_healthy(server, mode, t
                 await publish("next", "ann")
                 await status_with(new, lambda status: status.attempts)
                 async with new.running_consumer(new.consumers[0]):
+                    await until(
+                        lambda: sum(type(event) is events.Subscribed for event in seen) == 2
+                    )
                     stop.set()
-                    await status_with(new, lambda status: "stopping" in str(status.consumers))
+                    await status_with(
+                        new, lambda status: status.brokers[0].queues[0].consumers == 1
+                    )
                     await publish("other", "bob")
                     await until(lambda: "other" in started)
                     if mode == "direct":
@@ -256,5 +294,5 @@ async def test_a_rolling_deploy_during_a_long_handler_is_healthy(server, mode, t
     assert status.problems == ()
     assert [wait.code for wait in timeline.waits] == ["running"]
     assert (report.reasons, report.warnings) == ((), ())
-    assert not any(isinstance(event, events.LockWait) for event in seen)
+    assert not any(isinstance(event, events.LockWait | events.AcknowledgeFailed) for event in seen)
     assert started == ["long", "other", "next"]

@@ -8,6 +8,8 @@ from postroom._internal.redact import redacted
 
 Duration = timedelta | float | str
 """A timedelta, a number of seconds, or text such as `"30s"`."""
+DEFAULT_LIMIT = timedelta(minutes=15)
+"""The default of `health.max_queue_age` and of `Health.longest_handler`."""
 
 
 def to_timedelta(name: str, given: Duration, error: type[Exception] = ValueError) -> timedelta:

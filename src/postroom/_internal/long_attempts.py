@@ -5,9 +5,6 @@ from contextvars import ContextVar
 from datetime import timedelta
 from typing import NamedTuple
 
-DEFAULT_LIMIT = timedelta(minutes=15)
-"""The default of `health.max_queue_age` and of `Health.longest_handler`."""
-
 
 def is_overdue(seconds: float, limit: float | None, default: timedelta) -> bool:
     """Return whether an attempt has passed its own limit or, without one, the default."""

@@ -11,8 +11,8 @@ from threading import Lock
 from typing import Any
 
 from postroom import events
+from postroom._internal.durations import DEFAULT_LIMIT
 from postroom._internal.long_attempts import (
-    DEFAULT_LIMIT,
     ReadHandlers,
     RunningHandler,
     is_overdue,

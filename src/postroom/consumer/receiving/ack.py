@@ -23,6 +23,8 @@ class SubscriptionState:
         """Resolves to the reason, or fails with a permanent error."""
         self.progressed = False
         """Whether the broker has received the result of any delivery of this subscription."""
+        self.is_left = False
+        """Whether a stop has left its running deliveries to other processes."""
 
     def end(self, reason: str) -> None:
         """End the subscription because of a transient problem."""
@@ -93,6 +95,8 @@ class Acknowledger:
 
     def report_lost(self, delivery: Delivery, error: PostroomError) -> None:
         """Report that the broker did not receive the result of a delivery."""
+        if self.subscription.is_left:
+            return  # the process that has it now finds its inbox row
         if isinstance(error, BrokerUnavailable):
             # Until we unsubscribe, the broker counts it as in flight and its key is blocked.
             self.subscription.end(error.reason)

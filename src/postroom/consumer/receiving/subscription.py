@@ -180,6 +180,7 @@ class Subscription:
                 await worker.end(within=self._options.stalled_after)
                 if stop.is_set() and not self._may_redeliver_running():
                     await worker.end()
+                self._state.is_left = stop.is_set()
 
     async def _add_unidentified(
         self, delivery: Delivery, identified: Delivery, worker: KeyScheduler | StoreFirstWriter

@@ -43,7 +43,8 @@ async def cancel(context: Context) -> Response:
         )
         return context.render("cancel.html", id=message_id, result=result, attempts=())
     sources = await Sources(target.postroom, target.consumers).open()
-    attempts = [request.attempt for request in await find_attempts(sources, message_id, consumer)]
+    requests = await find_attempts(sources, message_id, consumer)
+    attempts = [request.attempt for request in requests if request.attempt]
     workers = [worker for _, worker in await read_workers(sources)]
     effects = cancel_effects(attempts[0], workers) if attempts else ""
     return context.render(

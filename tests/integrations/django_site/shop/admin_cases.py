@@ -258,7 +258,7 @@ class MainTests(AdminCase):
         assert "becomes a dead letter" in text(confirmation)
         assert not any(b"<img src=x" in shown.content for shown in (page, confirmation, result))
         assert "/cancel/" not in text(read_only)
-        assert "has not answered yet" in text(result)
+        assert "has not confirmed it yet" in text(result)
         assert "not running now" in text(gone)
         assert asyncio.run(heartbeat()) == [f"django:{operator.username}"]
         assert audit_log() == [("cancel", f"django:{operator.username}", 1)]
