@@ -153,7 +153,7 @@ def effects(app):
     "kind", [{"transaction": True}, {}, {"is_async": True}], ids=["transaction", "sync", "async"]
 )
 async def test_a_long_call_is_seen_and_cancelled_and_its_key_continues(jobs, kind):
-    async with jobs.worker(on_dead="park", **kind) as app:
+    async with jobs.worker(**kind) as app:
         with app.begin() as session:
             (message,) = app.long.using(key="k").defer(session, "long")
             app.quick.using(key="k").defer(session, "next")
