@@ -4,12 +4,10 @@ import asyncio
 import json
 from collections.abc import Sequence
 from datetime import timedelta
-from types import SimpleNamespace
 
 import pytest
 
 from postroom import events
-from postroom._internal.long_attempts import RunningHandler, running_handlers
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.observe.health import Health, Report
@@ -146,33 +144,33 @@ def test_a_loop_that_hangs_is_told_and_in_the_end_only_a_new_start_helps() -> No
     assert (back.ready, back.live) == (True, True)
 
 
-@pytest.fixture
-def starts(monkeypatch):
-    """Stand in for a consumer's record: the times at which its running handlers began."""
-    times = []
-
-    def read(now):
-        return [RunningHandler("pay", "t m1", now - at, is_long=True, limit=None) for at in times]
-
-    monkeypatch.setattr("postroom.observe.health.time", SimpleNamespace(monotonic=lambda: 0))
-    token = running_handlers.set(read)
-    yield times
-    running_handlers.reset(token)
-
-
-def test_a_handler_that_does_not_end_is_told(starts) -> None:
+@pytest.mark.parametrize(
+    "end",
+    [
+        events.Committed(consumer="billing", message=MESSAGE, seconds=1),
+        events.HandlerFailed(
+            consumer="billing", message=MESSAGE, error="", attempt=1, delay=SECONDS
+        ),
+        events.RolledBack(consumer="billing", message=MESSAGE),
+    ],
+)
+def test_a_handler_that_does_not_end_is_told(end: events.Event) -> None:
     watch = Watch(events.ConsumerStarted(consumer="billing", topics=("t",)))
     watch.see(events.Subscribed(consumer="billing"))
-    starts.append(watch.now)
+    watch.see(events.Handling(consumer="billing", message=MESSAGE, handler="pay"))
 
-    assert watch.after(899).ready
+    assert watch.after(899, events.Handled(consumer="billing", message=MESSAGE)).ready
     hanging = watch.after(2)
-    starts.clear()
+    back = (events.ConsumerResumed(consumer="billing", stored=True),)
+    ended = watch.see(end, events.Subscribed(consumer="billing"), *back)
 
     assert hanging.reasons == (
-        "consumer billing has a handler that does not finish: pay began 901 s ago, on t m1",
+        (
+            "consumer billing has a handler that does not finish: "
+            f"pay began 901 s ago, on t {MESSAGE.id}"
+        ),
     )
-    assert watch.see().ready
+    assert ended.ready
 
 
 def test_what_ends_by_an_error_is_not_live_until_another_stands_for_it() -> None:
@@ -280,18 +278,17 @@ async def test_an_address_in_use_is_refused() -> None:
 
 
 @pytest.mark.parametrize("began_before", [True, False])
-def test_a_long_call_does_not_keep_a_recovered_consumer_paused(began_before, starts):
+def test_a_long_call_does_not_keep_a_recovered_consumer_paused(began_before):
+    call = events.Handling(consumer="billing", message=MESSAGE, handler="export")
     outage = (
         events.ConsumerPaused(consumer="billing", error="gone", delay=SECONDS, stored=True),
         events.ConsumerResumed(consumer="billing", stored=True),
     )
-    watch = Watch(*LIFE)
-    if began_before:
-        starts.append(watch.now)
+    watch = Watch(*LIFE, *[call] * began_before)
     watch.after(1, *outage, *outage)
     assert watch.health.stall("billing")[0] == "gone"
     if not began_before:
-        starts.append(watch.now)
+        watch.see(call)
         other = Message(type="t", payload=b"")
         watch.after(100, events.Committed(consumer="billing", message=other, seconds=1))
 

@@ -51,7 +51,7 @@ async def start(app, *keys, limit):
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr(running, "_LONG", 0.05)
+    monkeypatch.setattr(running, "LONG", 0.05)
 
 
 @asynccontextmanager

@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import text
 
 from postroom import Message, Postroom, Query, RetryPolicy, Settings, State
-from postroom._internal.cancellations import digest_of
+from postroom._internal.reserved_rows import digest_of
 from postroom.abilities.workers import HandOver, fingerprint
 from postroom.consumer.attempts import running, stats
 from postroom.errors import InvalidOperation, MessageNotFound
@@ -33,7 +33,7 @@ MINUTE = timedelta(minutes=1)
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr(running, "_LONG", 0.2)
+    monkeypatch.setattr(running, "LONG", 0.2)
     monkeypatch.setattr(cancel, "_POLL", 0.02)
 
 
@@ -101,7 +101,7 @@ async def see_protect_and_cancel(jobs, *, transaction):  # noqa: F811
 
 @pytest.mark.soak
 async def test_a_task_that_has_just_started_is_waited_for(tmp_path, monkeypatch):
-    monkeypatch.setattr(running, "_LONG", 0.8)
+    monkeypatch.setattr(running, "LONG", 0.8)
     work = Jobs(f"sqlite:///{tmp_path}/shop.db")
     async with work.worker() as app, operating(app) as operations:
         message_id = defer(app, app.long, "long")

@@ -114,7 +114,7 @@ async def test_a_connected_consumer_without_a_heartbeat_is_degraded(broker, tmp_
 
 @pytest.mark.parametrize("server", servers.needed(servers.postgresql_servers()[:1], "PostgreSQL"))
 async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeypatch):
-    monkeypatch.setattr("postroom.consumer.attempts.running._LONG", 0.01)
+    monkeypatch.setattr("postroom.consumer.attempts.running.LONG", 0.01)
     monkeypatch.setattr("postroom.observe.stalls._TICK", 0.01)
     with database(server.url) as url:
         settings, pool = Settings(store=url, broker="memory:"), asyncpg.create_pool(url, min_size=1)
@@ -144,7 +144,7 @@ async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeyp
 @pytest.mark.parametrize("broker", only("rabbitmq"), indirect=True)
 async def test_a_handler_that_hangs_with_the_sqlite_write_lock(broker, tmp_path, monkeypatch):
     """The only message is in flight, and the consumer has neither a heartbeat nor a commit."""
-    monkeypatch.setattr("postroom.consumer.attempts.running._LONG", 0.01)
+    monkeypatch.setattr("postroom.consumer.attempts.running.LONG", 0.01)
     monkeypatch.setattr("postroom.observe.stalls._TICK", 0.01)
     path, release = tmp_path / "shop.db", threading.Event()
     consumer = consumer_in(path, GROUP, mode="broker")

@@ -71,6 +71,8 @@ async def test_a_delayed_call_is_cancelled_without_a_worker_and_its_hook_runs(jo
         result = await Operations(app).cancel(call.id, actor="ann")
 
         assert result.outcome == "cancelled"
+        timeline = await Operations(app).timeline(call.id)
+        assert "cancelled" in {wait.code for wait in timeline.waits}
         async with running(app.consumers[0], None):
             await until(lambda: errors)
         await Operations(app).discard_dead(TASKS).apply(actor="ann")

@@ -24,7 +24,7 @@ CARD = "4242-4242"
 @asynccontextmanager
 async def working(monkeypatch):
     """Yield an application with a running sensitive task, one behind it, and two that failed."""
-    monkeypatch.setattr(running, "_LONG", 0.05)
+    monkeypatch.setattr(running, "LONG", 0.05)
     monkeypatch.setattr(heartbeat, "_ACTIVE", 0.05)
     store = MemoryStore()
     app = Postroom(Settings(broker="memory:"), store=store)

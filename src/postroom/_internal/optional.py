@@ -2,9 +2,9 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
+from typing import Protocol, runtime_checkable
 
 from postroom._internal.browsing import Browsable, RangeSearchable
-from postroom._internal.cancellations import KeepsCancellations
 from postroom._internal.positions import Positioned
 from postroom._internal.pruning import VersionAges
 from postroom.abilities.archiving import Archivable
@@ -27,6 +27,27 @@ from postroom.store import (
     Store,
     Upgradable,
 )
+
+
+@runtime_checkable
+class KeepsCancellations(RecordsWorkers, Protocol):
+    """Internal: without it, a cancellation ends one attempt, and waiting messages have none."""
+
+    async def cancellations(self, consumer: str) -> Mapping[str, str]:
+        """Return the actors of the requests to `all_workers`, by the message's fingerprint."""
+        ...
+
+    async def clear_cancellations(self, consumer: str, fingerprints: Collection[str]) -> None:
+        """Let these messages run again."""
+        ...
+
+    async def make_due(self, seq: int) -> None:
+        """End the delay of a scheduled or waiting row."""
+        ...
+
+    async def existing_seqs(self, seqs: Sequence[int]) -> Collection[int]:
+        """Return those whose rows have not been deleted."""
+        ...
 
 
 class Abilities:

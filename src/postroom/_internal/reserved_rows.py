@@ -6,7 +6,7 @@ column. docs/reference/tables.md lists them for operators.
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from hashlib import sha256
@@ -122,6 +122,16 @@ def bucket_key(consumer: str) -> VersionKey:
 def is_consumer(name: str) -> bool:
     """Return whether a version row with this `consumer` is not a reserved one."""
     return name != _NO_CONSUMER
+
+
+def all_workers(consumer: str) -> str:
+    """Return the name by which `request_cancel` reaches a consumer's present and future workers."""
+    return f"postroom:consumer:{digest_of([consumer])}"  # a long name would not fit the column
+
+
+def digest_of(names: Collection[str]) -> str:
+    """Return a short hash; with it, a heartbeat confirms the cancellations that it has read."""
+    return sha256(" ".join(sorted(names)).encode()).hexdigest()[:16]
 
 
 def probe_id() -> str:

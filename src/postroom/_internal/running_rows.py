@@ -10,6 +10,8 @@ from postroom.errors import InvalidOperation, printable
 from postroom.message import Entry, State
 from postroom.store import Query, Store, inbox_route
 
+DISCARD_NOTICED_WITHIN = 1.0
+"""Seconds after which no worker starts a discarded row that it had already read."""
 _NAMED = 3
 
 

@@ -3,6 +3,7 @@
 import sqlite3
 import struct
 from collections.abc import Iterator
+from traceback import walk_tb
 from typing import Any
 
 from postroom.abilities.failover import OtherServerError
@@ -15,11 +16,11 @@ from postroom.connections.logins import (
 )
 from postroom.connections.paramstyle import STYLES, translate
 from postroom.connections.sqlstates import (
+    DISK_FULL,
+    IN_FAILED_TRANSACTION,
     POOLER_ERRORS,
     conflicting,
     django_cause,
-    failed,
-    full,
     missing,
     outage_reason,
     sqlstate,
@@ -106,8 +107,9 @@ def conflict(error: BaseException) -> bool:
 
 def rolled_back(error: BaseException) -> bool:
     """Return whether MySQL or SQL Server has ended the transaction with this error."""
-    return mysql_errors.rolled_back(mysql_number(error)) or mssql_errors.rolled_back(
-        _mssql_number(error)
+    return (
+        mysql_number(error) in mysql_errors.ROLLED_BACK
+        or _mssql_number(error) in mssql_errors.ROLLED_BACK
     )
 
 
@@ -159,9 +161,9 @@ def disk_full(error: BaseException) -> bool:
     """Return whether the error, or one in its `__cause__` chain, means a full database disk."""
     return any(
         getattr(_original(cause), "sqlite_errorcode", None) in _NO_SPACE
-        or full(code_of(cause))
-        or mysql_errors.full(mysql_number(cause))
-        or mssql_errors.full(_mssql_number(cause))
+        or code_of(cause) == DISK_FULL
+        or mysql_number(cause) in mysql_errors.FULL
+        or _mssql_number(cause) in mssql_errors.FULL
         for cause in _causes(error)
     )
 
@@ -211,8 +213,8 @@ def caused_by_data(error: BaseException) -> bool:
     return (
         (code_of(error) or "").startswith(("22", "23", "54", "P0"))
         or _sqlite_code(error) in (sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_CONSTRAINT)
-        or mysql_errors.bad_data(mysql_number(error))
-        or mssql_errors.bad_data(_mssql_number(error))
+        or mysql_number(error) in mysql_errors.BAD_DATA
+        or _mssql_number(error) in mssql_errors.BAD_DATA
         or isinstance(original, ValueError | OverflowError)
         or _is(original, "DataError")
         or _is(original, "IntegrityError")
@@ -252,7 +254,7 @@ def explain(error: Exception, statement: Statement) -> None:
     """
     original = _original(error)
     code = sqlstate(original)
-    if failed(code):
+    if code == IN_FAILED_TRANSACTION:
         raise FailedTransaction(FAILED) from error
     if statement.name and _is_ours(error, statement):
         vars(error)[_STATEMENT] = statement.name
@@ -377,10 +379,8 @@ def _raised_in(error: BaseException, places: set[str]) -> bool:
 
 def _frames(error: BaseException) -> Iterator[tuple[str, str]]:
     """Yield the module and function of each frame of the traceback."""
-    trace = error.__traceback__
-    while trace is not None:
-        yield str(trace.tb_frame.f_globals.get("__name__")), trace.tb_frame.f_code.co_name
-        trace = trace.tb_next
+    for frame, _ in walk_tb(error.__traceback__):
+        yield str(frame.f_globals.get("__name__")), frame.f_code.co_name
 
 
 def _from(module: str, error: BaseException) -> bool:

@@ -13,6 +13,7 @@ from typing import Any
 from postroom import events
 from postroom._internal.durations import DEFAULT_LIMIT
 from postroom._internal.long_attempts import (
+    LONG,
     ReadHandlers,
     RunningHandler,
     is_overdue,
@@ -42,6 +43,7 @@ _OF_OUTAGES = (
     *(events.StoreLost, events.StoreBack),
     *(events.Paused, events.Resumed, events.Reached),
 )
+_OF_HANDLERS = (events.Handling, events.Committed, events.RolledBack, events.HandlerFailed)
 _OF_CONSUMERS = (
     *(events.Subscribed, events.ConsumerStopped),
     *(events.ConsumerPaused, events.ConsumerResumed),
@@ -108,7 +110,8 @@ def _oldest_calls(handlers: Iterable[RunningHandler]) -> Iterable[str]:
     """Describe the first call of each handler."""
     calls: dict[str, str] = {}
     for handler in handlers:
-        text = f"{handler.name} began {handler.seconds:.0f} s ago, on {handler.message}"
+        message = handler.message
+        text = f"{handler.name} began {handler.seconds:.0f} s ago, on {message.type} {message.id}"
         calls.setdefault(handler.name, text)
     return calls.values()
 
@@ -124,7 +127,10 @@ class _Component:
     """When the lease was renewed, and when it expires."""
     loops: dict[str, tuple[float, float]] = field(default_factory=dict)
     """By loop: when it last ran, and the time within which it should run again."""
-    handlers: ReadHandlers = field(default=lambda _now: ())
+    record: ReadHandlers | None = None
+    """Reads the consumer's running attempts."""
+    announced: dict[str, tuple[float, events.Handling]] = field(default_factory=dict)
+    """By message id; stands in for `record` if a program passes the events on by itself."""
     failed: bool = False
     warnings: tuple[str, ...] = ()
     resumed_at: float = -math.inf
@@ -135,6 +141,15 @@ class _Component:
     last_problem: tuple[float, str] = (-math.inf, "")
     last_warning: tuple[float, str] = (-math.inf, "")
     """Each with its expiry: these are reported again while they last, and have no end event."""
+
+    def handlers(self, now: float) -> Sequence[RunningHandler]:
+        """Return the running handlers, oldest first."""
+        if self.record is not None:
+            return self.record(now)
+        return [
+            RunningHandler(event.handler or "it", event.message, now - at, now - at > LONG, None)
+            for at, event in self.announced.values()
+        ]
 
     def reasons(self, now: float, longest_handler: timedelta) -> Iterator[str]:
         """Yield the current problems."""
@@ -216,9 +231,9 @@ class Health:
         self._notes: dict[type[events.Event], Callable[[Any], None]] = {
             **dict.fromkeys(_OF_RELAYS, self._note_relay),
             **dict.fromkeys(_OF_OUTAGES, self._note_outage),
+            **dict.fromkeys(_OF_HANDLERS, self._note_message),
             **dict.fromkeys(_OF_CONSUMERS, self._note_consumer),
             events.ConsumerStarted: self._note_start,
-            events.Committed: self._note_commit,
             events.OperatorPaused: self._note_operator_pause,
             events.OperatorResumed: self._note_operator_resume,
             events.LockWait: self._note_lock_wait,
@@ -432,15 +447,18 @@ class Health:
                 self._end(f"consumer {name}", error)
 
     def _note_start(self, event: events.ConsumerStarted) -> None:
-        read = running_handlers.get()
-        offset = time.monotonic() - self._elapsed()
-        self._parts[f"consumer {event.consumer}"] = _Component(
-            {"broker": "has not subscribed yet"}, handlers=lambda now: read(now + offset)
-        )
+        part = _Component({"broker": "has not subscribed yet"})
+        self._parts[f"consumer {event.consumer}"] = part
+        if (read := running_handlers.get()) is not None:
+            offset = time.monotonic() - self._elapsed()
+            part.record = lambda now: read(now + offset)
 
-    def _note_commit(self, event: events.Committed) -> None:
-        part = self._parts.get(f"consumer {event.consumer}")
-        if part is not None and part.pauses:
+    def _note_message(self, event: Any) -> None:
+        part = self._part(f"consumer {event.consumer}")
+        part.announced.pop(event.message.id, None)
+        if part.record is None and isinstance(event, events.Handling):
+            part.announced[event.message.id] = self._elapsed(), event
+        if part.pauses and isinstance(event, events.Committed):
             # Between repeated pauses, a commit is no recovery until it has stayed up for a while.
             ended_before = self._elapsed() if part.repeats_pause else math.inf
             part.pauses = {

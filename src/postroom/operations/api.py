@@ -27,16 +27,14 @@ from postroom.operations.changes.schedules import trigger
 from postroom.operations.changes.sent import plan_sent
 from postroom.operations.changes.token import decode
 from postroom.operations.changes.unsent import plan_unsent
-from postroom.operations.dead.groups import DeadGroups, dead_listing
-from postroom.operations.dead.oldest import DeadMessages, oldest_dead
+from postroom.operations.dead.groups import DeadGroups, DeadMessages, dead_listing, oldest_dead
 from postroom.operations.dead.scan import MessageScan, Scope
-from postroom.operations.lists import Listing, Lists
+from postroom.operations.lists import BlockedKey, Listing, Lists
 from postroom.operations.members import AnyConsumer
 from postroom.operations.reconcile.compare import compare
 from postroom.operations.reconcile.model import Reconciliation
 from postroom.operations.reconcile.repair import plan_repair
 from postroom.operations.rehearsal import Rehearsal, Rehearser
-from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, checked_limit, find_message
 from postroom.operations.sources import Sources, require_consumers

@@ -50,6 +50,7 @@ PLANS = {
     "set-waiting": ["PRIMARY KEY (rowid=?)"],
     "reidentify": ["PRIMARY KEY (rowid=?)"],
     "reidentify-dead": ["PRIMARY KEY (rowid=?)"],
+    "make-due": ["PRIMARY KEY (rowid=?)"],
     "set-dead": ["PRIMARY KEY (rowid=?)"],
     "set-sent": ["PRIMARY KEY (rowid=?)"],
     "delete-row": ["PRIMARY KEY (rowid=?)"],

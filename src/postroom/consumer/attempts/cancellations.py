@@ -11,7 +11,8 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 
-from postroom._internal.cancellations import KeepsCancellations, all_workers, digest_of
+from postroom._internal.optional import KeepsCancellations
+from postroom._internal.reserved_rows import all_workers, digest_of
 from postroom.abilities.workers import fingerprint
 from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.failures import CancelledByRequest
@@ -31,8 +32,8 @@ class Cancellations:
         self._known_at_last_tick: set[str] = set()
         self._read_at = -math.inf
         self._reading = asyncio.Lock()
-        self.digest: str | None = None
-        """Of the copy; None before the first read, and if the store keeps no cancellations."""
+        self.digest = digest_of(()) if isinstance(options.store, KeepsCancellations) else None
+        """Of the copy; None if the store keeps no cancellations."""
         self.has_heartbeat: asyncio.Event | None = None
         """Set after the first heartbeat was tried; None where there are none, as in tests."""
 
@@ -80,7 +81,7 @@ class Cancellations:
             await self.refresh(0 if running.attempts else self._options.lease.total_seconds() / 3)
             # A tick late, so that a peer which waits for the inbox row's lock has read it too.
             due = self._known_at_last_tick & self._actors.keys()
-            running.cancel({name: self._actors[name] for name in due})
+            running.stopper.cancel({name: self._actors[name] for name in due})
             self._known_at_last_tick = set(self._actors)
             await asyncio.sleep(running.tick)
 
@@ -88,9 +89,10 @@ class Cancellations:
         """Interrupt attempts for the requests that name only this worker, as release 0.5 sends."""
         options = self._options
         if requests and options.broker and isinstance(options.store, KeepsCancellations):
-            for message in [attempt.message for attempt in self._running.attempts]:
-                if actor := requests.get(fingerprint(message.id)):
-                    with suppress(StoreError):  # without the grant, a redelivery runs again
+            with suppress(StoreError):  # without the grant, a redelivery runs again
+                for message in [attempt.message for attempt in self._running.attempts]:
+                    if actor := requests.get(fingerprint(message.id)):
                         name = all_workers(options.name)
                         await options.store.request_cancel(name, message.id, actor=actor)
-        self._running.cancel(requests)
+                return  # `watch` interrupts them
+        self._running.stopper.cancel(requests)

@@ -50,7 +50,7 @@ _MAX_UNCOUNTED = 5
 _MIN_SECONDS = 10.0
 _HAS_IDLE_TIMEOUT = (
     "select 1 from pg_settings where name = 'idle_in_transaction_session_timeout' "
-    "and cast(setting as float) between 1 and cast(:ms as float)"
+    "and cast(setting as bigint) between 1 and cast(:ms as bigint)"
 )
 _IDLE_TIMEOUT = (
     "the handler lost its connection again, and ran for longer than the server's "
@@ -166,7 +166,7 @@ class FailureClassifier:
         # asyncpg and psycopg2 drop the server's reason, so ask after a second lost connection.
         is_postgresql = self._database.executor.store_driver == "postgresql"
         if is_postgresql and connection_lost(error) and self._outages.has_errors(message.id):
-            values = {"ms": 1000 * (time.monotonic() - attempt.started)}
+            values = {"ms": int(1000 * (time.monotonic() - attempt.started))}
             with suppress(Exception):  # then it is an outage
                 if await self._database.write(Statement(_HAS_IDLE_TIMEOUT, [values])):
                     return self._by_policy(message, HandlerTimeout(_IDLE_TIMEOUT))

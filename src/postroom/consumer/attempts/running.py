@@ -3,14 +3,10 @@
 import asyncio
 import math
 import time
-from collections.abc import Mapping
 from weakref import WeakSet
 
-from postroom._internal.long_attempts import RunningHandler
-from postroom._internal.replacement import (
-    has_standby,
-    owns_process,
-)
+from postroom._internal.long_attempts import LONG, RunningHandler
+from postroom._internal.replacement import has_standby, owns_process
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats
@@ -19,8 +15,6 @@ from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 
-_LONG = 3.0
-"""The most seconds after which an attempt is long."""
 _in_process: "WeakSet[RunningAttempts]" = WeakSet()
 
 
@@ -33,7 +27,7 @@ class RunningAttempts:
         """Counts those that have ended."""
         self.attempts: dict[Attempt, float] = {}
         """When each began, which includes its waits for a turn, a connection or a lock."""
-        self.long_after = min(options.stalled_after, _LONG)
+        self.long_after = min(options.stalled_after, LONG)
         """Seconds after which an attempt is listed, and other keys stop waiting for it."""
         self.are_recorded = False
         """Whether the store has the tables for heartbeats."""
@@ -87,7 +81,7 @@ class RunningAttempts:
         return [
             RunningHandler(
                 name=attempt.registration.name,
-                message=f"{attempt.message.type} {attempt.message.id}",
+                message=attempt.message,
                 seconds=now - attempt.started,
                 is_long=now - attempt.started > self.long_after,
                 limit=self.limit(attempt),
@@ -110,10 +104,6 @@ class RunningAttempts:
         limit = (registration and registration.time_limit) or self._options.time_limit
         return math.inf if limit is None else limit.total_seconds()
 
-    def cancel(self, requests: Mapping[str, str]) -> None:
-        """Interrupt the attempts with these fingerprints; the values say who has asked."""
-        self.stopper.cancel(requests)
-
     async def release_idle_connections(self) -> None:
         """In a worker process, free the handlers' connections whenever no consumer has work."""
         while owns_process():
@@ -124,7 +114,7 @@ class RunningAttempts:
     def process_has_long_attempts(self, since: float) -> bool:
         """Also count an attempt that began soon after the hang at `since`: it may become long."""
         return any(
-            running.long() or any(attempt.started < since + _LONG for attempt in running.attempts)
+            running.long() or any(attempt.started < since + LONG for attempt in running.attempts)
             for running in _in_process
             if running.turns is self.turns
         )

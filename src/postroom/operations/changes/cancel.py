@@ -9,8 +9,7 @@ from datetime import timedelta
 from typing import Literal, cast
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.cancellations import all_workers, digest_of
-from postroom._internal.reserved_rows import CANCELLED_BY
+from postroom._internal.reserved_rows import CANCELLED_BY, all_workers, digest_of
 from postroom._internal.running_rows import is_handed_over
 from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
 from postroom.errors import (

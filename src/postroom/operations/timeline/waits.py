@@ -49,7 +49,7 @@ class Wait:
 
     code: str
     """`dead`, `retry`, `behind`, `version_gap`, `scheduled`, `queued`, `running`, `paused`,
-    `no_relay`, `not_running` or `operator_pause`; later releases may add others."""
+    `cancelled`, `no_relay`, `not_running` or `operator_pause`; later releases may add others."""
     route: str
     """The outbox route, or `inbox:NAME` for a consumer."""
     text: str
@@ -102,6 +102,11 @@ async def row_waits(evidence: Evidence, database: Database, row: Entry) -> list[
         # On SQLite, a handler's transaction keeps its process from renewing the lease.
         stopped = [wait for wait in stopped if wait.code != "not_running"]
     stopped += operator_pause(evidence, database, row.route)
+    if row.state is not State.DEAD and (consumer := consumer_of(row.route)):
+        cancelled = await database.abilities.cancelled(consumer)
+        if actor := cancelled.get(fingerprint(row.message.id)):
+            text = f"it was cancelled by {actor}, and becomes a dead letter when its turn comes"
+            stopped.insert(0, Wait(code="cancelled", route=row.route, text=text))
     waits = stopped if stopped and own.code == "queued" else [own, *stopped]
     return [
         replace(wait, repairs=tuple(_in(database, one) for one in wait.repairs)) for wait in waits

@@ -6,9 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from postroom._internal.cancellations import all_workers
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
-from postroom._internal.reserved_rows import bucket_key, retention_key
+from postroom._internal.reserved_rows import all_workers, bucket_key, retention_key
 from postroom._internal.resumed_lanes import ResumedLanes
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace

@@ -9,9 +9,8 @@ from functools import cached_property, partial
 from typing import TypeVar
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
-from postroom._internal.cancellations import all_workers
 from postroom._internal.clock import span_micros, to_micros
-from postroom._internal.reserved_rows import bucket_key
+from postroom._internal.reserved_rows import all_workers, bucket_key
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.finding_work import NewRow, WaitResult
