@@ -80,7 +80,6 @@ nav:
       - guides/external-calls.md
       - guides/webhooks.md
       - guides/middleware.md
-      - guides/slow-handlers.md
       - guides/running-work.md
       - guides/partitions.md
       - guides/saga.md

@@ -247,7 +247,7 @@ def test_the_tests_of_a_guide_pass(page: str, tmp_path: Path) -> None:
         "docs/guides/existing-system.md",
         "docs/guides/middleware.md",
         "docs/guides/own-loop.md",
-        "docs/guides/slow-handlers.md",
+        "docs/guides/running-work.md",
         "docs/guides/sqlalchemy.md",
         "docs/guides/testing.md",
     ],

@@ -155,7 +155,6 @@ async def test_an_interrupted_thread_can_run_its_finally_block(start):
 
 
 async def test_a_worker_runs_and_stops_after_gevent_has_patched_it(start):
-    pytest.importorskip("gevent")
     async with start(RUN.replace("shop", "patched")) as shop:
         shop.defer(shop.tasks.quick)
         await until(lambda: pids("quick"))
