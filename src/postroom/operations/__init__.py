@@ -20,15 +20,13 @@ from postroom.operations.changes.model import (
 from postroom.operations.changes.pacing import ReplayControl
 from postroom.operations.changes.pause import PauseResult
 from postroom.operations.changes.prune import Prune, PruneResult
-from postroom.operations.dead.groups import DeadGroup, DeadGroups
-from postroom.operations.dead.oldest import DeadMessages
+from postroom.operations.dead.groups import DeadGroup, DeadGroups, DeadMessages
 from postroom.operations.dead.sources import DeadMessage
-from postroom.operations.lists import DeadListing, Listing, Lists
+from postroom.operations.lists import BlockedKey, DeadListing, Listing, Lists
 from postroom.operations.notices import Notice
 from postroom.operations.reconcile.candidates import MissingMessage
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.rehearsal import Rehearsal, RehearsedMessage, RehearsedType
-from postroom.operations.row_pages import BlockedKey
 from postroom.operations.running import RunningMessage
 from postroom.operations.search import Search, SearchResult
 from postroom.operations.selection import Selection

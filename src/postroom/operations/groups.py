@@ -4,7 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from postroom.app import Postroom
-from postroom.broker import Broker, Destination, DestinationWriter, QueueStatus
+from postroom.broker import Destination, DestinationWriter, QueueStatus
 from postroom.consumer import Consumer
 from postroom.message import Message
 from postroom.route import DEFAULT_BROKER, Route, Routes, matches_pattern
@@ -69,12 +69,6 @@ def introduce(postroom: Postroom, consumers: Iterable[str]) -> None:
     postroom.know(names)
     if postroom.name is not None:
         postroom.know(f"{name}@{postroom.name}" for name in names if "@" not in name)
-
-
-def introduce_topics(broker: Broker, consumers: Iterable[Consumer]) -> None:
-    """Tell the broker what its consumers read."""
-    for consumer in consumers:
-        consumer.introduce_to(broker)
 
 
 def published_topic(postroom: Postroom, route: Route | None, topic: str) -> str:

@@ -1,12 +1,17 @@
 """`Lists`: pages of dead messages, blocked keys, scheduled messages and the audit log."""
 
 import heapq
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
+from itertools import islice
 from typing import Generic, TypeVar
 
 from postroom._internal.arguments import check_arguments
+from postroom._internal.browsing import Place
+from postroom._internal.clock import to_micros
 from postroom._internal.reserved_rows import prune_sentence
+from postroom._internal.running_rows import is_handed_over
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
@@ -15,22 +20,26 @@ from postroom.operations.dead.groups import DeadListing, dead_listing
 from postroom.operations.dead.index import DeadIndex
 from postroom.operations.dead.scan import MessageScan, Scope
 from postroom.operations.notices import Notice
-from postroom.operations.row_pages import BlockedKey, blocked_page, scheduled_page
 from postroom.operations.selection import (
     ALL,
     UNSTORABLE,
     Selection,
     checked_limit,
+    count_rows,
+    is_head,
     query_of,
+    scan_rows,
     with_spellings,
 )
-from postroom.operations.sources import Sources
+from postroom.operations.sources import Database, Sources
 from postroom.operations.task_types import with_task_type
-from postroom.store import AuditRecord
+from postroom.store import AuditRecord, Query, Store
 
-__all__ = ["DeadListing", "Listing", "Lists"]
+__all__ = ["BlockedKey", "DeadListing", "Listing", "Lists"]
 
 T = TypeVar("T")
+_Rows = Mapping[Place, Entry | None]
+"""In the order of the list; a `Browsable` store's rows are read only if the page shows them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,6 +50,17 @@ class Listing(Generic[T]):
     more: bool
     """Whether another page follows."""
     warnings: Sequence[Notice] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockedKey:
+    """A key whose oldest message is parked, or waits for a retry or for an earlier version."""
+
+    key: str
+    head: Entry
+    """That message's row, with its route, state and error."""
+    held: int
+    """The number of messages that are held behind it."""
 
 
 class Lists:
@@ -93,8 +113,7 @@ class Lists:
         selection, bounds = with_spellings(_checked(selection)), _bounds(offset, limit)
         sources = await Sources(self._postroom, self._consumers).open()
         query = query_of(await with_task_type(sources, selection, State.WAITING, State.DEAD))
-        items, more = await blocked_page(sources, query, *bounds)
-        return Listing(items=tuple(items), more=more, warnings=sources.notices)
+        return await _blocked_page(sources, query, *bounds)
 
     async def scheduled(
         self, selection: Selection | None = None, *, offset: int = 0, limit: int = 50
@@ -103,8 +122,7 @@ class Lists:
         selection, bounds = with_spellings(_checked(selection)), _bounds(offset, limit)
         sources = await Sources(self._postroom, self._consumers).open()
         query = query_of(await with_task_type(sources, selection, State.SCHEDULED))
-        items, more = await scheduled_page(sources, query, *bounds)
-        return Listing(items=tuple(items), more=more, warnings=sources.notices)
+        return await _scheduled_page(sources, query, *bounds)
 
     async def audit(self, *, offset: int = 0, limit: int = 50) -> Listing[AuditRecord]:
         """Return the audit records of all databases, newest first."""
@@ -145,3 +163,86 @@ def _bounds(offset: int, limit: int) -> tuple[int, int]:
     if offset < 0:
         raise InvalidOperation(f"offset must be at least 0, not {offset}")
     return min(offset, ALL), checked_limit(limit)
+
+
+async def _blocked_page(
+    sources: Sources, query: Query, offset: int, limit: int
+) -> Listing[BlockedKey]:
+    """Return a page of blocked keys."""
+
+    async def first(database: Database, count: int) -> _Rows:
+        store = database.store
+        if (browsable := database.abilities.browsable) is not None:
+            return dict.fromkeys(await browsable.blocked_heads(query, limit=count))
+        found: dict[Place, Entry] = {}
+        async for row in scan_rows(store, replace(query, states=(State.WAITING, State.DEAD))):
+            if is_head(row):
+                found[_place(row, row.created_at)] = row
+            if len(found) == count:
+                break
+        return found
+
+    async def counts(database: Database) -> Mapping[int, int]:
+        own = [head for home, head in heads if home is database]
+        if own and (store := database.abilities.browsable) is not None:
+            return await store.held_behind([one.seq for one in own])
+        return {one.seq: await _count_held(database.store, one) for one in own}
+
+    page = await _page(sources, first, offset, limit)
+    heads = [(home, row) for home, row in page.items if is_head(row) and not is_handed_over(row)]
+    held = await sources.each(counts)
+    keys = tuple(
+        BlockedKey(key=head.message.key or "", head=head, held=held[home].get(head.seq, 0))
+        for home, head in heads
+        if home in held
+    )
+    return Listing(items=keys, more=page.more, warnings=sources.notices)
+
+
+async def _scheduled_page(
+    sources: Sources, query: Query, offset: int, limit: int
+) -> Listing[Entry]:
+    """Return a page of scheduled messages."""
+
+    async def first(database: Database, count: int) -> _Rows:
+        store = database.store
+        if (browsable := database.abilities.browsable) is not None:
+            return dict.fromkeys(await browsable.next_scheduled(query, limit=count))
+        found: list[tuple[Place, Entry]] = []
+        async for row in scan_rows(store, replace(query, states=(State.SCHEDULED,))):
+            found.append((_place(row, row.due_at), row))
+            if len(found) == 2 * count:
+                found = sorted(found)[:count]
+        return dict(sorted(found)[:count])
+
+    page = await _page(sources, first, offset, limit)
+    rows = tuple(row for _, row in page.items if row.state is State.SCHEDULED)
+    return Listing(items=rows, more=page.more, warnings=sources.notices)
+
+
+async def _page(
+    sources: Sources, first: Callable[[Database, int], Awaitable[_Rows]], offset: int, limit: int
+) -> Listing[tuple[Database, Entry]]:
+    async def load(database: Database) -> Mapping[int, Entry | None]:
+        own = [place for place, home in shown if home is database]
+        if own and (store := database.abilities.browsable) is not None:
+            return {one.seq: one for one in await store.entries_at([one.seq for one in own])}
+        return {one.seq: found[database][one] for one in own}
+
+    found = await sources.each(lambda database: first(database, offset + limit + 1))
+    homes = {place: home for home, rows in reversed(found.items()) for place in rows}
+    merged = dict.fromkeys(heapq.merge(*found.values()))
+    shown = [(place, homes[place]) for place in islice(merged, offset, offset + limit)]
+    loaded = await sources.each(load)
+    rows = [(home, row) for place, home in shown if (row := loaded.get(home, {}).get(place.seq))]
+    return Listing(items=rows, more=len(merged) > offset + limit)
+
+
+def _place(row: Entry, at: datetime | None) -> Place:
+    return Place(to_micros(at) if at else 0, row.seq, row.route)
+
+
+async def _count_held(store: Store, head: Entry) -> int:
+    """Count the held rows with the head's route and key."""
+    behind = Query(states=(State.HELD,), route=head.route, key=head.message.key)
+    return await count_rows(store, behind)

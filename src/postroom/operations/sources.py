@@ -22,7 +22,7 @@ from postroom.errors import (
     StoreError,
 )
 from postroom.message import State
-from postroom.operations.groups import consumer_of_group, introduce, introduce_topics, own_queues
+from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, has_outage
 from postroom.operations.selection import known_consumers
 from postroom.settings import suggestion
@@ -112,8 +112,8 @@ class Sources:
                 text = f"{database.title} is included whole, with the messages of every outbox"
                 self.warn("shared_inbox", text)
         introduce(self.postroom, (consumer.name for consumer in self.consumers))
-        for name, broker in self.postroom.brokers.items():
-            introduce_topics(broker, (named for named in self.consumers if named.broker == name))
+        for consumer in self.consumers:
+            consumer.introduce_to(self.postroom.brokers.get(consumer.broker or ""))
         return self
 
     def warn(self, code: str, message: str) -> None:
@@ -277,3 +277,14 @@ def require_consumers(consumers: Sequence[object], operation: str) -> None:
             fix="add each as MODULE:CONSUMER, such as billing:consumer, unless the producer's "
             "application defines it",
         )
+
+
+def warn_of_sensitive(sources: Sources, consumers: Iterable[Consumer], *, verb: str) -> None:
+    """Name the sensitive types that these consumers handle; their deleted rows cannot tell."""
+    names = sorted({name for consumer in consumers for name in consumer.handlers.sensitive_types()})
+    if names:
+        text = (
+            f"sensitive messages are deleted once they are done, and cannot be {verb}: "
+            + ", ".join(names)
+        )
+        sources.warn("not_kept", text)

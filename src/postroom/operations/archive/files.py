@@ -1,10 +1,15 @@
-"""Write and read the archive's files: one gzipped JSON object per line."""
+"""Write, find and read the archive's files: one gzipped JSON object per line.
+
+Files are also found if they were unpacked or renamed.
+"""
 
 import gzip
 import os
 import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from io import BufferedIOBase
 from pathlib import Path
@@ -17,12 +22,17 @@ import msgspec
 from postroom.errors import InvalidOperation
 from postroom.lane import lane_of
 from postroom.message import Entry, Message, State
+from postroom.operations.notices import Notice
 
 _SUFFIX = ".jsonl.gz"
-DRAFT_SUFFIX = ".tmp"
-READ_ERRORS = (OSError, EOFError, zlib.error)
+_DRAFT_SUFFIX = ".tmp"
+_READ_ERRORS = (OSError, EOFError, zlib.error)
 _GZIP_MAGIC = b"\x1f\x8b"
 _Time = Annotated[datetime, msgspec.Meta(tz=True)]
+FOLDER_FIX = "give the folder of `prune --archive`"
+_SYSTEM_NAMES = ("lost+found", ".DS_Store", "._")
+_DATABASE_FOLDERS = ("outbox-", "consumer-")
+_SAMPLE_BYTES = 512
 
 
 class _Line(msgspec.Struct, kw_only=True, omit_defaults=True):
@@ -85,7 +95,7 @@ def write_file(folder: Path, lines: Sequence[bytes]) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         prefix = f"{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}-"
         with NamedTemporaryFile(
-            dir=folder, prefix=prefix, suffix=DRAFT_SUFFIX, delete=False
+            dir=folder, prefix=prefix, suffix=_DRAFT_SUFFIX, delete=False
         ) as file:
             draft = Path(file.name)
             try:
@@ -112,7 +122,7 @@ def _sync(directory: Path) -> None:
             os.close(descriptor)
 
 
-def open_file(path: Path) -> BufferedIOBase:
+def _open_file(path: Path) -> BufferedIOBase:
     """Open a gzipped or plain file, whatever its name."""
     with path.open("rb") as file:
         magic = file.read(len(_GZIP_MAGIC))
@@ -125,12 +135,12 @@ def read_file(path: Path) -> Iterator[Entry]:
     """Yield the rows; raises InvalidOperation for a damaged file."""
     number = 0
     try:
-        with open_file(path) as file:
+        with _open_file(path) as file:
             for text in file:
                 number += 1
                 if text.strip():
                     yield decode_line(text)
-    except (*READ_ERRORS, ValueError, msgspec.DecodeError) as error:
+    except (*_READ_ERRORS, ValueError, msgspec.DecodeError) as error:
         problem = f"cannot read {path} at line {max(number, 1)}: {error}"
         fix = "restore the file as plain or gzipped JSON Lines, or move it away"
         raise InvalidOperation(problem, fix=fix) from error
@@ -151,3 +161,75 @@ def decode_line(text: bytes) -> Entry:
         created_at=line.created_at,
         settled_at=line.sent_at,
     )
+
+
+@dataclass(slots=True)
+class Listing:
+    """The contents of some folders."""
+
+    files: list[Path] = field(default_factory=list)
+    """In the order in which they were written."""
+    unread: list[Path] = field(default_factory=list)
+
+    @property
+    def may_hide_messages(self) -> bool:
+        """Whether anything but plain text, such as a README or checksums, is left out."""
+        return not all(map(_is_text, self.unread))
+
+    def warnings(self) -> list[Notice]:
+        """Name what is left out."""
+        return [Notice(code="not_read", message=_why_unread(path)) for path in self.unread]
+
+
+def require_folder(archive: Path) -> None:
+    """Raise InvalidOperation unless it is a folder."""
+    if not archive.is_dir():
+        raise InvalidOperation(f"{archive} is not a folder", fix=FOLDER_FIX)
+
+
+def list_folders(folders: Iterable[Path]) -> Listing:
+    """List those that exist, without the subfolders of other databases."""
+    listing = Listing()
+    for folder in filter(Path.is_dir, folders):
+        for path in _entries(folder):
+            if _is_archive_file(path):
+                listing.files.append(path)
+            elif not (path.is_dir() and path.name.startswith(_DATABASE_FOLDERS)):
+                listing.unread.append(path)
+    return listing
+
+
+def _entries(folder: Path) -> list[Path]:
+    try:  # unlike `glob`, this reports a missing permission
+        return sorted(path for path in folder.iterdir() if not path.name.startswith(_SYSTEM_NAMES))
+    except OSError as error:
+        problem = f"cannot list {folder}: {error.strerror}"
+        raise InvalidOperation(problem, fix="run the command as the archive's owner") from error
+
+
+def _is_archive_file(path: Path) -> bool:
+    """A damaged one counts too, so that reading it fails."""
+    if path.name.endswith((".jsonl", ".jsonl.gz")):
+        return True
+    if not path.is_file() or path.suffix == _DRAFT_SUFFIX:
+        return False
+    with suppress(*_READ_ERRORS), _open_file(path) as file:
+        if file.read(_SAMPLE_BYTES).startswith(b'{"format":'):
+            return True
+    return ".jsonl" in path.suffixes and not _is_text(path)
+
+
+def _is_text(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    try:
+        with path.open(encoding="utf-8") as file:
+            return "\0" not in file.read(_SAMPLE_BYTES)
+    except (OSError, UnicodeDecodeError):
+        return False
+
+
+def _why_unread(path: Path) -> str:
+    if path.suffix == _DRAFT_SUFFIX:
+        return f"{path} is unfinished, and was not read; delete it unless a prune is running"
+    return f"{path} is no archive file, and was not read; put any that it contains in {path.parent}"

@@ -1,6 +1,6 @@
-"""The one pipeline of all changes: `select`, `guard`, `execute` and `track`.
+"""The steps of a change of messages: `select`, `guard`, `execute` and `track`.
 
-`pipeline` runs the steps for `change`, `prune` and `erase`; `exact` takes a token through them.
+`change` takes a selection through the steps, and `exact` a token.
 `pacing` executes a replay slowly.
 """
 

@@ -9,16 +9,22 @@ from itertools import islice
 from pathlib import Path
 
 from postroom._internal.clock import to_micros
-from postroom._internal.optional import Abilities
 from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry
-from postroom.operations.archive.files import decode_line, encode_line, folder_of, read_file
-from postroom.operations.archive.listing import FOLDER_FIX, list_folders, require_folder
+from postroom.operations.archive.files import (
+    FOLDER_FIX,
+    decode_line,
+    encode_line,
+    folder_of,
+    list_folders,
+    read_file,
+    require_folder,
+)
+from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import announce
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import age_risk, duplicate_window, require_bounds
-from postroom.operations.changes.model import ReplayProgress
 from postroom.operations.changes.overtaking import overtaking_warnings
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
@@ -36,18 +42,12 @@ from postroom.store import Query, consumer_of
 _BATCH = 100
 
 
-@dataclass(slots=True)
-class ArchivePlan:
+@dataclass
+class ArchivePlan(Plan):
     """A `Plan` that reads the files for each step, so that no history is loaded."""
 
-    sources: Sources
     files: Sequence[Path]
     order: OriginalOrder
-    count: int
-    progress: ReplayProgress | None = None
-
-    async def refresh(self) -> None:
-        """Do nothing: the files do not change."""
 
     async def risk(self) -> str | None:
         """Check the age of the messages."""
@@ -162,7 +162,7 @@ async def plan_archived(
     if selection.consumer is not None:
         raise InvalidOperation("an archived message goes to all its consumers: name none of them")
     require_bounds(selection)
-    Abilities(postroom.store).require_archivable()
+    sources.main.abilities.require_archivable()
     files, warnings = await asyncio.to_thread(
         _find_files, archive, postroom.name, by_id=bool(selection.ids)
     )
@@ -171,4 +171,4 @@ async def plan_archived(
     count = sum(1 for _ in order.selected())
     sources.warnings += unknown_order(order.doubtful_keys())
     sources.warnings += await overtaking_warnings(sources, order)
-    return ArchivePlan(sources, files, order, count)
+    return ArchivePlan(sources, count, files, order)

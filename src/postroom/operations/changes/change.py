@@ -1,46 +1,48 @@
 """`Change`: take a selection through the steps, within one process and without a cap."""
 
+from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from typing import Protocol
+from dataclasses import dataclass, field
 
 from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
 from postroom.errors import InvalidOperation
+from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.forecast import ConsumerForecast, Replayed, forecast
 from postroom.operations.changes.guard import enforce
 from postroom.operations.changes.model import ChangeResult, ReplayProgress
-from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.selection import ALL, Selection, checked_limit
 from postroom.operations.sources import Sources
 from postroom.settings import suggestion
 from postroom.store import consumer_of
 
 
-class Plan(Protocol):
+@dataclass
+class Plan(ABC):
     """A change whose messages are selected."""
 
     sources: Sources
     count: int
-    progress: ReplayProgress | None
+    progress: ReplayProgress | None = field(default=None, init=False)
 
-    async def refresh(self) -> None:
+    async def refresh(self) -> None:  # noqa: B027 - not every plan can become outdated
         """Look at the messages again, after a preview."""
-        ...
 
     async def risk(self) -> str | None:
         """Return why it could repeat an effect."""
-        ...
+        return None
 
+    @abstractmethod
     async def run(self, actor: str) -> int:
         """Change at most `count` messages; return how many."""
-        ...
 
-    def replayed(self) -> AsyncIterator[Replayed]:
-        """Yield the messages for a forecast."""
-        ...
+    async def replayed(self) -> AsyncIterator[Replayed]:
+        """Yield the messages for a forecast; by default none."""
+        for message in list[Replayed]():
+            yield message
 
 
-class Change(Pipeline[Plan, ChangeResult]):
+class Change:
     """A change of messages, made by a method of `Operations`; nothing happens before `apply`.
 
     `preview` and `apply` run the same checks. Before they change anything, they raise
@@ -63,10 +65,16 @@ class Change(Pipeline[Plan, ChangeResult]):
         self._route = selection.route
         self._limit = ALL if limit is None else checked_limit(limit, minimum=0)
         self._allow_duplicates = allow_duplicates
+        self._previewed: Plan | None = None
+        """A preview that succeeded bounds only the next `apply`."""
 
     async def preview(self) -> ChangeResult:
         """Count exactly what `apply` would change now; changes nothing and takes no write lock."""
-        return await self._preview()
+        self._previewed = None
+        plan = await self._make_plan(self._limit)
+        await self._guard(plan)
+        self._previewed = plan
+        return self._result(plan, plan.count)
 
     async def forecast(self) -> Sequence[ConsumerForecast]:
         """Return what each consumer would do with the messages of a replay, sorted by name.
@@ -85,21 +93,20 @@ class Change(Pipeline[Plan, ChangeResult]):
         After a `preview`, it changes at most as many messages as that counted. It commits in
         batches, so a StoreError or BrokerError can leave it partly applied.
         """
-        return await self._apply(actor)
-
-    async def _select(self, previewed: Plan | None, actor: str, *, dry_run: bool) -> Plan:
-        del actor, dry_run
-        if previewed is None:
-            return await self._make_plan(self._limit)
-        await previewed.sources.open()  # the outbox may have been closed in between
-        await previewed.refresh()
-        return previewed
+        checked_actor(actor)
+        plan, self._previewed = self._previewed, None
+        if plan is None:
+            plan = await self._make_plan(self._limit)
+        else:
+            await plan.sources.open()  # the outbox may have been closed in between
+            await plan.refresh()
+        await self._guard(plan)
+        return self._result(plan, await plan.run(actor))
 
     async def _guard(self, plan: Plan) -> None:
         plan.sources.warnings += enforce(await plan.risk(), allow_duplicates=self._allow_duplicates)
 
-    async def _execute(self, plan: Plan, actor: str, *, dry_run: bool) -> ChangeResult:
-        count = plan.count if dry_run else await plan.run(actor)
+    def _result(self, plan: Plan, count: int) -> ChangeResult:
         sources, known = plan.sources, [route.name for route in self._postroom.routes]
         name = self._route
         if not count and name is not None and name not in known and consumer_of(name) is None:

@@ -20,11 +20,9 @@ from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
 from postroom.message import State
-from postroom.operations.archive.files import folder_of, read_file
-from postroom.operations.archive.listing import list_folders, require_folder
-from postroom.operations.changes.execute import announce, audit_broker_change
+from postroom.operations.archive.files import folder_of, list_folders, read_file, require_folder
+from postroom.operations.changes.execute import announce, audit_broker_change, checked_actor
 from postroom.operations.changes.hooks import hooks_of_key, queued_hook_ids
-from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.endpoint_keys import note_numbered_keys
 from postroom.operations.notices import Notice, broker_title, counted
 from postroom.operations.running import read_workers
@@ -85,7 +83,7 @@ class EraseResult:
     warnings: Sequence[Notice]
 
 
-class Erasure(Pipeline["_ErasureSteps", EraseResult]):
+class Erasure:
     """The removal of one key, made by `Operations.erase`; nothing happens before `apply`."""
 
     def __init__(
@@ -116,10 +114,18 @@ class Erasure(Pipeline["_ErasureSteps", EraseResult]):
         self._consumers = consumers
         self._outboxes = outboxes or {}
         self._archive = None if archive is None else Path(archive).expanduser()
+        self._previewed: _ErasureSteps | None = None
 
     async def preview(self) -> EraseResult:
         """Count what `apply` would remove now; changes nothing and takes no write lock."""
-        return await self._preview()
+        self._previewed = None
+        # It refuses nothing: it shows the unsent messages, so that the caller can choose.
+        run = await self._select(None, "", dry_run=True)
+        await run.erase_messages()
+        await run.erase_records()
+        self._previewed = run
+        kept = 0 if self._unsent == "discard" else run.unsent + run.queued
+        return run.result(run.unsent, remaining=max(kept, len(run.running)))
 
     async def apply(self, *, actor: str) -> EraseResult:
         """Erase the key in short transactions, and audit that under `actor`; safe to repeat.
@@ -127,7 +133,24 @@ class Erasure(Pipeline["_ErasureSteps", EraseResult]):
         Raises InvalidOperation first if there are unsent messages, and `unsent` was not given.
         After a `preview`, it discards no unsent message that was put since.
         """
-        return await self._apply(actor)
+        checked_actor(actor)
+        previewed, self._previewed = self._previewed, None
+        run = await self._select(previewed, actor, dry_run=False)
+        unsent = run.unsent
+        refuse_running(run.sources.notices, self._unsent)
+        require_choice(unsent, self._unsent)
+        try:
+            await run.each(partial(run.erase_traces, only_by_id=True))
+            await run.erase_messages()
+            await run.read_messages()
+            left = run.message_ids
+            left += run.running.difference(left)  # a broker's delivery has no row
+            # `reconcile` still needs the audit records of the messages that are left.
+            run.subject = replace(run.subject, ids=run.subject.ids.difference(left))
+            await run.erase_records()
+        finally:  # the batches before a failure are committed
+            announce(run.sources, "erase", run.count)
+        return run.result(unsent, remaining=len(left))
 
     async def _select(
         self, previewed: "_ErasureSteps | None", actor: str, *, dry_run: bool
@@ -149,31 +172,6 @@ class Erasure(Pipeline["_ErasureSteps", EraseResult]):
         if self._unsent == "discard":
             run.discardable = (previewed or run).subject.ids - run.running
         return run
-
-    async def _guard(self, run: "_ErasureSteps") -> None:
-        if not run.dry_run:  # a preview shows the unsent messages, so that the caller can choose
-            refuse_running(run.sources.notices, self._unsent)
-            require_choice(run.unsent, self._unsent)
-
-    async def _execute(self, run: "_ErasureSteps", _actor: str, *, dry_run: bool) -> EraseResult:
-        unsent = run.unsent
-        if dry_run:
-            await run.erase_messages()
-            await run.erase_records()
-            kept = 0 if self._unsent == "discard" else unsent + run.queued
-            return run.result(unsent, remaining=max(kept, len(run.running)))
-        try:
-            await run.each(partial(run.erase_traces, only_by_id=True))
-            await run.erase_messages()
-            await run.read_messages()
-            left = run.message_ids
-            left += run.running.difference(left)  # a broker's delivery has no row
-            # `reconcile` still needs the audit records of the messages that are left.
-            run.subject = replace(run.subject, ids=run.subject.ids.difference(left))
-            await run.erase_records()
-        finally:  # the batches before a failure are committed
-            announce(run.sources, "erase", run.count)
-        return run.result(unsent, remaining=len(left))
 
     def _search_archive(self, run: "_ErasureSteps", archive: Path) -> None:
         """Find the ids of the key's messages in each file."""

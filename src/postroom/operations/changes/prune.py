@@ -15,8 +15,8 @@ from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
 from postroom.errors import InvalidOperation
 from postroom.operations.archive.writing import archive_sent
+from postroom.operations.changes.execute import checked_actor
 from postroom.operations.changes.guard import enforce, prune_risk
-from postroom.operations.changes.pipeline import Pipeline
 from postroom.operations.notices import Notice
 from postroom.operations.sources import Database, Sources
 from postroom.store import Store
@@ -33,7 +33,7 @@ class PruneResult:
     warnings: Sequence[Notice] = ()
 
 
-class Prune(Pipeline[Sources, PruneResult]):
+class Prune:
     """A deletion of old rows, made by `Operations.prune`; nothing happens before `apply`.
 
     `preview` and `apply` both raise DuplicateRisk before they change anything.
@@ -68,25 +68,20 @@ class Prune(Pipeline[Sources, PruneResult]):
 
         It does not read Kafka, so the count can differ for rows of external routes.
         """
-        return await self._preview()
+        return await self._run("", dry_run=True)
 
     async def apply(self, *, actor: str) -> PruneResult:
         """Delete the rows in short transactions, and record it in the audit log under `actor`."""
-        return await self._apply(actor)
+        return await self._run(checked_actor(actor), dry_run=False)
 
-    async def _select(self, previewed: Sources | None, actor: str, *, dry_run: bool) -> Sources:
-        del previewed, actor, dry_run  # the ages alone select the rows
-        return await Sources(self._postroom, self._consumers).open()
-
-    async def _guard(self, sources: Sources) -> None:
+    async def _run(self, actor: str, *, dry_run: bool) -> PruneResult:
+        sources = await Sources(self._postroom, self._consumers).open()
         kept = self._postroom.settings.retention.sent if self._sent is None else self._sent
         risk = prune_risk(sent=kept, inbox=self._inbox)
         sources.warnings += enforce(risk, allow_duplicates=self._allow_duplicates)
         if self._archive is not None and self._postroom.settings.retention.automatic:
             text = "retention.automatic is true, so relays delete sent rows without archiving them"
             sources.warn("not_archived", text)
-
-    async def _execute(self, sources: Sources, actor: str, *, dry_run: bool) -> PruneResult:
         counts = await sources.each(lambda home: self._prune(sources, home, actor, dry_run=dry_run))
         sent, inbox = map(sum, zip(*counts.values(), strict=True))
         return PruneResult(sent=sent, inbox=inbox, warnings=sources.notices)
@@ -97,13 +92,14 @@ class Prune(Pipeline[Sources, PruneResult]):
         began, kept = await database.store.now(), self._postroom.settings.retention
         by_retention = self._sent is None and self._inbox is None
         age, archived = kept.sent if by_retention else self._sent, 0
+        before = None if age is None else began - age
         if age is not None and not dry_run:
             database = replace(database, store=await sources.verified(database, actor))
         app, store = self._postroom, database.store
         drain_check = DrainCheck(app.store, app.routes, app.brokers)
         desk = VerifyingDesk(store, None, drain_check, actor=actor, observers=app.observers)
-        if self._archive is not None and age is not None and not dry_run:
-            before, age = began - age, None
+        if self._archive is not None and before is not None and not dry_run:
+            age = None
             archived = await archive_sent(
                 sources, database, self._archive, before=before, actor=actor
             )
@@ -120,7 +116,8 @@ class Prune(Pipeline[Sources, PruneResult]):
                 inbox_before=inbox_before,
                 dry_run=dry_run,
             )
-        await self._note_unconfirmed(sources, store, began, dry_run=dry_run)
+        if before is not None:
+            await _note_unconfirmed(sources, store, before, dry_run=dry_run)
         return sent + archived, inbox
 
     async def _inbox_cutoffs(
@@ -142,19 +139,14 @@ class Prune(Pipeline[Sources, PruneResult]):
             sources.note("longer_retention", f"{text}; to delete them, prune with its settings")
         return {name: before for name in consumers if name not in longer}
 
-    async def _note_unconfirmed(
-        self, sources: Sources, store: Store, began: datetime, *, dry_run: bool
-    ) -> None:
-        """Say so if old messages of external routes were kept."""
-        age = self._sent
-        if age is None and self._inbox is None:
-            age = self._postroom.settings.retention.sent
-        if age is None or not isinstance(store, Replicating):
-            return
-        if (dry_run and not store.verify_external) or not await store.has_external(
-            before=began - age
-        ):
-            return
+
+async def _note_unconfirmed(
+    sources: Sources, store: Store, before: datetime, *, dry_run: bool
+) -> None:
+    """Say so if old messages of external routes were kept."""
+    if not isinstance(store, Replicating) or (dry_run and not store.verify_external):
+        return
+    if await store.has_external(before=before):
         message = (
             f"old messages of external routes {'are not counted' if dry_run else 'were kept'}, "
             "until a prune finds that they are published; `postroom doctor` checks the connector"

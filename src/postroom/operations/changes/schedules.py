@@ -8,7 +8,6 @@ from typing import cast
 from postroom._internal.arguments import check_arguments
 from postroom.abilities.tasks import TICK, RunsTasks, ScheduleRecord
 from postroom.consumer.scheduler import pause_of
-from postroom.desk import Desk
 from postroom.errors import InvalidOperation, SettingsError, StoreError, StoreUnavailable
 from postroom.message import Message
 from postroom.operations.changes.execute import checked_actor
@@ -72,7 +71,7 @@ async def trigger(sources: Sources, task: str, *, consumer: str | None, actor: s
         if await _write(database, record, [Kept(record.consumer, message)]):
             break
     detail = audit_detail(Query(route=inbox_route(record.consumer), type=kind, ids=[message.id]))
-    desk = Desk(database.store, actor=actor, observers=sources.postroom.observers)
+    desk = sources.desk(database, actor)
     await desk.record("trigger", detail=detail, count=1)
     return message
 

@@ -7,10 +7,10 @@ from postroom._internal.clock import to_micros
 from postroom.abilities.reconciling import SentRow
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import State
+from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import announce
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import require_bounds, resend_risk
-from postroom.operations.changes.model import ReplayProgress
 from postroom.operations.changes.overtaking import overtaking_warnings
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice
@@ -23,8 +23,7 @@ from postroom.operations.selection import (
     stored_ids,
     with_spellings,
 )
-from postroom.operations.sensitive import warn_of_sensitive
-from postroom.operations.sources import Sources
+from postroom.operations.sources import Sources, warn_of_sensitive
 from postroom.operations.task_types import with_task_type
 from postroom.store import Query, consumer_of
 
@@ -38,16 +37,13 @@ _UNORDERED = Notice(
 )
 
 
-@dataclass(slots=True)
-class SentPlan:
+@dataclass
+class SentPlan(Plan):
     """A `Plan` of queries and seqs, so that no payloads are loaded."""
 
-    sources: Sources
     consumer: str | None
     """The consumer that is to repeat its effects; None to publish."""
     queries: Sequence[Query]
-    count: int
-    progress: ReplayProgress | None = None
     seqs: list[list[int]] = field(default_factory=list)
     """The rows of each query, in their original order."""
 
@@ -129,7 +125,7 @@ async def plan_sent(
     require_bounds(selection)
     await sources.require_consumer(consumer)
     if sources.inbox(consumer).down:
-        return SentPlan(sources, consumer, (), 0)
+        return SentPlan(sources, 0, consumer, ())
     if reprocess:
         selection = await with_task_type(sources, selection, State.SENT)
     store, sent = sources.inbox(consumer).store, query_of(with_spellings(selection), State.SENT)
@@ -148,7 +144,7 @@ async def plan_sent(
     else:
         affected = (each for each in sources.consumers if consumer in {None, each.name})
         warn_of_sensitive(sources, affected, verb="replayed")
-    plan = SentPlan(sources, consumer, queries, limit)
+    plan = SentPlan(sources, limit, consumer, queries)
     await plan.refresh()
     plan.count = sum(map(len, plan.seqs))
     if reprocess and not plan.count:

@@ -7,11 +7,12 @@ from itertools import takewhile
 
 from postroom._internal.running_rows import is_handed_over
 from postroom.message import Message, State
+from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.forecast import Replayed
 from postroom.operations.changes.guard import replay_risk, replay_warnings
 from postroom.operations.changes.hooks import warn_of_remaining_hooks
-from postroom.operations.changes.model import Action, ReplayProgress
+from postroom.operations.changes.model import Action
 from postroom.operations.changes.order import MAX_BATCH, in_action_order, in_key_order
 from postroom.operations.changes.pacing import ControlledReplay, ReplayControl
 from postroom.operations.changes.refs import MessageRef, make_ref
@@ -71,18 +72,15 @@ async def _why_not_parked(sources: Sources, selection: Selection) -> Notice:
     return Notice(code="not_parked", message="no such key is parked", level="note")
 
 
-@dataclass(slots=True)
-class UnsentPlan:
+@dataclass
+class UnsentPlan(Plan):
     """A `Plan` for a list of messages."""
 
-    sources: Sources
-    count: int
     action: Action
     scan: MessageScan
     refs: list[MessageRef]
     spare: list[MessageRef]
     pacer: ControlledReplay | None
-    progress: ReplayProgress | None = None
 
     async def refresh(self) -> None:
         """Read dead rows again: one that has died again since must not be overtaken."""

@@ -1,6 +1,10 @@
-"""Group and sort dead messages by their marks, and read only those that a page shows."""
+"""List dead messages: the oldest, or by group.
+
+The groups are sorted by their marks, and only the messages that a page shows are read.
+"""
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -12,8 +16,15 @@ from postroom.message import State
 from postroom.operations.dead.causes import cause_id
 from postroom.operations.dead.index import SEQ_MASK, SHIFT, DeadIndex, Kind, Marks
 from postroom.operations.dead.scan import MessageScan
-from postroom.operations.dead.sources import DeadMessage, MessageSource, StoreSource, message_of_row
+from postroom.operations.dead.sources import (
+    NEVER,
+    DeadMessage,
+    MessageSource,
+    StoreSource,
+    message_of_row,
+)
 from postroom.operations.notices import Notice, first_line
+from postroom.operations.selection import ALL
 from postroom.operations.sources import Database, Sources
 
 _MAX_TYPES = 5
@@ -81,6 +92,21 @@ class DeadListing:
     """Newest first."""
     total: int
     """The number of matches that have the cause."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeadMessages:
+    """The first dead messages that match a selection."""
+
+    messages: Sequence[DeadMessage]
+    """Oldest first."""
+    total: int
+    """The number of all matches."""
+    warnings: Sequence[Notice] = ()
+    incomplete: bool = False
+    """Whether a broker or a consumer's database was unreachable, and was left out."""
+    unsearched: Sequence[str] = ()
+    """The drivers, such as `kafka`, whose dead letters cannot be listed."""
 
 
 class _Part(NamedTuple):
@@ -254,3 +280,27 @@ def _between(marks: Sequence[int], since: datetime | None, until: datetime | Non
 
 def _number(dead: DeadMessage) -> int:
     return dead.entry.seq if dead.entry else dead.position or 0
+
+
+async def oldest_dead(scan: MessageScan, limit: int) -> DeadMessages:
+    """Return the first matches of an open scan."""
+    causes, sources = scan.scope.causes, scan.sources
+    messages, seen, counts = [], set(), Counter[MessageSource]()
+    async for source, dead in scan.read(ALL if causes else limit):
+        if causes:
+            if (cause := cause_id(dead.route, scan.cause(dead))) not in causes:
+                continue
+            seen.add(cause)
+        counts[source] += 1
+        if counts[source] <= limit:
+            messages.append(dead)
+    scan.require_causes(seen)
+    if len(scan.searched) > 1:
+        messages.sort(key=lambda dead: dead.dead_at or NEVER)
+    return DeadMessages(
+        messages=tuple(messages[:limit]),
+        total=counts.total() if causes else scan.total,
+        warnings=sources.notices,
+        incomplete=sources.incomplete,
+        unsearched=tuple(sources.unlisted.values()),
+    )

@@ -13,8 +13,7 @@ from postroom.operations.notices import Notice
 from postroom.operations.reconcile.account import Account
 from postroom.operations.reconcile.model import ConsumerBalance, Reconciliation
 from postroom.operations.selection import Selection, matching_sent, with_spellings
-from postroom.operations.sensitive import warn_of_sensitive
-from postroom.operations.sources import Sources, require_consumers
+from postroom.operations.sources import Sources, require_consumers, warn_of_sensitive
 from postroom.settings import suggestion
 
 _PAGE = 2000

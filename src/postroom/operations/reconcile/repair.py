@@ -14,9 +14,8 @@ from postroom.abilities.reconciling import Reconcilable
 from postroom.chain import OUTBOX
 from postroom.consumer import Consumer
 from postroom.message import Entry, Message
+from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import announce
-from postroom.operations.changes.forecast import Replayed
-from postroom.operations.changes.model import ReplayProgress
 from postroom.operations.groups import published_topic
 from postroom.operations.history import AuditHistory
 from postroom.operations.notices import Notice, counted
@@ -37,25 +36,15 @@ _FOLLOW_UPS = Notice(
 )
 
 
-@dataclass(slots=True)
-class RepairPlan:
-    """The `Plan` of a repair."""
+@dataclass
+class RepairPlan(Plan):
+    """The `Plan` of a repair.
 
-    sources: Sources
+    It needs no refresh, because an inbox refuses what has arrived meanwhile. It has no risk,
+    because messages whose ids may be pruned are never repaired.
+    """
+
     missing: Mapping[str, Candidates]
-    count: int
-    progress: ReplayProgress | None = None
-
-    async def refresh(self) -> None:
-        """Do nothing: an inbox refuses what has arrived meanwhile."""
-
-    async def risk(self) -> str | None:
-        """Return None: messages whose ids may be pruned are never repaired."""
-
-    async def replayed(self) -> AsyncIterator[Replayed]:
-        """Yield nothing, because nothing is published."""
-        for message in list[Replayed]():
-            yield message
 
     async def run(self, actor: str) -> int:
         """Store the messages in their original order; a database that fails is left out."""
@@ -139,4 +128,4 @@ async def plan_repair(report: Reconciliation, _limit: int) -> RepairPlan:
             sources.warn("out_of_order", text)
     if any(consumer.name in missing and not consumer.derive_ids for consumer in sources.consumers):
         sources.warnings.append(_FOLLOW_UPS)
-    return RepairPlan(sources, missing, sum(map(len, missing.values())))
+    return RepairPlan(sources, sum(map(len, missing.values())), missing)

@@ -27,7 +27,7 @@ from postroom.errors import (
     TopologyMissing,
 )
 from postroom.message import Entry
-from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
+from postroom.operations.groups import introduce, is_own_group, published_topic
 from postroom.operations.history import PruneCutoff, prune_cutoffs
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
@@ -313,7 +313,8 @@ class Checker:
         yield store_checks.hard_link(about, broker)
         yield store_checks.low_disk(about, broker)
         yield broker_checks.size_limit(name, broker, settings.limits)
-        introduce_topics(broker, consumers)
+        for consumer in consumers:
+            consumer.introduce_to(broker)
         await ping(broker, probe=self._probe, passive=self._passive)
         if isinstance(broker, TopicsIntroduced):
             broker.know_topics(await self._published_topics(name), group=None)

@@ -26,7 +26,7 @@ from postroom.consumer import Consumer
 from postroom.errors import BrokerError, ListingUnavailable, TopologyMissing
 from postroom.message import State
 from postroom.observe.stalls import WATCH, Stall, read_stalls
-from postroom.operations.groups import introduce, introduce_topics, own_queues, tenant_of_queue
+from postroom.operations.groups import introduce, own_queues, tenant_of_queue
 from postroom.operations.members import (
     AnyApp,
     AnyConsumer,
@@ -385,7 +385,8 @@ class StatusReader:
     ) -> BrokerStatus:
         broker, url = self.host.brokers[name], redacted(self.host.settings.by_broker.get(name, ""))
         consumers = [consumer for consumer in consumers if consumer.broker == name]
-        introduce_topics(broker, consumers)
+        for consumer in consumers:
+            consumer.introduce_to(broker)
         status = BrokerStatus(
             name=name,
             url=url,
