@@ -232,7 +232,7 @@ def test_watch_needs_no_value(shop, monkeypatch, args, seconds):
         async with opening() as reader:
             seen.append((len(reader.consumers), seconds))
 
-    monkeypatch.setattr("postroom.cli.commands.status.watch_status", watch)
+    monkeypatch.setattr("postroom.cli.commands.status._watch", watch)
 
     assert shop.cli("status", *args).code == 0
     assert seen == [("mailer:consumer" in args, seconds)]

@@ -1,9 +1,10 @@
-"""Find the user's application, and adapt it to a command."""
+"""Find the user's application, adapt it to a command, and choose one of its outboxes."""
 
 import os
 import sys
 import tomllib
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -12,13 +13,18 @@ from postroom._internal.settings_reader import decoded
 from postroom.app import Postroom, applications, driver_url
 from postroom.app.wiring import resources_of
 from postroom.cli.exit_codes import InvalidUsage
-from postroom.cli.loader import load_application
+from postroom.cli.loader import add_working_directory, load_application
+from postroom.cli.output import eprint
 from postroom.consumer import Consumer
+from postroom.errors import SettingsError
 from postroom.events import Observer
 from postroom.observe.logs import LogObserver
 from postroom.operations.members import AnyApp, AnyConsumer
 from postroom.outboxes import Outboxes
-from postroom.settings import FILE, PREFIX, Settings
+from postroom.outboxes.discovery import Discoverer
+from postroom.settings import DEFAULT_OUTBOX, FILE, PREFIX, Settings, check_outbox_name, suggestion
+
+_LISTED = 20
 
 
 def named_application(option: str | None, config: Path | None) -> AnyApp | None:
@@ -122,3 +128,62 @@ def _app_entry(file: Path) -> str | None:
             return None
     reason = f'{file}: [tool.postroom] takes only app = "MODULE:NAME"'
     raise InvalidUsage(reason, fix=f"other settings belong in the code or in {FILE}")
+
+
+async def settings_of_one(settings: Settings, name: str | None) -> Settings:
+    """Return the settings of the outbox that `--outbox` names, or else of the one in `store`."""
+    if not settings.has_many_outboxes:
+        if name in {None, settings.outbox_name}:
+            return settings
+        own = settings.outbox_name
+        fix = "leave out --outbox: the settings have " + (f"only {own}" if own else "no [outboxes]")
+        raise InvalidUsage(f"no outbox is called {name!r}", fix=fix)
+    if name is None:
+        return await _without_name(settings)
+    if name in settings.by_outbox:
+        return settings.for_outbox(name)
+    urls = await _discovered(settings)
+    if name not in urls:
+        known = [*settings.by_outbox, *urls]
+        fix = suggestion(name, known) if 0 < len(known) <= _LISTED else _choose(known)
+        raise InvalidUsage(f"no outbox is called {name!r}", fix=fix)
+    return settings.for_outbox(name, urls[name])
+
+
+async def _without_name(settings: Settings) -> Settings:
+    if not settings.store_is_implicit:
+        own = settings.outbox_name or DEFAULT_OUTBOX
+        eprint(
+            f"note: using only outbox {own}, the one in `store`; "
+            "--outbox NAME chooses another, and --outbox '*' all, where a command can"
+        )
+        return settings.for_outbox(own)
+    names = set(settings.by_outbox)
+    with suppress(SettingsError):  # the missing option is the error to report
+        names.update(await _discovered(settings))
+    reason = "this command works on one outbox, and the settings have many"
+    raise InvalidUsage(reason, fix=_choose(names))
+
+
+async def _discovered(settings: Settings) -> Mapping[str, str]:
+    if (callback := settings.discovery.callback) is None:
+        return {}
+    add_working_directory()
+    found = await Discoverer(callback).urls()
+    return {name: url for name, url in found.items() if _is_valid(name, url)}
+
+
+def _is_valid(name: object, url: object) -> bool:
+    try:
+        check_outbox_name(name)
+    except SettingsError:
+        return False
+    return isinstance(url, str)
+
+
+def _choose(names: Collection[str]) -> str:
+    if not names:
+        return "pass --outbox NAME; the discovery callback has listed none"
+    listed = ", ".join(sorted(names)[:_LISTED])
+    more = f" and {len(names) - _LISTED} more, which `postroom status` lists"
+    return f"pass --outbox NAME, one of: {listed}{more if len(names) > _LISTED else ''}"

@@ -152,7 +152,7 @@ class Dialog:
         for name, previewed in previews.items():
             if not previewed.result.count:
                 continue
-            self.printer.reset()
+            self.printer.last = None  # that of the previous outbox
             try:
                 results |= await targets.on([name], previewed.apply)
             except asyncio.CancelledError:

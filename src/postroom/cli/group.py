@@ -1,8 +1,12 @@
-"""The root command group: accept global options anywhere, and turn errors into exit codes."""
+"""The root command group: its global options, its help, and exit codes for errors.
+
+The help has commands by task, plain placeholders, and no former spellings.
+"""
 
 import errno
 import traceback
 from collections.abc import Sequence
+from copy import copy
 from typing import Any
 
 import typer
@@ -11,7 +15,6 @@ from typer.core import TyperGroup
 from postroom._internal.redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.filters import NAME_CONSUMER
-from postroom.cli.help import arrange_help
 from postroom.cli.output import accept_any_character, eprint, is_closed_pipe
 from postroom.cli.runtime import GlobalOptions
 from postroom.errors import ConsumerNotFound, OperationError, PostroomError, StoreUnavailable
@@ -19,6 +22,25 @@ from postroom.operations.status.doctor import fix_for
 
 _WITH_VALUE = ("--app", "--config", "--outbox")
 _FLAGS = ("--debug",)
+_TASKS = {
+    "Set up": ("init", "schema", "topology", "debezium"),
+    "Run": ("run", "dev", "relay", "consume", "trigger"),
+    "Inspect": ("status", "find", "show", "console", "monitor", "audit"),
+    "Check": ("doctor", "reconcile", "rehearse", "lab"),
+    "Handle failures": ("dead", "held", "retry", "discard", "cancel", "pause", "resume"),
+    "Repeat finished messages": ("replay", "reprocess"),
+    "Delete data": ("prune", "erase"),
+}
+_FORMER_NAMES = {
+    "run": {"--listen": "--health"},
+    "relay": {"--listen": "--health"},
+    "consume": {"--listen": "--health"},
+    "monitor": {"--listen": "--health"},
+    "replay": {"--allow-duplicates": "--force"},  # also `dead replay`
+    "prune": {"--allow-duplicates": "--force"},
+    "debezium": {"--allow-loss": "--force"},
+}
+"""By command and option, the name that it had in 0.3."""
 
 
 class RootGroup(TyperGroup):
@@ -27,7 +49,7 @@ class RootGroup(TyperGroup):
     def __init__(self, **options: Any) -> None:
         """Build the group, and arrange the help of all commands."""
         super().__init__(**options)
-        arrange_help(self)
+        _arrange_help(self)
 
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command line."""
@@ -103,3 +125,50 @@ def _globals_first(args: Sequence[str]) -> list[str]:
         else:
             rest.append(arg)
     return front + rest
+
+
+def _arrange_help(root: Any) -> None:
+    """Put the commands in the order of their tasks, and tidy their parameters."""
+    for task, names in _TASKS.items():
+        for name in names:
+            command = root.commands.pop(name)
+            command.rich_help_panel = task
+            root.commands[name] = command
+    _tidy_command(root)
+
+
+def _tidy_command(command: Any) -> None:
+    _set_placeholders(command)
+    _add_former_names(command)
+    for subcommand in getattr(command, "commands", {}).values():
+        _tidy_command(subcommand)
+
+
+def _add_former_names(command: Any) -> None:
+    """Typer shows all names of an option, so a hidden copy sets the same parameter."""
+    options = {option.opts[0]: option for option in command.params}
+    for name, former_name in _FORMER_NAMES.get(command.name, {}).items():
+        former = copy(options[name])
+        former.opts = [former_name]
+        former.hidden = True
+        command.params.append(former)
+
+
+def _set_placeholders(command: Any) -> None:
+    """Show placeholders such as `--key KEY`; newer Typer shows Python types and adds brackets."""
+    for parameter in command.get_params(command.context_class(command)):
+        if parameter.param_type_name == "argument":
+            _tidy_argument(parameter)
+        elif parameter.is_flag:
+            parameter.metavar = ""
+        elif parameter.metavar is None and hasattr(parameter, "type_descriptor"):
+            choices = getattr(parameter.type_descriptor, "choices", None) or ()
+            listed = "|".join(str(getattr(choice, "value", choice)) for choice in choices)
+            parameter.metavar = listed or parameter.opts[0].lstrip("-").upper()
+
+
+def _tidy_argument(argument: Any) -> None:
+    name = argument.metavar = argument.metavar or argument.name.upper()
+    usage = (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
+    argument.get_usage_pieces = lambda *_, **__: [] if argument.hidden else [usage]
+    argument.display_type_rich = lambda *_, **__: None

@@ -38,11 +38,11 @@ from postroom.cli.application import (
     command_settings,
     named_application,
     observers_of,
+    settings_of_one,
 )
 from postroom.cli.confirmation import confirm
 from postroom.cli.exit_codes import CommandFailed, InvalidUsage, exit_code_for
 from postroom.cli.loader import add_working_directory, load_consumer
-from postroom.cli.outbox_choice import settings_of_one
 from postroom.cli.output import eprint
 from postroom.drivers import MEMORY, file_of, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError

@@ -14,7 +14,6 @@ from postroom.cli.targets import Target, Targets, run_on_targets
 from postroom.cli.views.status import pause_document
 from postroom.errors import ConsumerNotFound
 from postroom.operations import PauseResult
-from postroom.operations.changes.pause import PauseAction
 from postroom.store import route_title
 
 app = typer.Typer()
@@ -36,14 +35,20 @@ _NOT_FOUND = (
 
 
 @app.command(
+    "resume",
+    help="Let a paused consumer, route or periodic task continue.",
+    epilog=examples("postroom resume billing", "postroom resume --route default --json"),
+)
+@app.command(
+    "pause",
     epilog=examples(
         "postroom pause billing --reason 'the ledger is being migrated'",
         "postroom pause --route default",
         "postroom pause --task close_day",
         "postroom pause billing --consumer shop.billing:consumer --json",
-    )
+    ),
 )
-def pause(
+def pause_or_resume(
     context: typer.Context,
     name: Name = None,
     *,
@@ -58,39 +63,7 @@ def pause(
     Processes notice it within seconds, and finish running work. Messages wait, in order. The ticks
     of a paused task are skipped.
     """
-    _run(
-        context, "pause", name, route=route, task=task, reason=reason, paths=paths, as_json=as_json
-    )
-
-
-@app.command(epilog=examples("postroom resume billing", "postroom resume --route default --json"))
-def resume(
-    context: typer.Context,
-    name: Name = None,
-    *,
-    route: RouteName = None,
-    task: TaskName = None,
-    reason: Reason = "",
-    paths: NamedConsumers = None,
-    as_json: Json = False,
-) -> None:
-    """Let a paused consumer, route or periodic task continue."""
-    _run(
-        context, "resume", name, route=route, task=task, reason=reason, paths=paths, as_json=as_json
-    )
-
-
-def _run(
-    context: typer.Context,
-    action: PauseAction,
-    name: str | None,
-    *,
-    route: str | None,
-    task: str | None,
-    reason: str,
-    paths: list[str] | None,
-    as_json: bool,
-) -> None:
+    action = context.command.name
     if (name is None and task is None) == (route is None):
         fix = f"run `postroom {action} CONSUMER`, or with `--route NAME` or `--task NAME`"
         raise InvalidUsage("name either a consumer or a route, or a periodic task", fix=fix)

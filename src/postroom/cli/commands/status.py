@@ -1,18 +1,29 @@
 """The read-only command `status`."""
 
-from collections.abc import AsyncIterator
-from contextlib import aclosing, asynccontextmanager
-from typing import Annotated
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    aclosing,
+    asynccontextmanager,
+)
+from datetime import UTC, datetime
+from typing import Annotated, Any
 
 import typer
-from rich.console import RenderableType
+from rich.console import Group, RenderableType
+from rich.live import Live
+from rich.text import Text
+from typer.core import TyperCommand
 
-from postroom.cli.commands.status_watch import WatchCommand, watch_status
+from postroom._internal.redact import redacted
+from postroom._internal.tasks import unless_stopped
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.filters import parse_duration
 from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import NO_OUTBOX
-from postroom.cli.output import out, print_json
+from postroom.cli.output import format_time, out, print_json, printable
 from postroom.cli.runtime import (
     Json,
     chosen_consumers,
@@ -23,10 +34,17 @@ from postroom.cli.runtime import (
     opened,
     opened_all,
     run,
+    stopped_by_signals,
 )
 from postroom.cli.suggestions import program_of
-from postroom.cli.views.overview import overview_document, overview_screen
-from postroom.cli.views.status import status_document, status_screen
+from postroom.cli.views.status import (
+    overview_document,
+    overview_screen,
+    overview_totals,
+    status_document,
+    status_screen,
+)
+from postroom.errors import StoreUnavailable
 from postroom.operations.status.model import Overview
 from postroom.operations.status.reader import StatusReader
 
@@ -34,10 +52,24 @@ app = typer.Typer()
 
 _TIMEOUT, _WATCH_TIMEOUT = 30.0, 10.0
 """Seconds to wait for the databases of consumers and of many outboxes."""
+_DEFAULT_SECONDS = "2"
+
+
+class _WatchCommand(TyperCommand):
+    """A command whose `--watch` may come without a value, which Typer cannot declare."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Insert the default where the end, an option or a MODULE:CONSUMER follows `--watch`."""
+        completed = list(args)
+        for index, arg in enumerate(args):
+            following = args[index + 1] if args[index + 1 :] else "--"
+            if arg == "--watch" and (following.startswith("--") or ":" in following):
+                completed[index] = f"--watch={_DEFAULT_SECONDS}"
+        return super().parse_args(ctx, completed)
 
 
 @app.command(
-    cls=WatchCommand,
+    cls=_WatchCommand,
     epilog=examples(
         "postroom status",
         "postroom status shop.billing:consumer  # its database and queue too",
@@ -104,7 +136,7 @@ def status(
         return status_screen(overview.shared, outbox, program_of(context))
 
     if watch:
-        run(watch_status(opening, screen, seconds=watch))
+        run(_watch(opening, screen, seconds=watch))
         return
     overview = run(read())
     if as_json:
@@ -128,3 +160,48 @@ def _exit(overview: Overview, *, check: bool) -> None:
         raise typer.Exit(int(Exit.UNREACHABLE))
     if overview.discovery:
         raise typer.Exit(int(Exit.USAGE))
+
+
+async def _watch(
+    opening: Callable[[], AbstractAsyncContextManager[StatusReader]],
+    render: Callable[[Overview], RenderableType],
+    *,
+    seconds: float,
+) -> None:
+    """Refresh the status until SIGTERM or Ctrl-C, also while a database is unavailable."""
+    stop, console = asyncio.Event(), out()
+    reader: StatusReader | None = None
+    previous = None
+    async with AsyncExitStack() as stack:
+        stack.enter_context(stopped_by_signals(stop))
+        live = stack.enter_context(Live(console=console, auto_refresh=False))
+        while not stop.is_set():
+            screen: RenderableType
+            try:
+                if reader is None:
+                    reader = await stack.enter_async_context(opening())
+                status = await reader.overview()
+            except StoreUnavailable as error:
+                problem = f"! the database is unavailable, retrying: {redacted(error.reason)}"
+                screen = Text(printable(f"{format_time(datetime.now(UTC))}\n{problem}"), "red")
+            else:
+                screen = Group(Text(trend(status, previous)), render(status))
+                previous = status
+            if console.is_terminal:
+                live.update(screen, refresh=True)
+            else:
+                console.print(screen)
+            await unless_stopped(asyncio.sleep(seconds), stop)
+
+
+def trend(status: Overview, previous: Overview | None) -> str:
+    """Return the time and the totals, each with its change per second since `previous`."""
+    previous = previous or status
+    counts, before = overview_totals(status), overview_totals(previous)
+    seconds = (status.shared.at - previous.shared.at).total_seconds()
+    parts = [format_time(status.shared.at)]
+    for name, count in counts.items():
+        changed = seconds > 0 and count != before[name]
+        rate = f" ({(count - before[name]) / seconds:+.1f}/s)" if changed else ""
+        parts.append(f"{name} {count}{rate}")
+    return "  ".join(parts)

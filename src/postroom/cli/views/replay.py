@@ -95,10 +95,6 @@ class ProgressPrinter:
                 counts = progress_counts(progress)
                 self._print(f"{progress.phase}: {progress.replayed} of {progress.total}: {counts}")
 
-    def reset(self) -> None:
-        """Forget the progress of the previous outbox."""
-        self.last = None
-
     def _print(self, line: str) -> None:
         self._printed_at = time.monotonic()
         eprint(line)

@@ -1,6 +1,6 @@
-"""Render a `Status` as JSON or text."""
+"""Render a `Status`, or the `Overview` of many outboxes, as JSON or text."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any
@@ -10,13 +10,21 @@ from rich.text import Text
 
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.checks.finding import Program
+from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table, format_time, printable, reworded
 from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, RunningMessage, Status
+from postroom.operations.notices import with_outbox_option
 from postroom.operations.running import running_for
+from postroom.operations.status.model import Overview
+from postroom.operations.status.totals import totals
 from postroom.route import DEFAULT_BROKER
 from postroom.store import Pause
+
+_COLUMNS = ("outbox", "health", "unsent", "oldest", "queued", "stored", "dead", "relays")
+_LOCAL_COLUMNS = ("outbox", "health", "stored", "dead")
+_SHARED = ("consumers", "needs_broker", "broker", "brokers", "warnings", "notes")
 
 
 def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]:
@@ -122,15 +130,15 @@ def status_screen(status: Status, outbox: str | None, program: Program) -> Rende
     return Group(
         *([] if outbox is None else [Text(f"outbox  {outbox}")]),
         Text(f"store   {status.store}, schema version {status.schema_version}"),
-        *broker_lines(status),
+        *_broker_lines(status),
         Text(),
         *([routes, Text()] if status.needs_broker else []),
-        *tables(status),
-        *problem_lines(status, [finding.sentence(outbox, program) for finding in status.findings]),
+        *_tables(status),
+        *_problem_lines(status, [finding.sentence(outbox, program) for finding in status.findings]),
     )
 
 
-def tables(status: Status) -> list[RenderableType]:
+def _tables(status: Status) -> list[RenderableType]:
     """Render the relays, consumers, running attempts, periodic tasks and queues that exist."""
     parts: list[RenderableType] = []
     if status.relays:
@@ -151,7 +159,7 @@ def tables(status: Status) -> list[RenderableType]:
     return parts
 
 
-def problem_lines(status: Status, problems: Sequence[str]) -> list[Text]:
+def _problem_lines(status: Status, problems: Sequence[str]) -> list[Text]:
     """Render these problems, and the warnings and notes of the status."""
     problems = [*problems, *(f"warning: {each}" for each in _notices(status, "warning"))]
     lines = [
@@ -182,7 +190,7 @@ def _broker_document(broker: BrokerStatus) -> dict[str, Any]:
     }
 
 
-def broker_lines(status: Status) -> list[Text]:
+def _broker_lines(status: Status) -> list[Text]:
     """Render each broker's URL and state, unless the application needs none."""
     return [_broker_line(broker) for broker in status.brokers] if status.needs_broker else []
 
@@ -274,3 +282,80 @@ def _queue_table(brokers: Sequence[BrokerStatus], now: datetime) -> RenderableTy
     ]
     columns = ("group", "topic", "ready", "in flight", "delayed", "dead", "oldest", "consumers")
     return build_table(columns, rows)
+
+
+def overview_document(overview: Overview) -> dict[str, Any]:
+    """Return the overview as a JSON document."""
+    shared = status_document(overview.shared)
+    return {
+        "at": overview.shared.at,
+        "health": overview.health,
+        "outboxes": {name: _outbox_document(name, one) for name, one in overview.outboxes.items()},
+        **{key: shared[key] for key in _SHARED},
+        "problems": list(overview.problems),
+    }
+
+
+def overview_screen(overview: Overview, program: Program) -> RenderableType:
+    """Render one row for each outbox, then what they share, then the problems."""
+    rows = [_overview_row(name, one) for name, one in overview.outboxes.items()]
+    own = outboxes_by_item({name: overview.findings_of(name) for name in overview.outboxes})
+    problems = [
+        *overview.discovery,
+        *(finding.sentence(None, program) for finding in overview.shared.findings),
+        *(
+            about(names, "") + finding.sentence(None if names[1:] else names[0], program)
+            for finding, names in own.items()
+        ),
+    ]
+    return Group(
+        *_broker_lines(overview.shared),
+        Text(),
+        _overview_table(rows, needs_broker=overview.shared.needs_broker)
+        if rows
+        else Text("there is no outbox"),
+        Text(),
+        *(
+            line
+            for name, status in overview.outboxes.items()
+            if isinstance(status, Status)
+            for line in attempt_lines(status, name)
+        ),
+        *_tables(overview.shared),
+        *_problem_lines(overview.shared, problems),
+    )
+
+
+def overview_totals(overview: Overview) -> Mapping[str, int]:
+    """Return the totals of all outboxes that could be read."""
+    statuses = (overview.shared, *overview.outboxes.values())
+    each = [totals(one) for one in statuses if isinstance(one, Status)]
+    return {key: sum(one[key] for one in each) for key in each[0]}
+
+
+def _outbox_document(name: str, status: Status | str) -> dict[str, Any]:
+    if isinstance(status, str):
+        return {"health": "unhealthy", "error": with_outbox_option(status, name)}
+    return {**status_document(status, name), "error": None}
+
+
+def _overview_table(rows: list[tuple[object, ...]], *, needs_broker: bool) -> RenderableType:
+    columns = _COLUMNS if needs_broker else _LOCAL_COLUMNS
+    return build_table(columns, [[row[_COLUMNS.index(name)] for name in columns] for row in rows])
+
+
+def _overview_row(name: str, status: Status | str) -> tuple[object, ...]:
+    if isinstance(status, str):
+        return (name, "unavailable", *[None] * (len(_COLUMNS) - 2))
+    counts = totals(status)
+    oldest = min((one.oldest_at for one in status.routes if one.oldest_at), default=None)
+    return (
+        name,
+        status.health,
+        counts["unsent"],
+        age(oldest, status.at),
+        counts["queued"],
+        counts["stored"],
+        counts["dead"],
+        sum(one.alive for one in status.relays),
+    )
