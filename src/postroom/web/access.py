@@ -4,14 +4,15 @@ import re
 import secrets
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
+from inspect import isawaitable, iscoroutinefunction
 from typing import Literal
 
+from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import Response
 
 from postroom.errors import SettingsError
 from postroom.web.errors import PageError
-from postroom.web.hooks import call_hook
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
 CSRF_COOKIE = "postroom_csrf"
@@ -119,3 +120,10 @@ def set_cookie(request: Request, response: Response, name: str, value: str) -> N
     """Set a session cookie; without a path, the browser limits it to the console's folder."""
     secure = request.scope.get("scheme") == "https"
     response.set_cookie(name, value, path=None, secure=secure, httponly=True, samesite="lax")
+
+
+async def call_hook(hook: Callable[..., object], *arguments: object) -> object:
+    """Return the result; a sync function runs in a thread, because it may block."""
+    is_async = iscoroutinefunction(hook)
+    result = hook(*arguments) if is_async else await run_in_threadpool(hook, *arguments)
+    return await result if isawaitable(result) else result

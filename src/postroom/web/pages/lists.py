@@ -62,24 +62,16 @@ async def dead(context: Context) -> Response:
     return context.render("dead.html", found=found, more=context.offset + PAGE_SIZE < found.total)
 
 
-async def held(context: Context) -> Response:
-    """List the keys whose messages wait behind a failed one."""
+async def held_or_scheduled(context: Context) -> Response:
+    """List the keys that wait behind a failed message, or the scheduled messages by due time."""
     lists = (await context.target()).lists
+    read = lists.held if context.page == "held" else lists.scheduled
+    template = f"{context.page}.html"
     try:
-        found = await lists.held(context.selection(), offset=context.offset, limit=PAGE_SIZE)
+        listing = await read(context.selection(), offset=context.offset, limit=PAGE_SIZE)
     except OperationError as error:
-        return _invalid(context, "held.html", error)
-    return context.render("held.html", found=found)
-
-
-async def scheduled(context: Context) -> Response:
-    """List the scheduled messages, the next one first."""
-    lists = (await context.target()).lists
-    try:
-        found = await lists.scheduled(context.selection(), offset=context.offset, limit=PAGE_SIZE)
-    except OperationError as error:
-        return _invalid(context, "scheduled.html", error)
-    return context.render("scheduled.html", found=found)
+        return _invalid(context, template, error)
+    return context.render(template, found=listing)
 
 
 async def audit(context: Context) -> Response:

@@ -15,10 +15,9 @@ from postroom.message import Entry, Message, State, is_sensitive
 from postroom.operations import Search, Timeline
 from postroom.operations.decoded import PayloadDecoder
 from postroom.operations.passive import can_browse
-from postroom.web.access import User
+from postroom.web.access import User, call_hook
 from postroom.web.context import Context
 from postroom.web.errors import page_error
-from postroom.web.hooks import call_hook
 from postroom.web.targets import Target
 
 Redact = Callable[[Message, User], Message | str | Awaitable[Message | str]]

@@ -1,6 +1,6 @@
 """The overview and the doctor."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -12,14 +12,14 @@ from postroom.app import Postroom
 from postroom.checks.finding import Finding
 from postroom.errors import StoreError
 from postroom.message import State
-from postroom.operations import RouteStatus, Status
+from postroom.operations import ConsumerStatus, RouteStatus, Status
+from postroom.operations.groups import consumer_of_group, queue_size
 from postroom.operations.notices import broker_title
 from postroom.operations.status.history import History, sample_of
 from postroom.operations.status.model import Overview
 from postroom.store import consumer_of
 from postroom.web.charts import Chart, chart, round_count, round_seconds, time_axis
 from postroom.web.context import Context
-from postroom.web.figures import consumer_rows, figures_of
 from postroom.web.rendering import HEADERS, number, seconds
 
 _STAGES = {"unsent": "Outbox", "queued": "Broker", "stored": "Inbox"}
@@ -33,6 +33,20 @@ class Reason:
 
     text: str
     url: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Figure:
+    """A count; only a lower bound unless it is `complete`."""
+
+    value: int
+    complete: bool
+
+    def __str__(self) -> str:
+        """Return a text such as `12`, `≥ 12` or `unknown`."""
+        if self.complete:
+            return number(self.value)
+        return f"≥ {number(self.value)}" if self.value else "unknown"
 
 
 async def overview(context: Context) -> Response:
@@ -59,11 +73,11 @@ async def overview(context: Context) -> Response:
         health=status.health,
         reasons=list(_reasons(context, status)),
         sample=sample_of(status),
-        figures=figures_of(status),
+        figures=_figures_of(status),
         charts=charts,
         parts=parts,
         unread=list(_unread(status)),
-        consumers=list(consumer_rows(parts, None if postroom is None else postroom.name)),
+        consumers=list(_consumer_rows(parts, None if postroom is None else postroom.name)),
         routes=() if postroom is None else _routes(postroom, parts),
         unrelayed={
             route.name
@@ -92,7 +106,7 @@ async def navigation_counts(context: Context) -> Response:
     with suppress(StoreError):
         source = context.targets if context.outbox is None else await context.target()
         if not isinstance(status := await source.history.read(), str):
-            figures = figures_of(status)
+            figures = _figures_of(status)
             counts = {page: str(figures[name]) for page, name in _COUNTED_PAGES.items()}
     return JSONResponse(counts, headers=HEADERS)
 
@@ -160,7 +174,7 @@ def _outbox_rows(status: Overview) -> Iterator[dict[str, object]]:
             yield {
                 "name": name,
                 "health": one.health,
-                "totals": figures_of(one),
+                "totals": _figures_of(one),
                 "relays": one.relays,
             }
         else:
@@ -193,3 +207,44 @@ def _reason(context: Context, finding: Finding, outbox: str | None = None) -> Re
     problem = finding.problem.removesuffix(finding.quoted) + context.error_text(finding.quoted)
     text = redacted(replace(finding, problem=problem).sentence(outbox))
     return Reason(text if outbox is None else f"outbox {outbox}: {text}", url)
+
+
+def _figures_of(status: Status | Overview) -> Mapping[str, Figure]:
+    """Return the counts of a `Sample`, and `backlog` and `scheduled`."""
+    parts = [status] if isinstance(status, Status) else [status.shared, *status.outboxes.values()]
+    readable = [part for part in parts if isinstance(part, Status)]
+    sample = sample_of(status)
+    figures = {name: Figure(sample.counts[name], read) for name, read in sample.complete.items()}
+    stages = [figures[stage] for stage in ("unsent", "queued", "stored")]
+    scheduled = sum(route.counts[State.SCHEDULED] for part in readable for route in part.routes)
+    scheduled += sum(inbox.counts[State.SCHEDULED] for part in readable for inbox in part.consumers)
+    return figures | {
+        "backlog": Figure(
+            sum(stage.value for stage in stages), all(stage.complete for stage in stages)
+        ),
+        "scheduled": Figure(scheduled, sample.complete["stored"]),
+    }
+
+
+def _consumer_rows(
+    status: Status, outbox: str | None
+) -> Iterator[tuple[ConsumerStatus, Figure, Figure]]:
+    """Yield each consumer, its backlog in the brokers, and its dead letters in both places."""
+    all_queues = [queue for broker in status.brokers for queue in broker.queues or ()]
+    all_listed = all(broker.queues is not None for broker in status.brokers)
+    any_unread = any(broker.error or broker.unlisted for broker in status.brokers)
+    for consumer in status.consumers:
+        name = consumer.name
+        queues = [queue for queue in all_queues if consumer_of_group(outbox, queue.group) == name]
+        queued = sum(map(queue_size, queues))
+        dead = consumer.counts[State.DEAD] + sum(queue.dead for queue in queues)
+        running = consumer.running or max((queue.consumers or 0 for queue in queues), default=0)
+        running = running or len({attempt.worker for attempt in consumer.attempts})
+        times = [consumer.oldest_at, *(queue.oldest_at for queue in queues)]
+        oldest_at = min(filter(None, times), default=None)
+        counts = {**consumer.counts, State.READY: consumer.counts[State.READY] - consumer.started}
+        yield (
+            replace(consumer, running=running, oldest_at=oldest_at, counts=counts),
+            Figure(queued, all_listed or bool(queues)),
+            Figure(dead, bool(queues) or not any_unread),
+        )
