@@ -156,7 +156,7 @@ async def _require_mysql(connection: Any, driver: Any) -> None:
         # mysqlclient forgets the last error when Django closes the cursor, but the server has it.
         if connection.errors_occurred and mysql.is_open(driver):
             errors = (await execute("SHOW ERRORS", {})).rows
-            if any(mysql_errors.rolled_back(number) for _, number, _ in errors):
+            if any(number in mysql_errors.ROLLED_BACK for _, number, _ in errors):
                 raise FailedTransaction(ROLLED_BACK)  # noqa: TRY301
         begun = await mysql.in_transaction(driver, execute)
     except FailedTransaction:

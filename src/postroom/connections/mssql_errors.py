@@ -25,7 +25,7 @@ _CONFLICTS = {
 _READ_ONLY = dict.fromkeys(
     (652, 978, 3906, 3908), "the database is read-only: a replica, or a primary that was demoted"
 )
-_FULL = dict.fromkeys(
+FULL = dict.fromkeys(
     (1101, 1105, 9002, 40544), "the disk or the log of the database is full: free some space"
 )
 _LOST = {
@@ -42,24 +42,30 @@ _OVERLOADED = (
     *(701, 1204, 3950, 8645, 8651, 10928, 10929, 10930, 10936, 17809),
     *(40501, 40642, 40675, 40825, 45168, 49918, 49919, 49920),
 )
-_TRANSIENT = {
+TRANSIENT = {
     **_LOST,
-    **_FULL,
+    **FULL,
     **dict.fromkeys((20002, _NOT_REACHED), "the database could not be reached"),
     **dict.fromkeys(_UNAVAILABLE, "the database is unavailable"),
     **dict.fromkeys(_OVERLOADED, "the database is out of resources"),
 }
+"""At startup, these are likely to resolve without intervention."""
 _OUTAGES = {
     **_CONFLICTS,
     **_READ_ONLY,
-    **_TRANSIENT,
+    **TRANSIENT,
     _CANNOT_OPEN: "the database cannot be opened: check its name, its state and the user's access",
     # pymssql keeps only the most severe error of a login, and so drops a 4060 before this one.
     _LOGIN_FAILED: f"the login failed: the database cannot be opened, or {REFUSED}",
     **dict.fromkeys((18470, 18486, 18487, 18488), DATABASE_REFUSED),  # disabled or expired
 }
 _MISSING = {207, 208}
-_WITHOUT_VALUES = {*_OUTAGES, *_MISSING, 229, 515, 547, *NO_SAVEPOINT}
+WITHOUT_VALUES = {*_OUTAGES, *_MISSING, 229, 515, 547, *NO_SAVEPOINT}
+"""The server's message is known to contain only names."""
+ROLLED_BACK = {1205, *_ABORTED}
+"""The server has rolled back the whole transaction, savepoints included."""
+BAD_DATA = {511, 547, 1946, 2628, 8115, 8152, 50000}
+"""A value is too large or malformed, or a constraint or trigger rejected it."""
 
 
 def is_mssql(error: BaseException) -> bool:
@@ -97,19 +103,9 @@ def outage_reason(number: int | None) -> str | None:
     return None if number is None else _OUTAGES.get(number)
 
 
-def is_transient(error: BaseException | None) -> bool:
-    """Return whether this error at startup is likely to resolve without intervention."""
-    return error is not None and number(error) in _TRANSIENT
-
-
 def conflicting(number: int | None) -> bool:
     """Return whether the transaction failed because of another one; a retry may succeed."""
     return number in _CONFLICTS
-
-
-def rolled_back(number: int | None) -> bool:
-    """Return whether the server has rolled back the whole transaction, savepoints included."""
-    return number in (1205, *_ABORTED)
 
 
 def read_only(number: int | None) -> bool:
@@ -117,26 +113,11 @@ def read_only(number: int | None) -> bool:
     return number in _READ_ONLY
 
 
-def full(number: int | None) -> bool:
-    """Return whether the database's disk or log is full."""
-    return number in _FULL
-
-
 def missing(number: int | None) -> bool:
     """Return whether a table or column does not exist."""
     return number in _MISSING
 
 
-def bad_data(number: int | None) -> bool:
-    """Return whether a value is too large or malformed, or a constraint or trigger rejected it."""
-    return number in {511, 547, 1946, 2628, 8115, 8152, 50000}
-
-
 def connection_lost(number: int | None) -> bool:
     """Return whether the connection has ended."""
     return number in _LOST
-
-
-def may_quote_values(number: int | None) -> bool:
-    """Return False if the server's message is known to contain only names."""
-    return number not in _WITHOUT_VALUES

@@ -68,7 +68,7 @@ async def in_transaction(driver: Any, execute: Execute) -> bool:
         raise NoTransaction(CLOSED)
     autocommit = driver.get_autocommit()
     if _package(driver) == "MySQLdb":  # it does not expose the status
-        if mysql_errors.rolled_back(driver.errno()):
+        if driver.errno() in mysql_errors.ROLLED_BACK:
             raise FailedTransaction(ROLLED_BACK)
         return not autocommit or await _keeps_savepoints(execute)
     last = getattr(driver, "_result", None)

@@ -27,7 +27,7 @@ _READ_ONLY = dict.fromkeys(
     (1015, 1036, 1290, 1792, 1836, 1874, 1881, 3989),
     "the database is read-only: a replica, or a primary that was demoted",
 )
-_FULL = dict.fromkeys((1021, 1114, 3675), "the disk of the database is full: free some space")
+FULL = dict.fromkeys((1021, 1114, 3675), "the disk of the database is full: free some space")
 _LOST = {
     **dict.fromkeys(
         (1152, 1158, 1159, 1160, 1161, _GONE, 2013, 2055),
@@ -38,9 +38,9 @@ _LOST = {
     3169: "an administrator terminated the connection",
     4031: "the connection was idle for too long, and the database ended it",
 }
-_TRANSIENT = {
+TRANSIENT = {
     **_LOST,
-    **_FULL,
+    **FULL,
     **dict.fromkeys((2002, 2003, 2005), "the database could not be reached"),
     **dict.fromkeys((1037, 1038, 1041, 1135), "the database is out of resources"),
     1040: "the database has too many connections: raise max_connections, or use a pooler",
@@ -50,10 +50,11 @@ _TRANSIENT = {
     3032: "the database is in offline mode",
     9001: "the proxy could not reach the database",  # ProxySQL
 }
+"""At startup, these are likely to resolve without intervention."""
 _OUTAGES = {
     **_CONFLICTS,
     **_READ_ONLY,
-    **_TRANSIENT,
+    **TRANSIENT,
     # The last five: the password has expired, or the account is locked.
     **dict.fromkeys((1044, 1045, 1130, 1698, 1820, 1862, 3118, 3955, 4151), DATABASE_REFUSED),
     1030: "the storage engine of the database failed: check its disk",
@@ -62,7 +63,12 @@ _OUTAGES = {
     2026: "the TLS connection to the database failed",
 }
 _MISSING = {1046, 1054, 1146}
-_WITHOUT_VALUES = {*_OUTAGES, *_MISSING, 1048, 1142, 1143, 1264, NO_SAVEPOINT, 1406, 1451, 1452}
+WITHOUT_VALUES = {*_OUTAGES, *_MISSING, 1048, 1142, 1143, 1264, NO_SAVEPOINT, 1406, 1451, 1452}
+"""The server's message is known to contain only names."""
+ROLLED_BACK = {1020, DEADLOCK}
+"""The server has rolled back the whole transaction, savepoints included."""
+BAD_DATA = {1118, 1153, 1292, 1300, 1301, 1366, 1644, 3819, 4025}
+"""A value is too large or malformed, or a constraint or trigger rejected it."""
 
 
 def is_mysql(error: BaseException) -> bool:
@@ -88,11 +94,6 @@ def outage_reason(number: int | None) -> str | None:
     return None if number is None else _OUTAGES.get(number)
 
 
-def is_transient(error: BaseException | None) -> bool:
-    """Return whether this error at startup is likely to resolve without intervention."""
-    return error is not None and number(error) in _TRANSIENT
-
-
 def conflicting(number: int | None) -> bool:
     """Return whether the transaction failed because of another one; a retry may succeed.
 
@@ -101,19 +102,9 @@ def conflicting(number: int | None) -> bool:
     return number in _CONFLICTS
 
 
-def rolled_back(number: int | None) -> bool:
-    """Return whether the server has rolled back the whole transaction, savepoints included."""
-    return number in (1020, DEADLOCK)
-
-
 def read_only(number: int | None) -> bool:
     """Return whether the server or the transaction refuses writes."""
     return number in _READ_ONLY
-
-
-def full(number: int | None) -> bool:
-    """Return whether the database's disk is full."""
-    return number in _FULL
 
 
 def missing(number: int | None) -> bool:
@@ -126,16 +117,6 @@ def interrupted(number: int | None) -> bool:
     return number in {_INTERRUPTED, 1969, 3024}
 
 
-def bad_data(number: int | None) -> bool:
-    """Return whether a value is too large or malformed, or a constraint or trigger rejected it."""
-    return number in {1118, 1153, 1292, 1300, 1301, 1366, 1644, 3819, 4025}
-
-
 def connection_lost(number: int | None) -> bool:
     """Return whether the connection has ended."""
     return number in _LOST
-
-
-def may_quote_values(number: int | None) -> bool:
-    """Return False if the server's message is known to contain only names."""
-    return number not in _WITHOUT_VALUES

@@ -58,7 +58,7 @@ def _quoting_texts(error: BaseException) -> Iterator[tuple[str, str]]:
     number = mysql_errors.number(error)
     if number == _MYSQL_SIGNAL or (sqlstate(error) or "").startswith("P0"):  # a trigger's text
         yield text, HIDDEN_TEXT
-    elif number and mysql_errors.may_quote_values(number):
+    elif number and number not in mysql_errors.WITHOUT_VALUES:
         yield text, _QUOTED.sub(_HIDDEN, text, count=1)
 
 
@@ -111,10 +111,10 @@ def _numbered_text(error: BaseException) -> str | None:
     error = django_cause(error) or error
     if (number := mysql_errors.number(error)) and error.args:
         text = str(error.args[-1])
-        if mysql_errors.may_quote_values(number):
+        if number not in mysql_errors.WITHOUT_VALUES:
             text = _QUOTED.sub(_HIDDEN, text, count=1)
         return f"errno {number}: {text}"
-    if (number := mssql_errors.number(error)) and mssql_errors.may_quote_values(number):
+    if (number := mssql_errors.number(error)) and number not in mssql_errors.WITHOUT_VALUES:
         return f"errno {number}: {_HIDDEN}"
     return None
 

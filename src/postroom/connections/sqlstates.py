@@ -4,10 +4,10 @@ from postroom._internal.credentials import DATABASE_REFUSED
 from postroom.connections import mssql_errors, mysql_errors
 from postroom.connections.logins import is_rejected_login
 
-_FAILED = "25P02"
+IN_FAILED_TRANSACTION = "25P02"
 _POOLER_ERROR = "08P01"
 _WRONG_PASSWORD = "28P01"  # noqa: S105 - an error code
-_FULL = "53100"
+DISK_FULL = "53100"
 _SERIALIZATION = "40001"
 UNIQUE_VIOLATION = "23505"
 _CONFLICTS = {
@@ -29,7 +29,7 @@ _OUTAGES = {
     _WRONG_PASSWORD: DATABASE_REFUSED,
     "3D000": "the database does not exist: create it, or correct the URL",
     "53000": "the database is out of resources",
-    _FULL: "the disk of the database is full: free some space",
+    DISK_FULL: "the disk of the database is full: free some space",
     "53300": (
         "the database has too many connections: raise max_connections or the CONNECTION LIMIT of "
         "the role or database, or use a pooler"
@@ -55,7 +55,7 @@ def sqlstate(error: BaseException) -> str | None:
         return None
     for name in ("sqlstate", "pgcode"):
         code = getattr(error, name, None)
-        if isinstance(code, str) and len(code) == len(_FAILED):
+        if isinstance(code, str) and len(code) == len(IN_FAILED_TRANSACTION):
             if code == _POOLER_ERROR and is_rejected_login(error):
                 return _WRONG_PASSWORD
             # Concurrent `CREATE TABLE IF NOT EXISTS` can cause a unique violation in the catalog.
@@ -88,26 +88,20 @@ def is_transient(error: BaseException | None) -> bool:
     True if the server is starting, out of resources or unreachable. False if it rejects the
     credentials or has no such database.
     """
-    code = "" if error is None else sqlstate(error)
-    if code is None:
-        numbered = mysql_errors.is_transient(error) or mssql_errors.is_transient(error)
-        return numbered or isinstance(error, OSError | EOFError)
+    if error is None:
+        return False
+    if (code := sqlstate(error)) is None:
+        return (
+            mysql_errors.number(error) in mysql_errors.TRANSIENT
+            or mssql_errors.number(error) in mssql_errors.TRANSIENT
+            or isinstance(error, OSError | EOFError)
+        )
     return code.startswith(("08", "53", "57P", "XX000"))  # a full pooler answers XX000
 
 
 def conflicting(code: str | None) -> bool:
     """Return whether the transaction failed because of another one; a retry may succeed."""
     return code in _CONFLICTS
-
-
-def failed(code: str | None) -> bool:
-    """Return whether the statement was ignored because an earlier one had failed."""
-    return code == _FAILED
-
-
-def full(code: str | None) -> bool:
-    """Return whether the database's disk is full."""
-    return code == _FULL
 
 
 def missing(code: str | None) -> bool:
