@@ -9,7 +9,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-from postroom.tracing import failures
+from postroom.tracing import interface
 
 TRACE_ID = "4bf92f3577b34da6a3ce929d0e0e4736"
 SAMPLED = f"00-{TRACE_ID}-00f067aa0ba902b7-01"
@@ -41,7 +41,7 @@ def traces(monkeypatch: pytest.MonkeyPatch) -> Iterator[Traces]:
     made, reported = Traces(), set()
     # `set_tracer_provider` works only once in a process.
     monkeypatch.setattr(trace, "_TRACER_PROVIDER", made.provider)
-    monkeypatch.setattr(failures, "_reported", reported)
+    monkeypatch.setattr(interface, "_reported", reported)
     yield made
     assert reported <= {BrokenTracingError}
 

@@ -32,7 +32,6 @@ from postroom.sessions.handler_scope import (
     call_sessions,
     handler_transaction,
 )
-from postroom.sessions.poolers import adapt_to_poolers
 from postroom.sessions.uncommitted import given_engines
 from postroom.store import Store
 
@@ -217,15 +216,14 @@ def _sqlite_engine(url: URL, options: Mapping[str, Any]) -> Engine | AsyncEngine
 
 
 def _server_engine(url: URL, options: Mapping[str, Any]) -> Engine | AsyncEngine:
-    from postroom.sessions.client_options import connect_like_store  # noqa: PLC0415
-    from postroom.sessions.liveness import check_idle_connections  # noqa: PLC0415
+    from postroom.sessions import client_options, liveness  # noqa: PLC0415
 
     engine = _create_engine(url, options)
     sync_engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
-    connect_like_store(sync_engine)
-    adapt_to_poolers(sync_engine)
+    client_options.connect_like_store(sync_engine)
+    client_options.adapt_to_poolers(sync_engine)
     if "pool_pre_ping" not in options:
-        check_idle_connections(sync_engine)
+        liveness.check_idle_connections(sync_engine)
     _created.add(sync_engine)
     return engine
 

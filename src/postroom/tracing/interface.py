@@ -1,8 +1,9 @@
 """What the outbox, relay and consumer call. These classes do nothing; `otel.py` overrides them.
 
-No method raises because of the tracing library.
+No method raises because of the tracing library; its errors go to `report`.
 """
 
+import logging
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
@@ -10,6 +11,8 @@ from postroom.message import Entry, Message
 
 Block = AbstractContextManager[object]
 NO_BLOCK: Block = nullcontext()
+_log = logging.getLogger("postroom.tracing")
+_reported: set[type[Exception]] = set()
 
 
 class ProcessSpan:
@@ -68,3 +71,19 @@ class Tracer:
     def detached(self) -> Block:
         """Have no current span during the block."""
         return NO_BLOCK
+
+
+def report(error: Exception) -> None:
+    """Log the first error of each class only, because it may recur for every message."""
+    from postroom._internal.sensitive_errors import without_frames  # noqa: PLC0415
+    from postroom.connections.redaction import error_text  # noqa: PLC0415 - only for errors
+
+    if type(error) not in _reported:
+        _reported.add(type(error))
+        # Its frames, and the errors behind it, may be those of a sensitive message.
+        shown = without_frames(error, lambda link: error_text(link) if link is error else "")
+        _log.warning(
+            "tracing failed: messages are not affected, but spans are missing; check the tracer "
+            "provider's sampler and span processors",
+            exc_info=shown,
+        )

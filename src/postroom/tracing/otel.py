@@ -23,8 +23,7 @@ from postroom.errors import NotAttempted, printable
 from postroom.message import Entry, Message
 from postroom.tracing import attributes, spans
 from postroom.tracing.attributes import Attributes
-from postroom.tracing.failures import report
-from postroom.tracing.interface import NO_BLOCK, NO_SPAN, Block, ProcessSpan, Tracer
+from postroom.tracing.interface import NO_BLOCK, NO_SPAN, Block, ProcessSpan, Tracer, report
 from postroom.tracing.spans import Current, Ending, Propagated, Recorded, RemoteSpan
 
 _FLAGS = slice(54, 55)

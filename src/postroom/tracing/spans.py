@@ -19,8 +19,7 @@ from opentelemetry.trace import (
 
 from postroom.chain import TraceHeaders
 from postroom.tracing.attributes import of_exception
-from postroom.tracing.failures import report
-from postroom.tracing.interface import NO_BLOCK, Block, ProcessSpan
+from postroom.tracing.interface import NO_BLOCK, Block, ProcessSpan, report
 
 EMPTY = Context()
 _MAX_TRACESTATE = 8192
