@@ -6,6 +6,7 @@ A client library is imported only when one of its connections is first used.
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import cache
+from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
 
 from postroom.connections.at_once import AtOnce, Awaited
@@ -123,139 +124,108 @@ class AsyncClient(NamedTuple):
         return savepoint(connection, self.run)
 
 
-def _sqlite3(_cls: type) -> SyncClient:
-    from postroom.connections import sqlite
-
-    return SyncClient(sqlite.run, sqlite.require, database=_sqlite)
-
-
-def _aiosqlite(_cls: type) -> AsyncClient:
-    from postroom.connections import aiosqlite
-
-    return AsyncClient(aiosqlite.run, aiosqlite.require, database=_sqlite)
-
-
-def _asyncpg(_cls: type) -> AsyncClient:
-    from postroom.connections import asyncpg
-
-    return AsyncClient(asyncpg.run, asyncpg.require, None, asyncpg.reported_setting, _postgresql)
-
-
-def _psycopg(_cls: type) -> SyncClient:
-    from postroom.connections import psycopg
-
-    return SyncClient(psycopg.run, psycopg.require, None, psycopg.reported_setting, _postgresql)
-
-
-def _psycopg_async(_cls: type) -> AsyncClient:
-    from postroom.connections import psycopg
-
-    return AsyncClient(
-        psycopg.run_async, psycopg.require_async, None, psycopg.reported_setting, _postgresql
-    )
-
-
-def _psycopg2(_cls: type) -> SyncClient:
-    from postroom.connections import psycopg2
-
-    return SyncClient(psycopg2.run, psycopg2.require, None, psycopg2.reported_setting, _postgresql)
-
-
-def _mysql_sync(_cls: type) -> SyncClient:
-    from postroom.connections import mysql
-
-    return SyncClient(
-        mysql.run,
-        mysql.require,
-        lambda connection: AtOnce(mysql.steps(connection).savepoint()),
-        database=_mysql,
-    )
-
-
-def _mysql_async(_cls: type) -> AsyncClient:
-    from postroom.connections import mysql
-
-    return AsyncClient(
-        mysql.run_async,
-        mysql.require_async,
-        lambda connection: mysql.steps(connection).savepoint(),
-        database=_mysql,
-    )
-
-
-def _mssql_sync(_cls: type) -> SyncClient:
-    from postroom.connections import mssql
-
-    return SyncClient(mssql.run, mssql.require, mssql.savepoint, database=_mssql)
-
-
-def _sqlalchemy(cls: type) -> SyncClient:
-    from postroom.connections import sqlalchemy
-
-    return SyncClient(
-        sqlalchemy.run,
-        sqlalchemy.require,
-        sqlalchemy.savepoint,
-        sqlalchemy.reported_setting,
-        sqlalchemy.database(cls),
-        sqlalchemy.driver_connections,
-        sqlalchemy.autoflush,
-    )
-
-
-def _sqlalchemy_async(cls: type) -> AsyncClient:
-    from postroom.connections import sqlalchemy
-
-    return AsyncClient(
-        sqlalchemy.run_async,
-        sqlalchemy.require_async,
-        sqlalchemy.savepoint_async,
-        database=sqlalchemy.database(cls),
-        driver_connections=sqlalchemy.driver_connections,
-    )
-
-
-def _django(_cls: type) -> SyncClient:
-    from postroom.connections import django
-
-    return SyncClient(
-        django.run,
-        django.require,
-        django.savepoint,
-        django.reported_setting,
-        django.database,
-        django.driver_connections,
-    )
-
-
-_LOADERS: dict[str, Callable[[type], SyncClient | AsyncClient]] = {
-    "sqlalchemy.ext.asyncio": _sqlalchemy_async,
-    "sqlalchemy": _sqlalchemy,
-    "django": _django,
-    "sqlite3": _sqlite3,
-    "aiosqlite": _aiosqlite,
-    "asyncpg": _asyncpg,
-    "psycopg, awaited": _psycopg_async,
-    "psycopg": _psycopg,
-    "psycopg2": _psycopg2,
-    "pymysql": _mysql_sync,
-    "mysqlclient": _mysql_sync,
-    "asyncmy": _mysql_async,
-    "aiomysql": _mysql_async,
-    "pymssql": _mssql_sync,
-    "pyodbc": _mssql_sync,
-}
-"""By `client_name`."""
-
-
 @cache
-def _client(cls: type) -> SyncClient | AsyncClient:
-    name = client_name(cls)
-    if name == "own":
-        return SyncClient(_run_own, _require_own, _savepoint_own)
-    if not name:
-        raise _unsupported(cls)
-    return _LOADERS[name](cls)
+def _client(cls: type) -> SyncClient | AsyncClient:  # noqa: C901, PLR0911, PLR0912 - one case per client
+    match client_name(cls):
+        case "sqlite3":
+            from postroom.connections import sqlite
+
+            return SyncClient(sqlite.run, sqlite.require, database=_sqlite)
+        case "aiosqlite":
+            from postroom.connections import aiosqlite
+
+            return AsyncClient(aiosqlite.run, aiosqlite.require, database=_sqlite)
+        case "asyncpg":
+            from postroom.connections import asyncpg
+
+            return AsyncClient(
+                asyncpg.run, asyncpg.require, None, asyncpg.reported_setting, _postgresql
+            )
+        case "psycopg":
+            from postroom.connections import psycopg
+
+            return SyncClient(
+                psycopg.run, psycopg.require, None, psycopg.reported_setting, _postgresql
+            )
+        case "psycopg, awaited":
+            from postroom.connections import psycopg
+
+            return AsyncClient(
+                psycopg.run_async,
+                psycopg.require_async,
+                None,
+                psycopg.reported_setting,
+                _postgresql,
+            )
+        case "psycopg2":
+            from postroom.connections import psycopg2
+
+            return SyncClient(
+                psycopg2.run, psycopg2.require, None, psycopg2.reported_setting, _postgresql
+            )
+        case "pymysql" | "mysqlclient":
+            from postroom.connections import mysql
+
+            return SyncClient(
+                mysql.run,
+                mysql.require,
+                lambda connection: AtOnce(mysql.steps(connection).savepoint()),
+                database=_mysql,
+            )
+        case "asyncmy" | "aiomysql":
+            from postroom.connections import mysql
+
+            return AsyncClient(
+                mysql.run_async,
+                mysql.require_async,
+                lambda connection: mysql.steps(connection).savepoint(),
+                database=_mysql,
+            )
+        case "pymssql" | "pyodbc":
+            from postroom.connections import mssql
+
+            return SyncClient(mssql.run, mssql.require, mssql.savepoint, database=_mssql)
+        case "sqlalchemy":
+            from postroom.connections import sqlalchemy
+
+            return SyncClient(
+                sqlalchemy.run,
+                sqlalchemy.require,
+                sqlalchemy.savepoint,
+                sqlalchemy.reported_setting,
+                sqlalchemy.database(cls),
+                sqlalchemy.driver_connections,
+                sqlalchemy.autoflush,
+            )
+        case "sqlalchemy.ext.asyncio":
+            from postroom.connections import sqlalchemy
+
+            return AsyncClient(
+                sqlalchemy.run_async,
+                sqlalchemy.require_async,
+                sqlalchemy.savepoint_async,
+                database=sqlalchemy.database(cls),
+                driver_connections=sqlalchemy.driver_connections,
+            )
+        case "django":
+            from postroom.connections import django
+
+            return SyncClient(
+                django.run,
+                django.require,
+                django.savepoint,
+                django.reported_setting,
+                django.database,
+                django.driver_connections,
+            )
+        case "own":
+            return SyncClient(_run_own, _require_own, methodcaller("savepoint"))
+    raise PutRefused(
+        f"cannot join a transaction of {cls.__module__}.{cls.__qualname__}; as the first argument, "
+        "pass a connection of sqlite3, aiosqlite, asyncpg, psycopg, psycopg2, PyMySQL, "
+        "mysqlclient, asyncmy, aiomysql, pymssql, pyodbc or Django, or a SQLAlchemy Connection, "
+        "Session, AsyncConnection or AsyncSession"
+    )
 
 
 def is_awaited(cls: type) -> bool:
@@ -309,15 +279,6 @@ def require_database(client: SyncClient | AsyncClient, connection: object, store
         )
 
 
-def _unsupported(cls: type) -> PutRefused:
-    return PutRefused(
-        f"cannot join a transaction of {cls.__module__}.{cls.__qualname__}; as the first argument, "
-        "pass a connection of sqlite3, aiosqlite, asyncpg, psycopg, psycopg2, PyMySQL, "
-        "mysqlclient, asyncmy, aiomysql, pymssql, pyodbc or Django, or a SQLAlchemy Connection, "
-        "Session, AsyncConnection or AsyncSession"
-    )
-
-
 def _run_own(connection: OwnTransaction, statement: Statement) -> int:
     return connection.execute(statement)
 
@@ -327,7 +288,3 @@ def _require_own(connection: OwnTransaction) -> None:
         raise NoTransaction(
             "this transaction has ended or has not begun; use `with store.begin() as connection:`"
         )
-
-
-def _savepoint_own(connection: OwnTransaction) -> AbstractContextManager[object]:
-    return connection.savepoint()
