@@ -5,9 +5,10 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from enum import Enum, auto
+from functools import partial
 
 from postroom._internal.clock import Clock, SystemClock
+from postroom._internal.tasks import unless_stopped
 from postroom.broker import BrokerFeatures, Delivery
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import (
@@ -24,21 +25,11 @@ Match = str | Callable[[Message], bool]
 """Selects a rule's messages: an id, key or type, or a predicate."""
 
 
-class _Fault(Enum):
-    REFUSE = auto()
-    REFUSE_FOR_GOOD = auto()
-    UNROUTABLE = auto()
-    LOSE_CONNECTION = auto()
-    HANG = auto()
-    CLOSE_CHANNEL = auto()
-
-
 @dataclass(slots=True)
 class _Rule:
-    fault: _Fault
     match: Match
     left: int | None
-    reason: str
+    error: Callable[[], BrokerError]
     delivered: bool = False
     unanswered_before: bool = False
 
@@ -131,17 +122,17 @@ class ScriptedBroker:
         self, match: Match, *, times: int | None = 1, reason: str = "negative confirm"
     ) -> None:
         """Refuse temporarily, as with a negative confirm."""
-        self._rules.append(_Rule(_Fault.REFUSE, match, times, reason))
+        self._rules.append(_Rule(match, times, partial(RefusedForNow, reason)))
 
     def refuse_for_good(
         self, match: Match, *, times: int | None = None, reason: str = "never acceptable"
     ) -> None:
         """Refuse permanently."""
-        self._rules.append(_Rule(_Fault.REFUSE_FOR_GOOD, match, times, reason))
+        self._rules.append(_Rule(match, times, partial(RefusedForGood, reason)))
 
     def unroutable(self, match: Match, *, times: int | None = None) -> None:
         """Refuse temporarily as unroutable, until the rule is used up."""
-        self._rules.append(_Rule(_Fault.UNROUTABLE, match, times, "unroutable: no queue takes it"))
+        self.refuse(match, times=times, reason="unroutable: no queue takes it")
 
     def lose_connection_after(
         self,
@@ -156,22 +147,13 @@ class ScriptedBroker:
         Later messages of the call do not arrive, and their outcome is unknown too. With
         `unanswered_before` the confirms of the earlier ones are lost as well.
         """
-        self._rules.append(
-            _Rule(
-                _Fault.LOSE_CONNECTION,
-                match,
-                times,
-                "the connection was lost",
-                delivered=delivered,
-                unanswered_before=unanswered_before,
-            )
-        )
+        error = partial(OutcomeUnknown, "the connection was lost")
+        self._rules.append(_Rule(match, times, error, delivered, unanswered_before))
 
     def hang(self, match: Match, *, times: int | None = 1, delivered: bool = False) -> None:
         """Stop responding at this message, until the call times out."""
-        self._rules.append(
-            _Rule(_Fault.HANG, match, times, "no answer in time", delivered=delivered)
-        )
+        error = partial(OutcomeUnknown, "no answer in time", timed_out=True)
+        self._rules.append(_Rule(match, times, error, delivered))
 
     def close_channel(
         self,
@@ -187,9 +169,8 @@ class ScriptedBroker:
         not arrive. With `unanswered_before`, the confirms of the earlier ones, which did arrive,
         are lost as well.
         """
-        self._rules.append(
-            _Rule(_Fault.CLOSE_CHANNEL, match, times, reason, unanswered_before=unanswered_before)
-        )
+        error = partial(OutcomeUnknown, reason, error_reply=reason)
+        self._rules.append(_Rule(match, times, error, unanswered_before=unanswered_before))
 
     def down(self, *, times: int | None = None) -> None:
         """Become unreachable for `times` calls of `publish` or `ping`, or until `up()`."""
@@ -285,22 +266,11 @@ class ScriptedBroker:
             await self.memory.ping()
         except BrokerUnavailable as outage:
             return outage
-        if await self._unblocked(timeout):
+        if not self._open.is_set():
+            await unless_stopped(self._clock.sleep(timeout.total_seconds()), self._open)
+        if self._open.is_set():
             return None
         return BrokerUnavailable("the broker blocks publishers")
-
-    async def _unblocked(self, timeout: timedelta) -> bool:
-        if self._open.is_set():
-            return True
-        timer = asyncio.ensure_future(self._clock.sleep(timeout.total_seconds()))
-        opened = asyncio.ensure_future(self._open.wait())
-        try:
-            await asyncio.wait({timer, opened}, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            timer.cancel()
-            opened.cancel()
-            await asyncio.gather(timer, opened, return_exceptions=True)
-        return self._open.is_set()
 
     async def _send(self, message: Message, progress: _Progress) -> BrokerError | None:
         if progress.ended is not None:
@@ -321,27 +291,14 @@ class ScriptedBroker:
         if rule is None:
             await self._arrive((message,))
             return None
-        match rule.fault:
-            case _Fault.REFUSE | _Fault.UNROUTABLE:
-                return RefusedForNow(rule.reason)
-            case _Fault.REFUSE_FOR_GOOD:
-                return RefusedForGood(rule.reason)
-            case _Fault.LOSE_CONNECTION | _Fault.HANG | _Fault.CLOSE_CHANNEL:
-                return await self._end_call(message, rule, progress)
-
-    async def _end_call(self, message: Message, rule: _Rule, progress: _Progress) -> BrokerError:
+        error = rule.error()
         if rule.delivered:
             await self._arrive((message,))
-        progress.ended = OutcomeUnknown(
-            rule.reason,
-            error_reply=rule.reason if rule.fault is _Fault.CLOSE_CHANNEL else None,
-            timed_out=rule.fault is _Fault.HANG,
-        )
+        if isinstance(error, OutcomeUnknown):
+            progress.ended = error
         if rule.unanswered_before:
-            progress.results[:] = [
-                progress.ended if result is None else result for result in progress.results
-            ]
-        return progress.ended
+            progress.results[:] = [result or error for result in progress.results]
+        return error
 
     async def _arrive(self, messages: Sequence[Message]) -> None:
         self.arrived.extend(messages)
