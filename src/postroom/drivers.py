@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any, cast
 from urllib.parse import parse_qsl, unquote
 
@@ -32,8 +33,7 @@ _log = logging.getLogger(__name__)
 class _Driver:
     """A built-in driver."""
 
-    module: str
-    name: str
+    class_path: str
     path: bool = False
     """Whether its URL is a file path."""
     server: bool = False
@@ -59,24 +59,21 @@ def _count(text: str) -> int:
 
 
 _POSTGRESQL = _Driver(
-    module="postroom.stores.postgresql",
-    name="PostgresqlStore",
+    class_path="postroom.stores.postgresql:PostgresqlStore",
     server=True,
     client_options=".*",
     extra="postgresql",
     options={"schema": str, "prefix": str, "connections": _count, "verify_external": flag},
 )
 _MYSQL = _Driver(
-    module="postroom.stores.mysql",
-    name="MysqlStore",
+    class_path="postroom.stores.mysql:MysqlStore",
     server=True,
     client_options=".*",
     extra="mysql",
     options={"prefix": str, "connections": _count, "poll_interval": duration},
 )
 _MSSQL = _Driver(
-    module="postroom.stores.mssql",
-    name="MssqlStore",
+    class_path="postroom.stores.mssql:MssqlStore",
     server=True,
     client_options=".*",
     extra="mssql",
@@ -84,8 +81,7 @@ _MSSQL = _Driver(
 )
 _STORES = {
     "sqlite": _Driver(
-        module="postroom.stores.sqlite",
-        name="SqliteStore",
+        class_path="postroom.stores.sqlite:SqliteStore",
         path=True,
         options={"prefix": str, "busy_timeout": duration},
     ),
@@ -95,7 +91,7 @@ _STORES = {
     "mariadb": _MYSQL,
     "mssql": _MSSQL,
     "sqlserver": _MSSQL,
-    MEMORY: _Driver(module="postroom.stores.memory", name="MemoryStore", options={}),
+    MEMORY: _Driver(class_path="postroom.stores.memory:MemoryStore", options={}),
 }
 _TLS_OPTIONS: Mapping[str, Callable[[str], object]] = {
     "cacertfile": str,
@@ -104,8 +100,7 @@ _TLS_OPTIONS: Mapping[str, Callable[[str], object]] = {
     "verify": flag,
 }
 _RABBITMQ = _Driver(
-    module="postroom.brokers.rabbitmq",
-    name="RabbitmqBroker",
+    class_path="postroom.brokers.rabbitmq:RabbitmqBroker",
     server=True,
     normalizer="postroom.brokers.rabbitmq.url",
     extra="rabbitmq",
@@ -127,8 +122,7 @@ _RABBITMQ = _Driver(
     },
 )
 _KAFKA = _Driver(
-    module="postroom.brokers.kafka",
-    name="KafkaBroker",
+    class_path="postroom.brokers.kafka:KafkaBroker",
     server=True,
     client_options=r".+\..+|acks|debug|partitioner|retries",
     extra="kafka",
@@ -147,8 +141,7 @@ _KAFKA = _Driver(
     },
 )
 _NATS = _Driver(
-    module="postroom.brokers.nats",
-    name="NatsBroker",
+    class_path="postroom.brokers.nats:NatsBroker",
     server=True,
     extra="nats",
     options={
@@ -172,8 +165,7 @@ _NATS = _Driver(
     },
 )
 _REDIS = _Driver(
-    module="postroom.brokers.redis",
-    name="RedisBroker",
+    class_path="postroom.brokers.redis:RedisBroker",
     server=True,
     client_options=(
         "db|username|password|ssl.*|socket_.*|client_name|decode_responses|encoding|protocol"
@@ -198,8 +190,7 @@ _REDIS = _Driver(
     },
 )
 _SERVICEBUS = _Driver(
-    module="postroom.brokers.servicebus",
-    name="ServiceBusBroker",
+    class_path="postroom.brokers.servicebus:ServiceBusBroker",
     server=True,
     client_options="emulator|entity|signature",
     normalizer="postroom.brokers.servicebus.url",
@@ -220,8 +211,7 @@ _SERVICEBUS = _Driver(
     },
 )
 _SQS = _Driver(
-    module="postroom.brokers.sqs",
-    name="SqsBroker",
+    class_path="postroom.brokers.sqs:SqsBroker",
     server=True,
     extra="sqs",
     options={
@@ -249,8 +239,7 @@ _CONNECTION_STRING = re.compile(
 """How Azure's portal names a Service Bus namespace and its key."""
 _BROKERS = {
     "sqlite": _Driver(
-        module="postroom.brokers.sqlite",
-        name="EmbeddedBroker",
+        class_path="postroom.brokers.sqlite:EmbeddedBroker",
         path=True,
         options={
             "busy_timeout": duration,
@@ -274,7 +263,7 @@ _BROKERS = {
     "rediss+sentinel": _REDIS,
     "servicebus": _SERVICEBUS,
     "sqs": _SQS,
-    MEMORY: _Driver(module="postroom.brokers.memory", name="MemoryBroker", options={}),
+    MEMORY: _Driver(class_path="postroom.brokers.memory:MemoryBroker", options={}),
 }
 _SQLALCHEMY_SCHEME = re.compile(
     r"(?:postgres(?:ql)?|mysql|mariadb|mssql)\+\w+|sqlite\+(?:aiosqlite|pysqlite)"
@@ -477,7 +466,7 @@ _SERVER = re.compile(
 
 def _import_class(what: str, driver: _Driver) -> Callable[..., Any]:
     try:
-        return cast("Callable[..., Any]", getattr(import_module(driver.module), driver.name))
+        return cast("Callable[..., Any]", resolve_name(driver.class_path))
     except ModuleNotFoundError as error:
         raise SettingsError(
             f"{what}: the client library {error.name!r} is missing: "

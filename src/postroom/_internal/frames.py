@@ -2,6 +2,7 @@
 
 import gc
 from contextlib import suppress
+from traceback import walk_tb
 from types import FrameType
 
 from postroom._internal.sensitive_errors import linked_errors
@@ -15,13 +16,11 @@ def clear_locals(error: BaseException) -> None:
     """
     frames: set[FrameType] = set()
     for current in linked_errors(error):
-        trace = current.__traceback__
-        while trace is not None:
-            frame: FrameType | None = trace.tb_frame
+        for traced, _line in walk_tb(current.__traceback__):
+            frame: FrameType | None = traced
             while frame is not None and frame not in frames and _is_finished(frame):
                 frames.add(frame)
                 frame = frame.f_back
-            trace = trace.tb_next
     for frame in frames:
         with suppress(RuntimeError):
             frame.clear()

@@ -30,6 +30,7 @@ _REQUIRED = ("specversion", "id", "source", "type")
 _VERSION = "1."
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 _NULL = b"null"
+_ENVELOPE_ERRORS = (LookupError, *JSON_ERRORS)
 _OF_ENVELOPE = {"content-type", CONTENT_ENCODING}
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _text = msgspec.json.Decoder(str).decode
@@ -65,30 +66,19 @@ def flaw(message: Message) -> str | None:
     return None
 
 
-class _InvalidEnvelopeError(Exception):
-    """The envelope violates the CloudEvents specification."""
-
-
-_ENVELOPE_ERRORS = (_InvalidEnvelopeError, LookupError, *JSON_ERRORS)
-
-
 def _unwrap(message: Message, media: str) -> Message:
     """Return the event in binary mode. Raises one of `_ENVELOPE_ERRORS`."""
     if media == _BATCH:
-        raise _InvalidEnvelopeError(
-            "CloudEvents batches are not supported; send each event separately"
-        )
+        raise ValueError("CloudEvents batches are not supported; send each event separately")
     original = plain_json(message, MAX_DECOMPRESSED)
     envelope = without_lone_surrogates(original)
     members = {name: bytes(value) for name, value in _members(envelope).items()}
     encoded, data = members.pop("data_base64", _NULL), members.pop("data", None)
     attributes = {name: _attribute(value) for name, value in members.items() if value != _NULL}
     if missing := [name for name in _REQUIRED if not attributes.get(name)]:
-        raise _InvalidEnvelopeError(f"a CloudEvent without {', '.join(missing)}")
+        raise ValueError(f"a CloudEvent without {', '.join(missing)}")
     if not attributes["specversion"].startswith(_VERSION):
-        raise _InvalidEnvelopeError(
-            f"a CloudEvent of version {attributes['specversion']:.20}, not 1.0"
-        )
+        raise ValueError(f"a CloudEvent of version {attributes['specversion']:.20}, not 1.0")
     if envelope != original:
         _require_valid_identity(original)
     content_type = attributes.pop("datacontenttype", "") or "application/json"
@@ -108,7 +98,7 @@ def _require_valid_identity(envelope: bytes) -> None:
     members = json.loads(envelope)  # which, unlike msgspec, keeps such a half
     for name in ("id", "source", "partitionkey"):
         if _SURROGATE.search(json.dumps(members.get(name), ensure_ascii=False)):
-            raise _InvalidEnvelopeError(
+            raise ValueError(
                 f"a CloudEvent whose {name} has half a surrogate pair; send valid Unicode"
             )
 

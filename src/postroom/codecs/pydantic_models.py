@@ -49,8 +49,12 @@ def computed_fields(cls: type) -> list[str]:
 
 def from_data(data: object, cls: type) -> object:
     """Return the model for Python values. Raises ValueError with the failing path."""
+    return _validated(_adapter(cls).validate_python, data)
+
+
+def _validated(validate: Callable[[Any], Any], value: object) -> Any:
     try:
-        return _adapter(cls).validate_python(data)
+        return validate(value)
     except ValidationError as error:
         raise ValueError("; ".join(_error_lines(error))) from None
 
@@ -89,16 +93,10 @@ def codec_of(
     except ImportError as error:  # EmailStr needs a package of its own
         raise TypeError(str(error)) from None
 
-    def checked(validate: Callable[[Any], Any], value: object) -> Any:
-        try:
-            return validate(value)
-        except ValidationError as error:
-            raise ValueError("; ".join(_error_lines(error))) from None
-
     return (
-        partial(checked, adapter.validate_python),
+        partial(_validated, adapter.validate_python),
         partial(adapter.dump_json, by_alias=True, round_trip=True, warnings="error"),
-        partial(checked, adapter.validate_json),
+        partial(_validated, adapter.validate_json),
     )
 
 

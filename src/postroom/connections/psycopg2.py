@@ -82,7 +82,9 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
         connection = pool.getconn()
         try:
             with connection:
-                _begin(connection)
+                # Begin now; psycopg2 would wait for the first statement.
+                with connection.cursor() as cursor:
+                    cursor.execute("select 1")
                 yield connection
                 require(connection)
         except Exception as error:
@@ -93,9 +95,3 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
             pool.putconn(connection)
 
     return begin
-
-
-def _begin(connection: Any) -> None:
-    """Begin the transaction now; psycopg2 would wait for the first statement."""
-    with connection.cursor() as cursor:
-        cursor.execute("select 1")

@@ -18,12 +18,9 @@ def is_second_transaction(connection: Any) -> bool:
 def _parts(connection: Any) -> Iterator[object]:
     """Yield the sync session or connection behind it, and a session's connections."""
     if is_sqlalchemy(connection):
-        from postroom.connections.sqlalchemy_sessions import connections_of
+        from postroom.connections.sqlalchemy_sessions import connections_of, sync_target
 
-        if hasattr(connection, "session_factory"):  # a scoped session
-            connection = connection()
-        connection = getattr(connection, "sync_session", connection)
-        connection = getattr(connection, "sync_connection", connection)
+        connection = sync_target(connection)
         if hasattr(connection, "identity_map"):
             yield from connections_of(connection)
     yield connection

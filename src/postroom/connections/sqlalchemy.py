@@ -71,7 +71,7 @@ def run(caller: Caller, statement: Statement) -> int:
         return sqlalchemy_steps.run(connection, statement)
     if len(statement.rows) == 1:
         return _execute(connection, statement)
-    if _begins_late(connection):
+    if connection.dialect.name == "sqlite" and not _in_transaction(connection):
         connection.exec_driver_sql("BEGIN")
     with connection.begin_nested():
         return _execute(connection, statement)
@@ -426,10 +426,6 @@ def _status(driver: Any) -> int | None:
     if hasattr(driver, "is_in_transaction"):
         return IN_TRANSACTION if driver.is_in_transaction() else None
     return None
-
-
-def _begins_late(connection: Connection) -> bool:
-    return connection.dialect.name == "sqlite" and not _in_transaction(connection)
 
 
 def _in_transaction(connection: Connection) -> bool:

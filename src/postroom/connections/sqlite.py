@@ -154,7 +154,6 @@ class SqliteTransactions(Forkable):
 
     def __init__(self, path: str | PathLike[str], **arguments: Any) -> None:
         super().__init__(path)
-        self._path = path
         self._arguments = arguments
         self._idle: list[_Pooled] = []
         self._file_id: FileId = None
@@ -214,7 +213,7 @@ class SqliteTransactions(Forkable):
 
     def _commit(self, pooled: "_Pooled") -> None:
         if not pooled.ours:  # a forked child is leaving a block that its parent entered
-            raise InheritedTransaction(self._path)
+            raise InheritedTransaction(self.database)
         pooled.connection.execute("COMMIT")
 
     def close(self) -> None:
@@ -230,20 +229,20 @@ class SqliteTransactions(Forkable):
 
     def _take(self) -> "_Pooled":
         """Return an idle connection to the file currently at the path, or open a new one."""
-        file_id = file_id_of(self._path)
+        file_id = file_id_of(self.database)
         if file_id is None and self._file_id is not None:
-            raise _gone(self._path)
+            raise _gone(self.database)
         while self._idle:
             pooled = self._idle.pop()
             if pooled.ours and pooled.file_id == file_id:
                 return pooled
             pooled.close()
-        check(self._path)
+        check(self.database)
         # One thread at a time uses a connection, not always the one that opened it.
         connection = sqlite3.connect(
-            self._path, isolation_level=None, check_same_thread=False, **self._arguments
+            self.database, isolation_level=None, check_same_thread=False, **self._arguments
         )
-        self._file_id = file_id_of(self._path)
+        self._file_id = file_id_of(self.database)
         return _Pooled(connection, os.getpid(), self._file_id)
 
 

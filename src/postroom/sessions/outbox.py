@@ -309,7 +309,7 @@ class SessionOutbox:
         recorded = (
             list(pull(instance))
             for instance in pending.instances()
-            for _, pull in self._collectors_of(instance)
+            for pull in self._pulls_of(instance)
         )
         return pending.dropped or bool(pending.unwritten()) or any(recorded)
 
@@ -347,7 +347,7 @@ class SessionOutbox:
         pending.restoring = False
         pending.resolve()
         for instance in pending.tracked(session):
-            for _, pull in self._collectors_of(instance):
+            for pull in self._pulls_of(instance):
                 list(pull(instance))
         if not session.in_transaction():
             session.info.pop(self, None)
@@ -368,7 +368,7 @@ class SessionOutbox:
 
     def _attached(self, session: Session, instance: object) -> None:
         owner = current(session)
-        if owner is not None and next(self._collectors_of(instance), None) is not None:
+        if owner is not None and self._pulls_of(instance):
             self._pending(session).track(instance, owner)
 
     # Collecting and writing messages
@@ -378,7 +378,7 @@ class SessionOutbox:
         pending = session.info[self] = PendingMessages(self)
         if self._collectors:
             known = [*session.identity_map.values(), *session.new]
-            pending.retrack(one for one in known if next(self._collectors_of(one), None))
+            pending.retrack(filter(self._pulls_of, known))
 
     def _pending(self, session: Session) -> PendingMessages:
         pending: PendingMessages = session.info.get(self) or session.info.setdefault(
@@ -389,7 +389,7 @@ class SessionOutbox:
     def _pull(self, session: Session, pending: PendingMessages, owner: SessionTransaction) -> None:
         """Collect the events that the session's objects have recorded."""
         for instance in pending.tracked(session):
-            for _, pull in self._collectors_of(instance):
+            for pull in self._pulls_of(instance):
                 if events := tuple(pull(instance)):
                     require_single_cause()
                     self._queue_recorded(pending, events, owner, instance)
@@ -458,10 +458,8 @@ class SessionOutbox:
             return False
         return connection.engine is bind.engine
 
-    def _collectors_of(
-        self, instance: object
-    ) -> Iterator[tuple[type[Any], Callable[[Any], Iterable[object]]]]:
-        return (collector for collector in self._collectors if isinstance(instance, collector[0]))
+    def _pulls_of(self, instance: object) -> list[Callable[[Any], Iterable[object]]]:
+        return [pull for cls, pull in self._collectors if isinstance(instance, cls)]
 
 
 class _Unclaimed(QueuedMessages):

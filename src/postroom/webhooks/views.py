@@ -47,7 +47,13 @@ def _is_used_up(headers: Mapping[str, str], body: bytes) -> bool:
     return is_announced and not body
 
 
-def _answer(accept: Receive, headers: Mapping[str, str], body: bytes, fix: str) -> Reply:
+def _answer(
+    accept: Receive, request: Any, read: Callable[[Any, int], bytes], limit: int, fix: str
+) -> Reply:
+    headers = request.headers
+    if (refusal := _early_refusal(request.method, headers, limit)) is not None:
+        return refusal
+    body = read(request, limit)
     if _is_used_up(headers, body):
         return _body_missing(fix)
     return _explained(accept(headers, body), headers, body, fix)
@@ -138,10 +144,7 @@ def django_view(accept: Receive, limit: int) -> Callable[..., Any]:
     def view(request: Any, **_path: object) -> Any:
         from django.http import HttpResponse  # noqa: PLC0415 - an extra
 
-        headers = request.headers
-        if (reply := _early_refusal(request.method, headers, limit)) is None:
-            body = _read_django(request, limit)
-            reply = _answer(accept, headers, body, _DJANGO_FIX)
+        reply = _answer(accept, request, _read_django, limit, _DJANGO_FIX)
         return HttpResponse(reply.text, status=reply.status, headers=_HEADERS)
 
     vars(view).update(csrf_exempt=True, login_required=False)
@@ -154,11 +157,7 @@ def flask_view(accept: Receive, limit: int, name: str) -> Callable[..., Any]:
     def view(**_path: object) -> Any:
         import flask  # noqa: PLC0415 - an extra
 
-        request: Any = flask.request
-        headers = request.headers
-        if (reply := _early_refusal(request.method, headers, limit)) is None:
-            body = _read_flask(request, limit)
-            reply = _answer(accept, headers, body, _FLASK_FIX)
+        reply = _answer(accept, flask.request, _read_flask, limit, _FLASK_FIX)
         return reply.text, reply.status, _HEADERS
 
     view.__name__ = f"{name.replace('.', '_')}_webhook"

@@ -3,7 +3,7 @@
 import re
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import replace
 from functools import wraps
 from pkgutil import resolve_name
@@ -125,10 +125,8 @@ def _patch_handlers(undo: ExitStack) -> None:
         finally:
             _end([transaction])
 
-    @contextmanager
-    def without_transaction(*_: object) -> Iterator[None]:
-        with scoped(Scope(is_durable=True)):
-            yield
+    def without_transaction(*_: object) -> AbstractContextManager[None]:
+        return scoped(Scope(is_durable=True))
 
     surround(undo, "postroom.consumer.transactions.executor:Transaction.call", with_transaction)
     surround(undo, "postroom.consumer.attempts.calls:Calls._invoke", without_transaction)
