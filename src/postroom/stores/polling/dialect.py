@@ -1,20 +1,18 @@
 """Run the shared SQL procedures on a polling store."""
 
-from collections.abc import Sequence
 from typing import TypeVar, cast
 
-from postroom.message import State
 from postroom.stores.polling import transaction
+from postroom.stores.polling.actions import StepwiseActions
 from postroom.stores.polling.pool import Pool
 from postroom.stores.polling.server import Mode
-from postroom.stores.sql import stored_rows
-from postroom.stores.sql.dialect import Match, Procedure, Transaction
+from postroom.stores.sql.dialect import Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 
 T = TypeVar("T")
 
 
-class PollingDialect:
+class PollingDialect(StepwiseActions):
     """The `Dialect` of MySQL and SQL Server."""
 
     def __init__(self, pool: Pool, location: str) -> None:
@@ -38,37 +36,6 @@ class PollingDialect:
     async def build_index(self, migration: Migration) -> None:
         """Run the migration, which must do nothing if its index exists."""
         await self.alter(lambda tx: tx.script(migration.sql))
-
-    async def reset_versions(self, tx: Transaction, seqs: Sequence[int]) -> None:
-        """Lower the key versions of the handled messages among these rows."""
-        await stored_rows.reset_versions(tx, seqs)
-
-    async def replay(self, tx: Transaction, matches: Sequence[Match]) -> int:
-        """Make these rows ready, and delete their inbox rows and start counts."""
-        await stored_rows.unmark(tx, [match.seq for match in matches])
-        if sent := sorted(one.seq for one in matches if one.state == State.SENT):
-            # A separate statement: MySQL may assign `state` before another assignment reads it.
-            await tx.change("mark-replayed", seqs=sent)
-        kept = {one.seq for one in matches if one.blocks or one.state == State.WAITING}
-        count = await tx.change("replay-in-place", seqs=sorted(kept)) if kept else 0
-        if moved := [one.seq for one in matches if one.seq not in kept]:
-            new_seqs = await cast("transaction.Transaction", tx).new_seqs(len(moved))
-            pairs = list(zip(moved, new_seqs, strict=True))
-            count += await tx.change("replay-at-end", pairs=pairs)
-        return count
-
-    async def discard(
-        self,
-        tx: Transaction,
-        matches: Sequence[Match],
-        states: Sequence[State],  # noqa: ARG002 - no row changes its state in a locked lane
-    ) -> int:
-        """Delete these rows, and mark stored messages in their consumer's inbox."""
-        seqs = [one.seq for one in matches]
-        await tx.change_many(
-            "mark-discarded", [row.mark for row in await stored_rows.lock(tx, seqs)]
-        )
-        return await tx.change("delete", seqs=seqs)
 
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object

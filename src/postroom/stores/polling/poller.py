@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.finding_work import WaitResult
@@ -61,8 +62,6 @@ class Poller:
                 self._known = found
                 # A slow poll must not keep the server busy.
                 pause = max(pause, min(2 * (time.monotonic() - started), _LONGEST_PAUSE))
-            try:
+            with suppress(TimeoutError):
                 async with timeout_after(pause):
                     await self._closing.wait()
-            except TimeoutError:
-                continue

@@ -3,13 +3,13 @@
 import json
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar, cast
+from sqlite3 import Cursor, complete_statement
+from typing import Any, TypeVar
 
 from postroom.connections.at_once import at_once
-from postroom.message import State
+from postroom.stores.polling.actions import StepwiseActions
 from postroom.stores.rows import text_of
-from postroom.stores.sql import stored_rows
-from postroom.stores.sql.dialect import Match, Procedure, Transaction
+from postroom.stores.sql.dialect import Procedure, Transaction
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.session import Session
@@ -45,7 +45,8 @@ class SqliteTransaction:
 
     async def value(self, query: str, **values: object) -> Any:
         """Return the first column of the first row of the named query, or None."""
-        return self.session.value(query, **self._bound(values))
+        row = self._execute(query, values).fetchone()
+        return None if row is None else row[0]
 
     async def change(self, query: str, **values: Any) -> int:
         """Run the named statement; return how many rows it affected.
@@ -58,16 +59,17 @@ class SqliteTransaction:
         if "pairs" in values and ":pairs" not in self.sql[query]:
             rows = [{"seq": seq, "new_seq": new_seq} for seq, new_seq in values["pairs"]]
             return await self.change_many(query, rows)
-        return self.session.change(query, **self._bound(values))
+        return self._execute(query, values).rowcount
 
     async def change_many(self, query: str, rows: Sequence[Mapping[str, object]]) -> int:
         """Run the named statement for each set of values; return the total of affected rows."""
         now = self.session.now()
-        return self.session.change_many(query, [{"now": now, **row} for row in rows])
+        bound = [{"now": now, **row} for row in rows]
+        return max(self.session.connection.executemany(self.sql[query], bound).rowcount, 0)
 
     async def insert(self, query: str, **values: object) -> int:
         """Run the named INSERT; return the generated key."""
-        return self.session.connection.execute(self.sql[query], self._bound(values)).lastrowid or 0
+        return self._execute(query, values).lastrowid or 0
 
     async def fetch(self, sql: str, values: Mapping[str, object]) -> Sequence[Any]:
         """Return the rows of a query given as SQL text."""
@@ -75,7 +77,13 @@ class SqliteTransaction:
 
     async def script(self, sql: str) -> None:
         """Run several statements without parameters."""
-        self.session.script(sql)
+        # `executescript` would commit the open transaction.
+        statement = ""
+        for line in sql.splitlines(keepends=True):
+            statement += line
+            if line.rstrip().endswith(";") and complete_statement(statement):
+                self.session.connection.execute(statement)
+                statement = ""
 
     async def new_seqs(self, count: int) -> Sequence[int]:
         """Reserve seqs at the end of the order, ascending; needs the write lock."""
@@ -85,6 +93,9 @@ class SqliteTransaction:
         last = int(await self.value("last-seq"))
         return range(last - count + 1, last + 1)
 
+    def _execute(self, query: str, values: Mapping[str, object]) -> Cursor:
+        return self.session.connection.execute(self.sql[query], self._bound(values))
+
     def _bound(self, values: Mapping[str, object]) -> dict[str, object]:
         lists = {name: json.dumps(one) for name, one in values.items() if isinstance(one, list)}
         return {"now": self.session.now(), **values, **lists}
@@ -93,8 +104,10 @@ class SqliteTransaction:
 SqliteProcedure = Callable[[SqliteTransaction], Awaitable[T]]
 
 
-class SqliteDialect:
+class SqliteDialect(StepwiseActions):
     """The `Dialect` of an SQLite file."""
+
+    _mark_discarded = "mark"
 
     def __init__(self, file: File, location: str) -> None:
         self._file = file
@@ -142,31 +155,6 @@ class SqliteDialect:
                 await tx.script(migration.sql)
 
         await self.alter(build)
-
-    async def reset_versions(self, tx: Transaction, seqs: Sequence[int]) -> None:
-        """Lower the key versions of the handled messages among these rows."""
-        await stored_rows.reset_versions(tx, seqs)
-
-    async def replay(self, tx: Transaction, matches: Sequence[Match]) -> int:
-        """Make these rows ready, and delete their inbox rows and start counts."""
-        await stored_rows.unmark(tx, [match.seq for match in matches])
-        kept = {one.seq for one in matches if one.blocks or one.state == State.WAITING}
-        await tx.change("replay-in-place", seqs=list(kept))
-        if moved := [one.seq for one in matches if one.seq not in kept]:
-            new_seqs = await cast("SqliteTransaction", tx).new_seqs(len(moved))
-            await tx.change("replay-at-end", pairs=list(zip(moved, new_seqs, strict=True)))
-        return len(matches)
-
-    async def discard(
-        self,
-        tx: Transaction,
-        matches: Sequence[Match],
-        states: Sequence[State],  # noqa: ARG002 - under the write lock, no row changes its state
-    ) -> int:
-        """Delete these rows, and mark stored messages in their consumer's inbox."""
-        seqs = [one.seq for one in matches]
-        await tx.change_many("mark", [row.mark for row in await stored_rows.lock(tx, seqs)])
-        return await tx.change("delete", seqs=seqs)
 
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object

@@ -1,7 +1,7 @@
 """Read ready rows, dividing the batch evenly among the owned lanes."""
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
@@ -27,7 +27,8 @@ def read(
         seqs = choose(session, lanes, limit=limit, per_lane=per_lane, skip=skip)
         if not seqs:
             return []
-        return [entry_of(row) for row in _within(max_bytes, _ready_rows(session, seqs))]
+        rows = session.fetch(session.sql["ready-rows"], {"seqs": json.dumps(seqs)})
+        return [entry_of(row) for row in _within(max_bytes, rows)]
 
 
 def choose(
@@ -63,10 +64,6 @@ def _ready_seqs(
         return list(islice(fresh, count))
     finally:
         rows.close()
-
-
-def _ready_rows(session: Session, seqs: Iterable[int]) -> Iterator[Sequence[Any]]:
-    return session.fetch(session.sql["ready-rows"], {"seqs": json.dumps(seqs)})
 
 
 def _within(max_bytes: int, rows: Iterator[Sequence[Any]]) -> Iterator[Sequence[Any]]:

@@ -1,7 +1,7 @@
 """Run named queries and transactions on an SQLite connection."""
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
@@ -30,19 +30,6 @@ class Session:
         """Return the rows of the named query."""
         return self.connection.execute(self.sql[query], values).fetchall()
 
-    def value(self, query: str, **values: object) -> Any:
-        """Return the first column of the first row of the named query, or None."""
-        row = self.connection.execute(self.sql[query], values).fetchone()
-        return None if row is None else row[0]
-
-    def change(self, query: str, **values: object) -> int:
-        """Run the named statement; return how many rows it affected."""
-        return self.connection.execute(self.sql[query], values).rowcount
-
-    def change_many(self, query: str, values: Iterable[Mapping[str, object]]) -> int:
-        """Run the named statement for each set of values; return the total of affected rows."""
-        return max(self.connection.executemany(self.sql[query], values).rowcount, 0)
-
     def fetch(self, sql: str, values: Mapping[str, object]) -> Iterator[Sequence[Any]]:
         """Yield rows; text that is not UTF-8 is returned as bytes instead of failing the query."""
         done = 0
@@ -62,15 +49,6 @@ class Session:
         finally:
             self.connection.text_factory = str
         yield from rows[done:]
-
-    def script(self, sql: str) -> None:
-        """Run several statements. `executescript` would commit the open transaction."""
-        statement = ""
-        for line in sql.splitlines(keepends=True):
-            statement += line
-            if line.rstrip().endswith(";") and sqlite3.complete_statement(statement):
-                self.connection.execute(statement)
-                statement = ""
 
     @contextmanager
     def reading(self) -> Iterator[None]:

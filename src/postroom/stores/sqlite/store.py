@@ -131,9 +131,7 @@ class SqliteStore(SqlStore):
         """Create the file or bring its tables up to date; return the migrations applied now."""
         await asyncio.to_thread(self._file.create)
         # Leave a file of a newer release untouched.
-        await self._dialect.read(
-            lambda tx: migrations.pending(tx, self._migrations, self._location), checked=False
-        )
+        await self.pending_migrations()
         await self._file.run(use_wal, checked=False)
         return await super().migrate()
 
