@@ -11,13 +11,12 @@ from postroom._internal.pruning import IDLE_INTERVALS
 from postroom._internal.reserved_rows import worker_named_by
 from postroom.lane import LANES
 from postroom.message import Entry, State
-from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats, consumer_of
+from postroom.store import InboxStatus, Query, RelayStatus, Stats, consumer_of
 from postroom.stores.actions import Action, audit_detail, idle_interval
 from postroom.stores.rows import (
     entry_of,
     inbox_status,
     micros,
-    record_of,
     replayed_column,
     unmarked_error,
 )
@@ -122,11 +121,6 @@ async def inboxes(
         expired = await old_before(tx, consumer, idle_interval(window), IDLE_INTERVALS)
         found.append(inbox_status(consumer, (first, last, expired), relays))
     return found
-
-
-async def audit(tx: Transaction, limit: int) -> list[AuditRecord]:
-    """Return audit records, newest first."""
-    return [record_of(row) for row in await tx.rows("records", limit=limit)]
 
 
 async def find(tx: Transaction, query: Query, limit: int) -> list[Entry]:

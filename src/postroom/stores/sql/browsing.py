@@ -5,7 +5,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from postroom._internal.browsing import Checksum, DeadRows, Place
+from postroom._internal.browsing import DeadRows, Place
 from postroom.message import Entry, State
 from postroom.store import Query
 from postroom.stores.rows import entry_of, text_of, unmarked_error
@@ -13,17 +13,6 @@ from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.dialect import Transaction
 
 _ESCAPED_BYTE = re.compile("[\udc80-\udcff]")
-
-
-async def audit_version(tx: Transaction) -> object:
-    """Return the highest number of a record, and how many of the latest have been committed."""
-    return tuple((await tx.rows("audit-version"))[0])
-
-
-async def dead_checksums(tx: Transaction, *, times: bool) -> dict[int, Checksum]:
-    """Return the checksum of each block that has dead rows."""
-    rows = await tx.rows("dead-times" if times else "dead-seqs")
-    return {int(block): Checksum(*map(int, sums)) for block, *sums in rows}
 
 
 async def dead_rows(tx: Transaction, first_seq: int, last_seq: int) -> DeadRows:
@@ -62,11 +51,6 @@ async def entries_at(tx: Transaction, seqs: Sequence[int]) -> list[Entry]:
         return []
     sql, values = filtered(tx.sql, "find", Query(), (), seqs=seqs, more={"after_seq": None})
     return [entry_of(row) for row in await tx.fetch(sql, {**values, "limit": len(seqs)})]
-
-
-async def held_behind(tx: Transaction, seqs: Sequence[int]) -> dict[int, int]:
-    """Count the held rows with the route and key of each of these rows."""
-    return dict(await tx.rows("held-behind", seqs=list(seqs))) if seqs else {}
 
 
 async def types(tx: Transaction, query: Query, limit: int) -> list[str]:

@@ -1,8 +1,7 @@
-"""Record and read a message's failed attempts, look up its inbox rows, and count activity."""
+"""Record and read a message's failed attempts, and count activity."""
 
 from collections import Counter
 from collections.abc import Sequence
-from datetime import datetime
 
 from postroom._internal.clock import nearest_moment
 from postroom.errors import SchemaMismatch
@@ -10,17 +9,6 @@ from postroom.store import KEPT_FAILURES, Activity, Failure, consumer_of
 from postroom.stores.intervals import Intervals
 from postroom.stores.rows import digest, micros, storable
 from postroom.stores.sql.dialect import Transaction
-
-
-async def handled(tx: Transaction, message_id: str) -> dict[str, datetime]:
-    """Return when each consumer marked the message."""
-    rows = await tx.rows("handled-by", message_key=digest(message_id))
-    return {consumer: nearest_moment(at) for consumer, at in rows if at is not None}
-
-
-async def started(tx: Transaction, consumer: str, message_id: str) -> bool:
-    """Return whether the message has a row that counts its handler's starts."""
-    return bool(await tx.rows("started", consumer=consumer, message_key=digest(message_id)))
 
 
 async def record(tx: Transaction, failures: Sequence[Failure], location: str) -> None:

@@ -21,11 +21,6 @@ async def remove(tx: Transaction, route: str) -> bool:
     return bool(await tx.change("resume", route=pause_route(route)))
 
 
-async def current(tx: Transaction) -> list[Pause]:
-    """Return all pauses."""
-    return among(await tx.rows("first-lanes"))
-
-
 def among(lanes: Iterable[tuple[str, int, str | None]]) -> list[Pause]:
     """Return the pauses among lane rows, each given as its route, epoch and owner."""
     pauses = (pause_of(*lane) for lane in lanes)

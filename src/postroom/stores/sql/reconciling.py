@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from postroom.abilities.reconciling import UNSENT, SentRow
-from postroom.store import AuditRecord, Query
-from postroom.stores.rows import digest, micros, record_of, text_of
+from postroom.store import Query
+from postroom.stores.rows import digest, micros, text_of
 from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.dialect import Transaction
 
@@ -16,11 +16,6 @@ async def sent_seqs(tx: Transaction, since: datetime | None) -> range:
     first = await tx.value(query, since=micros(since))
     last = await tx.value("last-seq-before", before_seq=2**63 - 1)
     return range(0) if first is None or last is None else range(first, last + 1)
-
-
-async def sent_rows(tx: Transaction, first_seq: int, limit: int) -> list[SentRow]:
-    """Return the sent rows from this seq on."""
-    return list(map(SentRow._make, await tx.rows("sent-rows", first_seq=first_seq, limit=limit)))
 
 
 async def ordered_rows(tx: Transaction, query: Query, limit: int) -> list[SentRow]:
@@ -39,9 +34,3 @@ async def unmarked(tx: Transaction, consumer: str, message_ids: Sequence[str]) -
     for (key,) in await tx.fetch(sql, {"consumer": consumer, **values}):
         ids.pop(key, None)
     return set(ids.values())
-
-
-async def audit_after(tx: Transaction, number: int, limit: int) -> list[tuple[int, AuditRecord]]:
-    """Return the audit records after this number, oldest first."""
-    rows = await tx.rows("records-after", number=number, limit=limit)
-    return [(row[0], record_of(row[1:])) for row in rows]

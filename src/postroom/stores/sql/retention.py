@@ -2,14 +2,12 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import NamedTuple
 
-from postroom._internal.clock import nearest_moment
-from postroom._internal.reserved_rows import is_consumer, retention_key
 from postroom.connections.outages import caused_by_setup
 from postroom.stores.actions import Cutoffs
-from postroom.stores.rows import micros, seen_key
+from postroom.stores.rows import micros
 from postroom.stores.sql.admin import record
 from postroom.stores.sql.dialect import Dialect, Transaction
 
@@ -45,24 +43,6 @@ class Progress:
     record: int | None = None
     """The number of the prune's audit record."""
     done: bool = False
-
-
-async def recorded(tx: Transaction, consumer: str) -> timedelta | None:
-    """Return the consumer's recorded inbox retention."""
-    length = await tx.value("retention", **seen_key(*retention_key(consumer)))
-    return None if length is None else timedelta(microseconds=length)
-
-
-async def consumers_with_state(tx: Transaction, before: datetime) -> set[str]:
-    """Return the consumers that have key versions or start counts from before then."""
-    rows = await tx.rows("consumers-with-state", before=micros(before))
-    return {consumer for (consumer,) in rows if is_consumer(consumer)}
-
-
-async def last_version_change(tx: Transaction, consumer: str, before: datetime) -> datetime | None:
-    """Return the time of the consumer's newest key version from before then."""
-    changed_at = await tx.value("last-version-change", consumer=consumer, before=micros(before))
-    return None if changed_at is None else nearest_moment(changed_at)
 
 
 async def count(tx: Transaction, cutoffs: Cutoffs) -> tuple[int, int]:

@@ -6,11 +6,11 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property, partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
-from postroom._internal.clock import span_micros, to_micros
-from postroom._internal.reserved_rows import all_workers, bucket_key
+from postroom._internal.clock import nearest_moment, span_micros, to_micros
+from postroom._internal.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.finding_work import NewRow, WaitResult
@@ -47,7 +47,7 @@ from postroom.stores.actions import (
     replay_of,
 )
 from postroom.stores.intervals import Intervals
-from postroom.stores.rows import new_row, queued_row, seen_key
+from postroom.stores.rows import digest, new_row, queued_row, record_of, seen_key
 from postroom.stores.sql import (
     admin,
     browsing,
@@ -215,6 +215,10 @@ class SqlStore(SqlWriter):
         (highest,) = [seq for seq, route, *_ in rows if route is None]
         return [NewRow(*row) for row in rows if row[1] is not None], int(highest)
 
+    async def _rows(self, query: str, *, admin: bool = False, **values: object) -> Sequence[Any]:
+        """Run the named query in a read transaction of its own."""
+        return await self._dialect.read(lambda tx: tx.rows(query, **values), admin=admin)
+
     async def _query_once(self, query: Procedure[T]) -> T:
         """Run a single query; a subclass may do without a transaction."""
         return await self._dialect.read(query)
@@ -279,7 +283,8 @@ class SqlStore(SqlWriter):
 
     async def handled(self, message_id: str) -> Mapping[str, datetime]:
         """Return when each consumer marked the message."""
-        return await self._dialect.read(lambda tx: history.handled(tx, message_id))
+        rows = await self._rows("handled-by", message_key=digest(message_id))
+        return {consumer: nearest_moment(at) for consumer, at in rows if at is not None}
 
     async def queued_after(self, entry: Entry, *, limit: int) -> Sequence[QueuedRow]:
         """Return the next rows of a stored message's key, in order."""
@@ -294,7 +299,7 @@ class SqlStore(SqlWriter):
 
     async def started(self, consumer: str, message_id: str) -> bool:
         """Return whether a `start` of this message is committed."""
-        return await self._dialect.read(lambda tx: history.started(tx, consumer, message_id))
+        return bool(await self._rows("started", consumer=consumer, message_key=digest(message_id)))
 
     async def failures(self, message_id: str) -> Sequence[Failure]:
         """Return the message's failed attempts, oldest first."""
@@ -318,21 +323,26 @@ class SqlStore(SqlWriter):
 
     async def consumers_with_state(self, *, before: datetime) -> Collection[str]:
         """Return the consumers that have key versions or start counts from before then."""
-        read = partial(retention.consumers_with_state, before=before)
-        return await self._dialect.read(read, admin=True)
+        rows = await self._rows("consumers-with-state", admin=True, before=to_micros(before))
+        return {consumer for (consumer,) in rows if is_consumer(consumer)}
 
     async def last_version_change(self, consumer: str, *, before: datetime) -> datetime | None:
         """Return the time of the consumer's newest key version from before then."""
-        read = partial(retention.last_version_change, consumer=consumer, before=before)
-        return await self._dialect.read(read, admin=True)
+        values = {"consumer": consumer, "before": to_micros(before)}
+        at = await self._dialect.read(
+            lambda tx: tx.value("last-version-change", **values), admin=True
+        )
+        return None if at is None else nearest_moment(at)
 
     async def retention_of(self, consumer: str) -> timedelta | None:
         """Return the consumer's recorded inbox retention."""
-        return await self._dialect.read(lambda tx: retention.recorded(tx, consumer))
+        key = seen_key(*retention_key(consumer))
+        length = await self._dialect.read(lambda tx: tx.value("retention", **key))
+        return None if length is None else timedelta(microseconds=length)
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
-        return await self._dialect.read(lambda tx: admin.audit(tx, limit))
+        return [record_of(row) for row in await self._rows("records", limit=limit)]
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many.
@@ -476,7 +486,7 @@ class SqlStore(SqlWriter):
 
     async def pauses(self) -> Sequence[Pause]:
         """Return the current pauses."""
-        return await self._dialect.read(pauses.current)
+        return pauses.among(await self._rows("first-lanes"))
 
     async def _audited(self, change: Procedure[bool], action: str, actor: str, detail: str) -> bool:
         async def change_and_record(tx: Transaction) -> bool:
@@ -525,8 +535,8 @@ class SqlStore(SqlWriter):
 
     async def sent_rows(self, first_seq: int, *, limit: int) -> Sequence[SentRow]:
         """Return the sent rows from this seq on, in order."""
-        read = partial(reconciling.sent_rows, first_seq=first_seq, limit=limit)
-        return await self._dialect.read(read, admin=True)
+        rows = await self._rows("sent-rows", admin=True, first_seq=first_seq, limit=limit)
+        return list(map(SentRow._make, rows))
 
     async def ordered_rows(self, query: Query, *, limit: int) -> Sequence[SentRow]:
         """Return the matching rows that are neither scheduled nor dead, in `seq` order."""
@@ -544,7 +554,8 @@ class SqlStore(SqlWriter):
 
     async def audit_after(self, number: int, *, limit: int) -> Sequence[tuple[int, AuditRecord]]:
         """Return the audit records after this number, oldest first."""
-        return await self._dialect.read(lambda tx: reconciling.audit_after(tx, number, limit))
+        rows = await self._rows("records-after", number=number, limit=limit)
+        return [(row[0], record_of(row[1:])) for row in rows]
 
     async def redeliver(self, consumer: str, messages: Sequence[Message], *, actor: str) -> int:
         """Store the messages that the consumer has neither marked nor stored; return how many."""
@@ -728,11 +739,13 @@ class SqlStore(SqlWriter):
 
     async def audit_version(self) -> object:
         """Return a value that changes with every record that is added to the audit log."""
-        return await self._dialect.read(browsing.audit_version)
+        # The highest number of a record, and how many of the latest have been committed.
+        return tuple((await self._rows("audit-version"))[0])
 
     async def dead_checksums(self, *, times: bool) -> Mapping[int, Checksum]:
         """Return the checksum of each block with dead rows."""
-        return await self._dialect.read(partial(browsing.dead_checksums, times=times), admin=True)
+        rows = await self._rows("dead-times" if times else "dead-seqs", admin=True)
+        return {int(block): Checksum(*map(int, sums)) for block, *sums in rows}
 
     async def dead_rows(self, first_seq: int, last_seq: int) -> DeadRows:
         """Return the dead rows in this inclusive range."""
@@ -755,7 +768,7 @@ class SqlStore(SqlWriter):
 
     async def held_behind(self, seqs: Sequence[int]) -> Mapping[int, int]:
         """Return, for each of these rows, the number of held rows with its route and key."""
-        return await self._dialect.read(partial(browsing.held_behind, seqs=seqs), admin=True)
+        return dict(await self._rows("held-behind", admin=True, seqs=list(seqs))) if seqs else {}
 
     async def types(self, query: Query, *, limit: int) -> Sequence[str]:
         """Return the type of each matching row, in any order."""
