@@ -35,7 +35,7 @@ def test_mysql_takes_the_strictest(options, mode):
 
 def test_mysql_fetches_no_public_key_if_one_option_forbids_it():
     for url in urls("mysql", "allow_public_key_retrieval=false allowPublicKeyRetrieval=true"):
-        assert not mysql.parse(url).flag("allow_public_key_retrieval")
+        assert "allow_public_key_retrieval" not in mysql.parse(url).enabled
 
 
 @pytest.mark.parametrize(

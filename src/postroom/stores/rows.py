@@ -259,8 +259,6 @@ def replayed_column(stored: str | bytes, *, was_handled: bool) -> str | None:
 
 
 def _headers_text(headers: Mapping[str, str]) -> str:
-    if not headers:
-        return "{}"
     return json.dumps(dict(headers), ensure_ascii=False, separators=(",", ":"))
 
 
@@ -287,7 +285,7 @@ def _moment_or_none(value: Any) -> datetime | None:
 def entry_of_any_client(row: Sequence[Any]) -> Entry:
     """Like `entry_of`, for a row that was read on the application's connection."""
     # MySQL stores ids, routes and keys as bytes, and psycopg2 returns a memoryview for bytea.
-    cells = [text_of(value) if isinstance(value, bytes) else value for value in row[:_PAYLOAD]]
+    cells = [text_of(value) for value in row[:_PAYLOAD]]
     return entry_of([*cells, bytes(row[_PAYLOAD]), *row[_PAYLOAD + 1 :]])
 
 

@@ -1,7 +1,7 @@
 """The in-memory store, for tests without a database and as a reference implementation.
 
-`store.py` implements the operations, `lanes.py` lane ownership, `tables.py` key ordering,
-`transaction.py` the caller's transaction, and `turns.py` locking and commit notification.
+`store.py` implements the operations, `leases.py` lane ownership, `tables.py` key ordering,
+`transaction.py` the caller's transaction, and `locks.py` locking and commit notification.
 """
 
 from postroom.stores.memory.store import MemoryStore

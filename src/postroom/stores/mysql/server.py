@@ -170,8 +170,8 @@ class MysqlServer:
             connect_timeout=3600,  # `_connect` limits the whole login instead
             program_name="postroom",
             ssl=tls,
-            allow_public_key_retrieval=url.flag("allow_public_key_retrieval"),
-            enable_cleartext_plugin=url.flag("enable_cleartext_plugin"),
+            allow_public_key_retrieval="allow_public_key_retrieval" in url.enabled,
+            enable_cleartext_plugin="enable_cleartext_plugin" in url.enabled,
         )
 
     def _tls(self) -> ssl.SSLContext | None:

@@ -75,10 +75,7 @@ class Url:
     connect_timeout: float | None
     options: dict[str, str]
     enabled: frozenset[str]
-
-    def flag(self, name: str) -> bool:
-        """Return a boolean option; False if it is absent."""
-        return name in self.enabled
+    """The boolean options that are true."""
 
     def tls(self) -> ssl.SSLContext | None:
         """Return the TLS context, reading its files; None if TLS is disabled."""

@@ -99,14 +99,15 @@ class Database:
         self._current = CurrentServer()
         self.check: Procedure[None] = _unchecked
         """Raises SchemaMismatch unless the tables have the required version."""
-        self._checked = False
+        self.checked = False
+        """Whether the schema check has passed."""
         self.stalled_sessions = StalledSessions(self.location, timeouts.statement)
 
     async def open(self) -> None:
         """Connect; idempotent."""
         if self._pool is not None:
             return
-        self._checked = False
+        self.checked = False
         self._current = CurrentServer()
         pool = Pool(self._size, self._connect_for_pool, self._close_spare)
         try:
@@ -134,7 +135,10 @@ class Database:
             return await self._connect_once()
 
     async def _connect_once(self) -> Any:
-        connection = await _connect(self._connector.connect(**self._arguments()))
+        # Also covers what asyncpg sends on its own, such as LISTEN and cancel requests.
+        timeout = self.timeouts.statement.total_seconds() + 1
+        connecting = self._connector.connect(command_timeout=timeout, statement_cache_size=0)
+        connection = await _connect(connecting)
         await self._identify(connection)
         return connection
 
@@ -165,7 +169,7 @@ class Database:
     async def _identify_pooled(self) -> None:
         """An open connection at least shows a failover behind a proxy."""
         try:
-            async with self._acquire(self._open_pool()) as connection:
+            async with self._acquire(self.require_open()) as connection:
                 await self._identify(connection)
         except CLIENT_ERRORS as error:
             raise translate(error, self.location) from error
@@ -197,11 +201,6 @@ class Database:
         connection.remove_termination_listener(self._note_loss)
         connection.terminate()
 
-    @property
-    def checked(self) -> bool:
-        """Whether the schema check has passed."""
-        return self._checked
-
     async def read(self, procedure: Procedure[T], *, slow: bool = False, checked: bool = True) -> T:
         """Run `procedure` in a read-only READ COMMITTED transaction and return its result."""
         if checked:
@@ -232,9 +231,9 @@ class Database:
             raise translate(error, self.location) from error
 
     async def _ensure(self) -> None:
-        if self._pool is not None and not self._checked:
+        if self._pool is not None and not self.checked:
             await self._run("begin-read", self.check, slow=False)
-            self._checked = True
+            self.checked = True
 
     async def _run(self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
         timeout = self.timeouts.slow if slow else self.timeouts.statement
@@ -271,7 +270,7 @@ class Database:
     @asynccontextmanager
     async def _in_transaction(self, begin: str, seconds: float) -> AsyncIterator[Any]:
         """Yield a connection in a transaction; on any error, roll back or close the connection."""
-        pool = self._open_pool()
+        pool = self.require_open()
         async with self._acquire(pool) as connection:
             try:
                 await self._start(connection, begin, seconds)
@@ -309,11 +308,8 @@ class Database:
                 raise _NotBegun(error) from error
             raise
 
-    def require_open(self) -> None:
-        """Raise StoreError unless the pool is open."""
-        self._open_pool()
-
-    def _open_pool(self) -> Pool:
+    def require_open(self) -> Pool:
+        """Return the pool; raise StoreError unless it is open."""
         if self._pool is None:
             raise StoreError(
                 "the store is not open: `async with postroom:` opens it, or await store.open()"
@@ -340,7 +336,7 @@ class Database:
     async def store_error(self, error: BaseException) -> StoreError:
         """Translate the error; first recheck the schema if the error suggests a mismatch."""
         if is_schema_mismatch(error):
-            self._checked = False
+            self.checked = False
             try:
                 await self._run("begin-read", self.check, slow=False)
             except SchemaMismatch as mismatch:
@@ -351,13 +347,6 @@ class Database:
         statement = timeout // _MILLISECOND
         short = self.timeouts.statement // _MILLISECOND
         return self._sql[name].format(statement=statement, lock=short // 2, idle=short)
-
-    def _arguments(self) -> dict[str, Any]:
-        return {
-            # Also covers what asyncpg sends on its own, such as LISTEN and cancel requests.
-            "command_timeout": self.timeouts.statement.total_seconds() + 1,
-            "statement_cache_size": 0,
-        }
 
 
 class _NotBegun(Exception):

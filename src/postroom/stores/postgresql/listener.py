@@ -79,15 +79,11 @@ class Listener:
         """Whether a read since the last wait found rows."""
         self._cooldown_until = 0.0
         self._busy_until = 0.0
-        self._pooled = False
+        self.pooled = False
+        """Whether a pooler prevents notifications from arriving."""
         self._closed = False
         self._backoff = 1.0
         self._try_at = 0.0
-
-    @property
-    def pooled(self) -> bool:
-        """Whether a pooler prevents notifications from arriving."""
-        return self._pooled
 
     async def wait(self, sleep: Callable[[], Awaitable[None]]) -> WaitResult:
         """Return when another connection committed since this task's last call, or `sleep` ends.
@@ -131,7 +127,7 @@ class Listener:
 
     async def _missed(self) -> bool:
         """Set the idle flag; return whether a commit may have sent no notification."""
-        if self._pooled:
+        if self.pooled:
             return False
         must_read = self._flag_cleared
         if self._may_use_reader and self._reader.ready and not self._uses_reader:
@@ -188,8 +184,8 @@ class Listener:
 
     async def _listen_on(self, connection: Any) -> bool:
         try:
-            self._pooled = not await self._receives_notifications(connection)
-            if not self._pooled:
+            self.pooled = not await self._receives_notifications(connection)
+            if not self.pooled:
                 # Prepared, because it adds to the latency between a commit and the next read.
                 self._set_flag = await self._wrap(connection, REPLY_TIMEOUT).prepare_with(
                     "sleep", length=int(IDLE_FLAG_TTL * 1_000_000)
@@ -203,7 +199,7 @@ class Listener:
             connection.terminate()
             raise
         self._backoff = 1.0
-        if self._pooled:
+        if self.pooled:
             connection.terminate()
             _log.warning(_POOLED, self._database.location)
             return False

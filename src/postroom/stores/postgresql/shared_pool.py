@@ -105,7 +105,7 @@ class PoolShare(Database):
     async def open(self) -> None:
         """Join the pool; idempotent."""
         if self._pool is None:
-            self._checked = False
+            self.checked = False
             # The event loop may be a new one.
             self._slots, self._slow = asyncio.Semaphore(self._size), asyncio.Lock()
             self._pool, self._connector = await self._shared.join(self)

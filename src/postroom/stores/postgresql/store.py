@@ -298,9 +298,7 @@ class PostgresqlStore(ServerStore):
     async def published_seqs(self, topic: str, records: Sequence[Published]) -> Sequence[int]:
         """Return the seqs of the rows of these records; changes nothing."""
         seqs, ids = [record.seq for record in records], [record.id for record in records]
-        rows = await self._database.read(
-            lambda tx: tx.rows("published-seqs", topic=topic, seqs=seqs, ids=ids), slow=True
-        )
+        rows = await self._rows("published-seqs", admin=True, topic=topic, seqs=seqs, ids=ids)
         return [seq for (seq,) in rows]
 
     async def mark_verified(self, topic: str, records: Sequence[Published]) -> None:
@@ -398,7 +396,7 @@ class PostgresqlStore(ServerStore):
             skip=skip,
         )
         await self._verify_marks(lanes)
-        entries = await (self._reader or self._database).read(read)
+        entries = await self._query_once(read)
         if entries is None:
             await self._reset_marks()
             entries = await self._database.read(read) or []
@@ -464,7 +462,7 @@ class PostgresqlStore(ServerStore):
         return replace(swept, next_due=(await self._look(lanes, orphans=False)).next_due)
 
     async def _look(self, lanes: Sequence[Lane], *, orphans: bool) -> sweeping.Found:
-        return await (self._reader or self._database).read(
+        return await self._query_once(
             lambda tx: sweeping.look(tx, lanes, self._progress, orphans=orphans)
         )
 

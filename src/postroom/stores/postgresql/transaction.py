@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 from postroom.connections.paramstyle import translate
@@ -67,12 +68,7 @@ class Transaction:
         """Prepare the named query; return a function that runs it with these values."""
         statement = await self.prepare(query)
         _, given = self._bound(self.sql[query], values)
-
-        async def run() -> Sequence[Any]:
-            rows: Sequence[Any] = await statement.fetch(*given, timeout=self.timeout)
-            return rows
-
-        return run
+        return partial(statement.fetch, *given, timeout=self.timeout)
 
     async def fetch(self, sql: str, values: Mapping[str, object]) -> Sequence[Any]:
         """Return the rows of a query given as SQL text."""
