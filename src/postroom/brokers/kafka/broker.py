@@ -15,6 +15,7 @@ from collections.abc import (
 from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Any, TypeVar, TypeVarTuple
 from urllib.parse import parse_qsl
 
@@ -219,14 +220,9 @@ class KafkaBroker:
         check, self._partitioner_check = self._partitioner_check, None
         for subscription in tuple(self._subscriptions):
             subscription.fail(CLOSED)
-        if dead is not None:
-            await dead.close()
-        if publisher is not None:
-            await publisher.close()
-        if check is not None:
-            await check.close()
-        if topics is not None:
-            await topics.close()
+        for client in (dead, publisher, check, topics):
+            if client is not None:
+                await client.close()
 
     async def ping(self) -> None:
         """Check that a broker responds and accepts the login. Raises BrokerUnavailable."""
@@ -360,11 +356,16 @@ class KafkaBroker:
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
         """Return the longest retention of these topics, or None if unlimited or unknown."""
-        return await self._admin().kept_for(topics, self._timeout)
+        retentions = await self._admin().setting("retention.ms", topics, self._timeout)
+        times = [int(value) for value in retentions.values()]
+        if not times or min(times) < 0:
+            return None
+        return timedelta(milliseconds=max(times))
 
     async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
         """Return those of the topics whose `cleanup.policy` includes `compact`."""
-        return await self._admin().compacted(topics, self._timeout)
+        policies = await self._admin().setting("cleanup.policy", topics, self._timeout)
+        return sorted(name for name, policy in policies.items() if "compact" in policy)
 
     async def lag(self, groups: Mapping[str, Sequence[str]]) -> Mapping[str, int]:
         """Return the records after each group's committed offsets, in the topics that exist."""
@@ -391,7 +392,7 @@ class KafkaBroker:
         retention_ms = int(settings.get("retention.ms", -1))
         if 0 <= retention_ms < (store_now() - written_at).total_seconds() * 1000:
             return f"the topic's retention of {span(timedelta(milliseconds=retention_ms))}"
-        if int(settings.get("retention.bytes", -1)) >= 0 and await asyncio.to_thread(
+        if int(settings.get("retention.bytes", -1)) >= 0 and await _in_thread(
             is_truncated, *await self._scan_arguments(topic, written_at)
         ):
             return "the topic's retention.bytes"
@@ -550,9 +551,7 @@ class KafkaBroker:
             starts=starts,
             prefetch=prefetch,
             session_timeout=self._session_timeout,
-            write_dead_letter=lambda partition, record, reason: self._write_dead_letter(
-                group, partition, record, reason
-            ),
+            write_dead_letter=partial(self._write_dead_letter, group),
             probe=self.ping,
         )
         self._subscriptions.add(subscription)

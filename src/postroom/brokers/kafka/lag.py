@@ -6,7 +6,7 @@ The admin client is not used: `list_consumer_group_offsets` can crash the proces
 
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import datetime
 from typing import Any
 
@@ -135,11 +135,8 @@ class _Reader:
 def _reading(config: Mapping[str, Any], timeout: float) -> Iterator[_Reader]:
     """Yield a reader; a missing permission ends the block without an error."""
     try:
-        consumer = Consumer(dict(config))
-        try:
+        with closing(Consumer(dict(config))) as consumer:
             yield _Reader(consumer, timeout)
-        finally:
-            consumer.close()
     except KafkaException as error:
         if "AUTHORIZATION" not in error_of(error).name():
             raise BrokerUnavailable(f"cannot read the lag: {describe(error_of(error))}") from error

@@ -106,10 +106,6 @@ class BatchProducer:
     def _producer(self) -> Producer:
         return self._owner.client
 
-    @property
-    def _produce(self) -> Callable[..., None]:
-        return self._owner.client.produce
-
     def send(
         self, records: Sequence[Record], *, until: float, stopped: Callable[[], bool]
     ) -> list[Report]:
@@ -131,7 +127,7 @@ class BatchProducer:
 
     def _enqueue(self, records: Sequence[Record], failures: _Failures, until: float) -> int:
         """Queue the records in librdkafka; return how many were passed to it."""
-        produce = self._produce
+        produce: Callable[..., None] = self._producer.produce
         for number, (topic, key, value, headers, _, partition, timestamp) in enumerate(records):
             report = partial(_failed, failures, number)
             while True:

@@ -50,10 +50,7 @@ async def scan(
 
 def is_truncated(config: Mapping[str, Any], topic: Topic, since_ms: int, timeout: float) -> bool:
     """Return whether a partition has lost all records before that time, and so maybe later ones."""
-    try:
-        recent, retained = (_offset_ranges(config, topic, ms, timeout) for ms in (since_ms, 0))
-    except KafkaException as error:
-        raise BrokerUnavailable(describe(error_of(error))) from error
+    recent, retained = (_offset_ranges(config, topic, ms, timeout) for ms in (since_ms, 0))
     return any(0 < recent[key].start <= retained[key].start for key in recent.keys() & retained)
 
 

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import timedelta
 from traceback import clear_frames
 from typing import Any, TypeVar
 from weakref import WeakSet
@@ -160,22 +159,10 @@ class TopicAdmin:
             found |= await self._fetch(wanted, timeout, to_read=to_read)
         return found
 
-    async def kept_for(self, names: Iterable[str], timeout: float) -> timedelta | None:
-        """Return the longest retention of these topics, or None if unlimited or unknown."""
+    async def setting(self, setting: str, names: Iterable[str], timeout: float) -> dict[str, str]:
+        """Return one setting of those topics whose configuration can be read."""
         until = time.monotonic() + timeout
-        found = await self._settings(await self._get_client(timeout), names, "retention.ms", until)
-        times = [int(value) for value in found.values()]
-        if not times or min(times) < 0:
-            return None
-        return timedelta(milliseconds=max(times))
-
-    async def compacted(self, names: Iterable[str], timeout: float) -> list[str]:
-        """Return the compacted topics among those whose configuration can be read."""
-        until = time.monotonic() + timeout
-        found = await self._settings(
-            await self._get_client(timeout), names, "cleanup.policy", until
-        )
-        return sorted(name for name, value in found.items() if "compact" in value)
+        return await self._settings(await self._get_client(timeout), names, setting, until)
 
     async def configuration(self, name: str, timeout: float) -> dict[str, str] | None:
         """Return the topic's settings, or None without permission. Raises BrokerUnavailable."""
@@ -194,11 +181,8 @@ class TopicAdmin:
         """Return the highest `max.message.bytes` of these topics; 0 if unknown."""
         if not names:
             return 0
-        until = time.monotonic() + timeout
-        found = await self._settings(
-            await self._get_client(timeout), names, _MAX_MESSAGE_BYTES, until
-        )
-        return max(map(int, found.values()), default=0)
+        limits = await self.setting(_MAX_MESSAGE_BYTES, names, timeout)
+        return max(map(int, limits.values()), default=0)
 
     def invalidate(self, name: str) -> None:
         """Remove a topic from the cache."""
@@ -300,6 +284,13 @@ class TopicAdmin:
             self._starting = asyncio.create_task(self._start())
         return await self._started(self._starting, timeout)
 
+    async def _started(self, starting: "asyncio.Task[str]", timeout: float) -> _Client:
+        await asyncio.wait((starting,), timeout=timeout)
+        if self._client is None:
+            reason = starting.result() if starting.done() else ""
+            raise BrokerUnavailable(reason or f"{self._place}: oauth_cb returned no token in time")
+        return self._client
+
     async def _start(self) -> str:
         """Create the client in a thread, as it waits for its first token; return any error."""
         try:
@@ -307,13 +298,6 @@ class TopicAdmin:
         except BrokerUnavailable as error:
             return error.reason
         return ""
-
-    async def _started(self, starting: "asyncio.Task[str]", timeout: float) -> _Client:
-        await asyncio.wait((starting,), timeout=timeout)
-        if self._client is None:
-            reason = starting.result() if starting.done() else ""
-            raise BrokerUnavailable(reason or f"{self._place}: oauth_cb returned no token in time")
-        return self._client
 
     async def _submit(self, call: Callable[[], T]) -> T:
         try:

@@ -14,7 +14,7 @@ from postroom.brokers.nats.failures import encode_lines
 from postroom.brokers.nats.headers import Lines, quoted
 from postroom.brokers.nats.jetstream import JetStream, StoredMessage, any_covers
 from postroom.brokers.nats.layout import Layout, partitions_of
-from postroom.brokers.nats.mapping import ParsedMessage, encode_raw, is_subject, to_subject
+from postroom.brokers.nats.mapping import ParsedMessage, is_subject
 from postroom.brokers.nats.partition import Members
 from postroom.brokers.nats.topology import Names, TopologyOptions, filters, set_filters
 from postroom.brokers.partitions import partition_of, total
@@ -214,10 +214,8 @@ class Admin:
             # A recreated stream reuses sequence numbers.
             if original is None or original.at > letter.stored.at:
                 raise _UnreplayableError(f"{name} is no longer in the stream: discard the letter")
-            read, payload = (
-                ParsedMessage(original.subject, original.headers, original.data),
-                original.data,
-            )
+            read = ParsedMessage(original.subject, original.headers, original.data)
+            payload = original.data
         subject = subjects[partition_of(read.message, len(subjects))]
         # Lets the server deduplicate a repeated replay after a lost PubAck.
         native = f"{self._names.dead}.{letter.stored.sequence}.{letter.stored.at.timestamp()}"
@@ -226,15 +224,13 @@ class Admin:
             (mapping.TOPIC, quoted(read.message.topic)),
         ]
         lines = encode_lines([*read.kept(), *extra])
-        limit = api.connection.max_payload
         try:
-            encoded = encode_raw(to_subject(subject), subject, lines, payload, limit=limit)
+            await api.store(self._names.stream, subject, lines, payload)
         except RefusedForGood as error:
             raise _UnreplayableError(
                 f"{name} is too large to replay: {error.reason}; raise the server's max_payload, "
                 "or discard the letter"
             ) from error
-        await api.store(encoded, self._names.stream)
 
     async def _iterate(self, api: JetStream, group: str | None) -> AsyncIterator[StoredLetter]:
         subject, at = self._names.dead_subject(group), 1

@@ -653,7 +653,8 @@ class NatsBroker:
             subject = (
                 self._names.lane(lane_of(message.key, message.id), message.topic) if laned else ""
             )
-            return encode(message, stream=self._stream, limit=limit, subject=subject, scoped=scoped)
+            stream = self._names.stream.encode()
+            return encode(message, stream=stream, limit=limit, subject=subject, scoped=scoped)
         except UnicodeEncodeError:
             return invalid_unicode()
         except RefusedForGood as error:
@@ -693,10 +694,6 @@ class NatsBroker:
         """Create the streams if the option `declare` is set; called once per connection."""
         if self._declare:
             await self._create(api, {})
-
-    @property
-    def _stream(self) -> bytes:
-        return self._names.stream.encode()
 
     def _publishing(self) -> PublishingClient:
         return opened(self._publishing_client)

@@ -8,7 +8,7 @@ from postroom._internal.store_clock import store_now
 from postroom.brokers.nats import mapping
 from postroom.brokers.nats.headers import Lines, line, quoted
 from postroom.brokers.nats.jetstream import JetStream
-from postroom.brokers.nats.mapping import Metadata, ParsedMessage, encode_raw, to_subject
+from postroom.brokers.nats.mapping import Metadata, ParsedMessage
 from postroom.brokers.nats.topology import Names
 from postroom.errors import BrokerUnavailable, RefusedForGood
 
@@ -78,10 +78,7 @@ class FailureStore:
         api = await self._connect()
         if len(data) > api.connection.max_payload // 2:
             data = json.dumps({"stamp": metadata.timestamp, "failed": failures}).encode()
-        encoded = encode_raw(
-            to_subject(subject), subject, b"", data, limit=api.connection.max_payload
-        )
-        await api.store(encoded, self._names.attempts)
+        await api.store(self._names.attempts, subject, b"", data)
 
     async def clear(self, metadata: Metadata) -> None:
         """Delete the record of failed attempts. Raises BrokerUnavailable."""
@@ -100,13 +97,10 @@ class FailureStore:
                 f"NATS keeps no dead letters: {reason}"
             )
         api = await self._connect()
-        subject, limit = self._names.dead_subject(self._group), api.connection.max_payload
+        subject = self._names.dead_subject(self._group)
         for lines, payload in self._candidates(metadata, read, data, failures, reason):
             try:
-                letter = encode_raw(
-                    to_subject(subject), subject, encode_lines(lines), payload, limit=limit
-                )
-                await api.store(letter, self._names.dead)
+                await api.store(self._names.dead, subject, encode_lines(lines), payload)
             except RefusedForGood:
                 continue
             except BrokerUnavailable as error:

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.connection import Connection, NoResponders
-from postroom.brokers.nats.mapping import EncodedMessage
+from postroom.brokers.nats.mapping import encode_raw, to_subject
 from postroom.brokers.nats.publisher import PubAckParser
 from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing, printable
 
@@ -72,15 +72,18 @@ class JetStream:
             raise ApiError(what, details)
         return answer
 
-    async def store(self, message: EncodedMessage, stream: str) -> None:
-        """Publish one message. Raises BrokerUnavailable unless `stream` confirms it."""
+    async def store(self, stream: str, subject: str, lines: bytes, payload: bytes) -> None:
+        """Publish one message. Raises BrokerUnavailable unless `stream` confirms it.
+
+        Raises RefusedForGood if the header lines and the payload exceed `max_payload`.
+        """
+        limit = self.connection.max_payload
+        message = encode_raw(to_subject(subject), subject, lines, payload, limit=limit)
         try:
             arrived = await self.connection.deliver(message, self._timeout)
         except NoResponders as error:
-            raise TopologyMissing(
-                f"no stream stores the subject {message.subject!r}; {APPLY}"
-            ) from error
-        refusal = PubAckParser(stream).read(arrived, message.subject)
+            raise TopologyMissing(f"no stream stores the subject {subject!r}; {APPLY}") from error
+        refusal = PubAckParser(stream).read(arrived, subject)
         if refusal is not None:
             kind = StorageFull if _error_number(arrived.data) in _FULL else BrokerUnavailable
             raise kind(refusal.reason) from refusal

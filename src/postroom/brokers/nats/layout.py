@@ -27,16 +27,12 @@ async def disagreement(api: JetStream, names: Names, group: str, wanted: int | N
     """Describe how an existing group differs from `wanted`; None if it does not."""
     try:
         found = await partitions_of(api, names, group)
+        if found == wanted:
+            return None
+        if found is None and await api.consumer(names.stream, names.consumer(group)) is None:
+            return None
     except NotPermitted:
         return None  # then a missing consumer is reported
-    if found == wanted:
-        return None
-    if found is None:
-        try:
-            if await api.consumer(names.stream, names.consumer(group)) is None:
-                return None
-        except NotPermitted:
-            return None
     return mismatch(f"the group {group!r}", found, wanted)
 
 

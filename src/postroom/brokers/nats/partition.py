@@ -15,7 +15,6 @@ from postroom.brokers.nats.client import Client
 from postroom.brokers.nats.failures import ApiFactory
 from postroom.brokers.nats.headers import line
 from postroom.brokers.nats.jetstream import JetStream, moment
-from postroom.brokers.nats.mapping import encode_raw, to_subject
 from postroom.brokers.nats.publisher import Conflict
 from postroom.brokers.nats.subscription import NatsDelivery, Subscription, required_consumer
 from postroom.brokers.nats.topology import Names
@@ -264,12 +263,10 @@ class Members:
 
     async def replace(self, old: Snapshot, data: bytes) -> bool:
         """Write the record unless it has changed since `old`; return whether it was written."""
-        api, subject = await self._connect(), self._subject
-        expected, limit = line(_EXPECTED, b"%d" % old.revision), api.connection.max_payload
+        api = await self._connect()
+        expected = line(_EXPECTED, b"%d" % old.revision)
         try:
-            await api.store(
-                encode_raw(to_subject(subject), subject, expected, data, limit=limit), self._stream
-            )
+            await api.store(self._stream, self._subject, expected, data)
         except BrokerUnavailable as error:
             if isinstance(error.__cause__, Conflict):
                 return False

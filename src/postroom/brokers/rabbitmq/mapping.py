@@ -220,9 +220,7 @@ def _table(message: Message) -> bytes:
     return b"".join(entries)
 
 
-@lru_cache(maxsize=4096)
-def _short(text: str) -> bytes:
-    return frames.short(text)
+_short = lru_cache(maxsize=4096)(frames.short)
 
 
 @lru_cache(maxsize=4096)

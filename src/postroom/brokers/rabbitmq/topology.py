@@ -272,8 +272,7 @@ def route(names: Names, group: str, binding: Binding) -> Declaration:
     if len(binding.key.encode()) > 255:  # noqa: PLR2004 - one byte holds the length
         raise ValueError(f"the topic {binding.key[:40]!r}... has more than 255 bytes")
     declaration = bind(names.destination(group), binding.exchange, binding.key, binding.arguments)
-    part = replace(declaration.part, detail=str(binding))
-    return replace(declaration, part=part, binding=(group, binding))
+    return replace(declaration, binding=(group, binding))
 
 
 def unbinding(names: Names, group: str, binding: Binding) -> Frame:
@@ -375,13 +374,8 @@ def _router(names: Names, group: str, partitions: int) -> Iterator[Declaration]:
     yield _binding(names.queue(group), fallback, "")
     yield _exchange(router, "headers", internal=True, alternate=fallback)
     for lane in range(LANES):
-        queue, header = names.queue(group, lane % partitions), LANE.decode()
-        yield Declaration(
-            part=TopologyPart(
-                kind="binding", name=f"{router} -> {queue}", detail=f"{header}={lane}"
-            ),
-            method=commands.Queue.Bind(queue=queue, exchange=router, arguments={header: str(lane)}),
-        )
+        arguments = ((LANE.decode(), str(lane)),)
+        yield _binding(names.queue(group, lane % partitions), router, "", arguments)
     # RabbitMQ deletes the marker with its last binding, when no partitioned group is left.
     yield _exchange(names.partitioned, "direct", internal=True, auto_delete=True)
     yield _bridge(names.members(group), names.partitioned, "")
@@ -485,8 +479,9 @@ def _queue(
 def _binding(
     queue: str, exchange: str, routing_key: str, arguments: _Arguments = ()
 ) -> Declaration:
+    detail = str(Binding(exchange, routing_key, arguments))
     return Declaration(
-        part=TopologyPart(kind="binding", name=f"{exchange} -> {queue}", detail=routing_key),
+        part=TopologyPart(kind="binding", name=f"{exchange} -> {queue}", detail=detail),
         method=commands.Queue.Bind(
             queue=queue, exchange=exchange, routing_key=routing_key, arguments=dict(arguments)
         ),
@@ -496,9 +491,10 @@ def _binding(
 def _bridge(
     destination: str, source: str, routing_key: str, arguments: _Arguments = ()
 ) -> Declaration:
+    detail = str(Binding(source, routing_key, arguments))
     return Declaration(
         part=TopologyPart(
-            kind="binding", name=f"{source} -> exchange {destination}", detail=routing_key
+            kind="binding", name=f"{source} -> exchange {destination}", detail=detail
         ),
         method=commands.Exchange.Bind(
             destination=destination,

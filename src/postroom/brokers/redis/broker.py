@@ -151,7 +151,7 @@ class RedisBroker:
         self._subscriptions: dict[_AnySubscription, str] = {}
         self._joined: set[tuple[str, str]] = set()
         """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
-        self._known_groups = KnownGroups()
+        self._known_groups: KnownGroups = {}
         self._sources = StreamSources()
 
     def __repr__(self) -> str:
@@ -458,7 +458,9 @@ class RedisBroker:
             if topics is None or each[1] in topics:
                 self._joined.discard(each)
         done = await self._admin().drop(group, topics)
-        self._known_groups.forget(group, topics)
+        for topic, groups in self._known_groups.items():
+            if topics is None or topic in topics:
+                groups.discard(group.encode("utf-8", "surrogateescape"))
         return done
 
     @asynccontextmanager

@@ -1,7 +1,7 @@
 """Run the Redis commands of one consumer in a consumer group."""
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from redis.exceptions import ResponseError
@@ -29,29 +29,9 @@ from postroom.lane import lane_of
 
 _MAX_LUA_ARGUMENTS = 7000
 """The most arguments that a Lua script can safely unpack into one command."""
+KnownGroups = dict[str, set[bytes]]
+"""The groups of each topic, as last read from the server."""
 _Waiting = dict[str, list[tuple[bytes, "asyncio.Future[bool]"]]]
-
-
-class KnownGroups:
-    """The groups of each topic, as last read from the server."""
-
-    def __init__(self) -> None:
-        """Start empty."""
-        self._groups: dict[str, frozenset[bytes]] = {}
-
-    def of(self, topic: str) -> frozenset[bytes]:
-        """Return the last known groups of the topic."""
-        return self._groups.get(topic, frozenset())
-
-    def update(self, topic: str, groups: Collection[bytes]) -> None:
-        """Replace the topic's known groups."""
-        self._groups[topic] = frozenset(groups)
-
-    def forget(self, group: str, topics: Collection[str] | None) -> None:
-        """Remove a dropped group from all or these topics."""
-        for topic, groups in self._groups.items():
-            if topics is None or topic in topics:
-                self._groups[topic] = groups - {group.encode("utf-8", "surrogateescape")}
 
 
 class GroupMissing(Exception):
@@ -75,15 +55,6 @@ class Entry:
         """Parse the id into a time in milliseconds and a sequence number."""
         at, _, number = self.id.partition(b"-")
         object.__setattr__(self, "order", (int(at), int(number or 0)))
-
-
-@dataclass(frozen=True, slots=True)
-class Claimed:
-    """The claimed entries, and when to check again."""
-
-    entries: list[Entry]
-    due_in: float | None
-    """Seconds until the next delay ends."""
 
 
 class Consumer:
@@ -161,13 +132,13 @@ class Consumer:
         groups = [mapping.named(one)[b"name"] for one in reply]
         # If our group is missing, the server may have lost its data: keep the known groups.
         if self.group in map(decode_text, groups):
-            self._known_groups.update(topic, groups)
+            self._known_groups[topic] = set(groups)
 
     async def restore(self, topic: str) -> None:
         """Recreate the group, and the topic's other known groups."""
         stream = self._names.stream(topic)
         reply = await self._client.script(
-            scripts.RESTORE, [stream], self.group, *self._known_groups.of(topic)
+            scripts.RESTORE, [stream], self.group, *self._known_groups.get(topic, ())
         )
         self.checked(reply)
 
@@ -222,10 +193,11 @@ class Consumer:
 
     async def claim(
         self, topic: str, limit: int, *, takeover: bool, everything: bool = False
-    ) -> Claimed:
+    ) -> tuple[list[Entry], float | None]:
         """Claim entries that are due, were requeued, or (with `takeover`) have a dead owner.
 
-        With `everything`, all other consumers count as dead.
+        With `everything`, all other consumers count as dead. Also returns the seconds until the
+        next delay ends.
         """
         keys = [
             self._names.stream(topic),
@@ -242,7 +214,7 @@ class Consumer:
             Entry(topic, entry_id, fields, max(int(attempt), 1), redelivered=True)
             for entry_id, attempt, fields in found
         ]
-        return Claimed(entries, None if due < 0 else due / 1000)
+        return entries, None if due < 0 else due / 1000
 
     async def heartbeat(self, topic: str, entries: Sequence[bytes]) -> set[bytes]:
         """Reset the idle time of these entries; return those that we no longer own."""

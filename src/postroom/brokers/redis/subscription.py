@@ -248,14 +248,14 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
                 behind = True
                 break
             sweep = topic in self._to_sweep
-            claimed = await self.consumer.claim(
+            entries, due_in = await self.consumer.claim(
                 topic, room, takeover=takeover or sweep, everything=sweep
             )
             self._to_sweep.discard(topic)
-            behind = behind or len(claimed.entries) >= room
-            await self._receive(claimed.entries)
-            if claimed.due_in is not None:
-                self._claim_within(claimed.due_in)
+            behind = behind or len(entries) >= room
+            await self._receive(entries)
+            if due_in is not None:
+                self._claim_within(due_in)
         self._behind = behind
         self._freed()
 

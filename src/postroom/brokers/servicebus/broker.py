@@ -21,6 +21,7 @@ from postroom.broker import (
 from postroom.broker import Source as ConsumerSource
 from postroom.brokers.client import (
     CLOSED,
+    NOT_OPEN,
     ForkDetector,
     check_connect_timeout,
     check_positive,
@@ -279,11 +280,9 @@ class ServiceBusBroker:
     async def _publish(
         self, outgoing: Sequence[Outgoing], until: float
     ) -> Sequence[BrokerError | None]:
-        try:
-            publisher = opened(self._publisher)
-        except BrokerUnavailable as error:
-            return [error] * len(outgoing)
-        return await publisher.publish(outgoing, until)
+        if self._publisher is None:
+            return [BrokerUnavailable(NOT_OPEN)] * len(outgoing)
+        return await self._publisher.publish(outgoing, until)
 
     def set_source(self, group: str, source: ConsumerSource, *, broker_retries: bool) -> None:
         """Use the source's queue, or its topics and subscription. Raises SettingsError."""

@@ -206,11 +206,7 @@ def take(
 
 def ack(connection: Connection, consumer: Consumer, delivered: DeliveryRow) -> None:
     """Delete the delivery, and make the next message of its key ready."""
-    _check_owned(
-        connection.execute(
-            f"DELETE FROM delivery WHERE {_OWNED}", _ownership(consumer, delivered)
-        ).rowcount
-    )
+    _change_owned(connection, consumer, delivered, "DELETE FROM delivery")
     _promote(connection, consumer.group, delivered.message.key)
     _delete_if_sensitive(connection, delivered.position, delivered.message)
 
@@ -219,35 +215,24 @@ def retry(
     connection: Connection, consumer: Consumer, delivered: DeliveryRow, *, free_at: int, reason: str
 ) -> None:
     """Count a failed attempt, and block the message and its key until `free_at`."""
-    _check_owned(
-        connection.execute(
-            "UPDATE delivery SET state = 'delayed', owner = NULL, free_at = ?,"
-            f" attempts = attempts + 1, last_error = ? WHERE {_OWNED}",
-            (free_at, reason, *_ownership(consumer, delivered)),
-        ).rowcount
+    sql = (
+        "UPDATE delivery SET state = 'delayed', owner = NULL, free_at = ?,"
+        " attempts = attempts + 1, last_error = ?"
     )
+    _change_owned(connection, consumer, delivered, sql, free_at, reason)
 
 
 def release(connection: Connection, consumer: Consumer, delivered: DeliveryRow) -> None:
     """Requeue the message at its original position."""
-    _check_owned(
-        connection.execute(
-            f"UPDATE delivery SET state = 'ready', owner = NULL WHERE {_OWNED}",
-            _ownership(consumer, delivered),
-        ).rowcount
-    )
+    sql = "UPDATE delivery SET state = 'ready', owner = NULL"
+    _change_owned(connection, consumer, delivered, sql)
 
 
 def reject(
     connection: Connection, consumer: Consumer, delivered: DeliveryRow, *, reason: str, now: int
 ) -> None:
     """Make the message a dead letter of the group."""
-    ownership = _ownership(consumer, delivered)
-    _check_owned(
-        connection.execute(
-            f"UPDATE delivery SET attempts = attempts + 1 WHERE {_OWNED}", ownership
-        ).rowcount
-    )
+    _change_owned(connection, consumer, delivered, "UPDATE delivery SET attempts = attempts + 1")
     row = connection.execute(_LOAD, (consumer.group, delivered.position)).fetchone()
     _dead_letter(connection, consumer.group, delivered.position, row, reason=reason, now=now)
 
@@ -331,6 +316,10 @@ def _ownership(consumer: Consumer, delivered: DeliveryRow) -> Row:
     return (consumer.group, delivered.position, consumer.name, delivered.number)
 
 
-def _check_owned(changed: int) -> None:
-    if changed != 1:
+def _change_owned(
+    connection: Connection, consumer: Consumer, delivered: DeliveryRow, sql: str, *values: object
+) -> None:
+    """Run an UPDATE or DELETE on this delivery only. Raises DeliveryLost."""
+    parameters = (*values, *_ownership(consumer, delivered))
+    if connection.execute(f"{sql} WHERE {_OWNED}", parameters).rowcount != 1:
         raise DeliveryLost("the broker has given this delivery to another consumer")

@@ -25,10 +25,10 @@ _MAX_BATCH = 256
 @dataclass(slots=True, eq=False)
 class _Job:
     work: Work[Any]
-    peek: Work[Any] | None
-    writes: bool
-    durable: bool
     deadline: float
+    peek: Work[Any] | None = None
+    writes: bool = True
+    durable: bool = False
     future: Future[Any] = field(default_factory=Future)
 
     def begin(self) -> bool:
@@ -80,17 +80,17 @@ class Worker:
         OutcomeUnknown, as in `BrokerFile.transaction`, or with a DeliveryLost from the work, which
         must not have written anything before raising it.
         """
-        return self._submit(work, lock_timeout, writes=True, durable=durable)
+        return self._submit(_Job(work, time.monotonic() + lock_timeout, durable=durable))
 
     def write_unless(
         self, peek: Work[T | None], work: Work[T], *, lock_timeout: float
     ) -> Future[T]:
         """Run the work in a write transaction, unless the read-only `peek` returns a result."""
-        return self._submit(work, lock_timeout, peek=peek, writes=True)
+        return self._submit(_Job(work, time.monotonic() + lock_timeout, peek=peek))
 
     def read(self, work: Work[T], *, lock_timeout: float) -> Future[T]:
         """Run the work without a transaction."""
-        return self._submit(work, lock_timeout)
+        return self._submit(_Job(work, time.monotonic() + lock_timeout, writes=False))
 
     def stop(self) -> None:
         """Finish the queued jobs, then stop the thread and wait for it."""
@@ -100,16 +100,7 @@ class Worker:
                 self._jobs.put(None)
         self._thread.join()
 
-    def _submit(
-        self,
-        work: Work[T],
-        lock_timeout: float,
-        *,
-        peek: Work[T | None] | None = None,
-        writes: bool = False,
-        durable: bool = False,
-    ) -> Future[T]:
-        job = _Job(work, peek, writes, durable, time.monotonic() + lock_timeout)
+    def _submit(self, job: _Job) -> Future[Any]:
         with self._lock:
             if self._stopped:
                 job.settle(None, BrokerUnavailable("the embedded broker is closed"))

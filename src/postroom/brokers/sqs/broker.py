@@ -21,6 +21,7 @@ from postroom.broker import (
 from postroom.broker import Source as ConsumerSource
 from postroom.brokers.client import (
     CLOSED,
+    NOT_OPEN,
     ForkDetector,
     check_connect_timeout,
     check_positive,
@@ -244,11 +245,9 @@ class SqsBroker:
         timeout: timedelta,
         destination: Destination | None = None,
     ) -> Sequence[BrokerError | None]:
-        try:
-            publisher = opened(self._publisher)
-        except BrokerUnavailable as error:
-            return [error] * len(messages)
-        return await publisher.publish(messages, publish_deadline(timeout), destination)
+        if self._publisher is None:
+            return [BrokerUnavailable(NOT_OPEN)] * len(messages)
+        return await self._publisher.publish(messages, publish_deadline(timeout), destination)
 
     def set_source(self, group: str, source: ConsumerSource, *, broker_retries: bool) -> None:
         """Let the group read an existing queue. Raises SettingsError."""
