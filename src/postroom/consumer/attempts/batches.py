@@ -152,7 +152,7 @@ class Batches:
             items[item.message.id] = item
         may_be_locked = bool(recovered) or (is_head and self._database.locks.may_have_peer(items))
         first = next(iter(items.values()))
-        attempt = Attempt(first.message, first.registration, 1, admission, is_batch=True)
+        attempt = Attempt(first.message, first.registration, 1, admission)
         batch = _Batch([*items.values()], admission, is_head, may_be_locked, attempt)
         work = partial(self._commit_or_split, batch)
         outcome = await self._crash_loops.run_batch(recovered, work, admission)
@@ -322,7 +322,7 @@ class Batches:
             transaction.scope.progress = f"the first of {len(messages)} messages in one call"
         attempt.scope = transaction.scope
         attempt.started = time.monotonic()
-        if self._running.limits:
+        if self._running.stopper.limits:
             self._running.stopper.guard(attempt)
         with refusing_puts_without_cause(), as_cause, span.current():
             async with transaction.interruptible(registration):

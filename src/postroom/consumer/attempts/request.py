@@ -63,10 +63,8 @@ class Attempt:
     leased: LeasedRow | None = None
     """Set for a stored message whose handler has no transaction."""
     backlog: Backlog = NO_BACKLOG
-    is_batch: bool = False
-    """Whether it stands for the handler that a batch is running."""
     batch: Sequence[Message] = ()
-    """All messages of that batch."""
+    """All messages of a batch, if it stands for the handler that the batch is running."""
 
     # Set as the attempt proceeds.
     span: ProcessSpan = NO_SPAN

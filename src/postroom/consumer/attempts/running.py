@@ -34,8 +34,6 @@ class RunningAttempts:
         self.is_stopping = False
         self.tick = max(min(options.lease.total_seconds() / 15, 1), 0.05)
         """Seconds between two looks at the attempts."""
-        self.limits = options.handlers.time_limits(options.time_limit)
-        """The time limits of all its handlers."""
         self.turns = process_turns()
         """Shared by the consumers of one process."""
         self.stopper = HandlerStopper(options, self)
@@ -44,7 +42,7 @@ class RunningAttempts:
     def begin(self, attempt: Attempt) -> None:
         """Add the attempt; `end` must follow."""
         self.attempts[attempt] = time.monotonic()
-        if self.limits:
+        if self.stopper.limits:
             self.stopper.guard(attempt)
 
     def end(self, attempt: Attempt) -> None:
@@ -53,7 +51,7 @@ class RunningAttempts:
         handler_pools.used_at = time.monotonic()
         if attempt.scope is None:  # its handler was not called
             return
-        if not attempt.is_batch:
+        if not attempt.batch:
             self.stats.add_attempt(attempt)
         if not isinstance(attempt.outcome, Result):
             self.stopper.note_failure(attempt)

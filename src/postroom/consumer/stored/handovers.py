@@ -70,7 +70,7 @@ class Handovers:
         long = {
             id(attempt.message)
             for attempt in self._running.long()
-            if not attempt.is_batch and (attempt.leased is not None or self._has_row_locks)
+            if not attempt.batch and (attempt.leased is not None or self._has_row_locks)
         }
         heads = (rows[0] for _, rows in self._ahead.running.values())
         return [

@@ -78,7 +78,7 @@ async def oldest_waiting(
     attempts = running_messages(workers)
     expected = [attempt for attempt in attempts if is_within_own_limit(attempt, now)]
     slots = sum(worker.concurrency for worker in workers if worker.is_alive)
-    in_last_slot = expected[-1] if len(expected) >= slots else None
+    in_last_slot = expected[-1] if 0 < slots <= len(expected) else None
     by_id = {attempt.message_id: attempt for attempt in attempts}
     by_key = {attempt.key: attempt for attempt in attempts if attempt.key is not None}
 
