@@ -5,8 +5,7 @@ from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
 from postroom._internal.browsing import Browsable, RangeSearchable
-from postroom._internal.positions import Positioned
-from postroom._internal.pruning import VersionAges
+from postroom._internal.store_extensions import Positioned, VersionAges
 from postroom.abilities.archiving import Archivable
 from postroom.abilities.erasing import Erasable
 from postroom.abilities.reconciling import Reconcilable

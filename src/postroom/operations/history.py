@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 from postroom._internal.clock import to_micros
 from postroom._internal.optional import Abilities
-from postroom._internal.positions import POSITIONS_KEPT
 from postroom._internal.reserved_rows import PruneRecord
+from postroom._internal.store_extensions import POSITIONS_KEPT
 from postroom.abilities.reconciling import SentRow
 from postroom.consumer import Consumer
 from postroom.operations.selection import ALL

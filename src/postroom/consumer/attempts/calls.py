@@ -16,11 +16,11 @@ from typing import Any, cast
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom._internal.call_groups import CallGroups
 from postroom._internal.combinations import warn_once
 from postroom._internal.frames import clear_locals
 from postroom._internal.handler_work import WorkingThread, work_of
 from postroom._internal.observers import Observers
+from postroom._internal.store_extensions import CallGroups
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
 from postroom.connections import persistently_async

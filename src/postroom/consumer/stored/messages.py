@@ -11,8 +11,8 @@ from dataclasses import replace
 from typing import cast
 
 from postroom import events
-from postroom._internal.load import LOAD_AWARE_DRIVERS
 from postroom._internal.observers import Observers
+from postroom._internal.store_extensions import LOAD_AWARE_DRIVERS
 from postroom._internal.tasks import task_group, timeout_after
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
@@ -153,12 +153,8 @@ def _event_translator(consumer: str, observers: Observers) -> Observer:
                 )
             case events.Resumed() | events.StoreBack():
                 event = events.ConsumerResumed(consumer=consumer, stored=True)
-            case _ if isinstance(event, _DROPPED_EVENTS):
-                return
+            case events.RelayStarted() | events.RelayStopped() | events.Retried():
+                return  # consumer events cover them, or they are of no interest
         observers.emit(event)
 
     return translate
-
-
-_DROPPED_EVENTS = (events.RelayStarted, events.RelayStopped, events.Retried)
-"""Relay events that are dropped: consumer events cover them, or they are of no interest."""

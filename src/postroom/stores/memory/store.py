@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
 from postroom._internal.reserved_rows import all_workers, bucket_key, retention_key
-from postroom._internal.resumed_lanes import ResumedLanes
+from postroom._internal.store_extensions import ResumedLanes
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
 from postroom.abilities.failover import PAUSE_ACTOR, PAUSE_REASON, ServerRecord, unrecorded_change

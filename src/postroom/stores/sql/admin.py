@@ -7,8 +7,8 @@ from typing import Any
 
 from postroom._internal.browsing import Participants
 from postroom._internal.clock import nearest_moment
-from postroom._internal.pruning import IDLE_INTERVALS
 from postroom._internal.reserved_rows import worker_named_by
+from postroom._internal.store_extensions import IDLE_INTERVALS
 from postroom.lane import LANES
 from postroom.message import Entry, State
 from postroom.store import InboxStatus, Query, RelayStatus, Stats, consumer_of

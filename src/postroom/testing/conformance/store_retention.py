@@ -6,9 +6,8 @@ from datetime import datetime
 
 import pytest
 
-from postroom._internal.positions import Positioned
-from postroom._internal.pruning import VersionAges
 from postroom._internal.reserved_rows import prune_sentence
+from postroom._internal.store_extensions import Positioned, VersionAges
 from postroom.abilities.archiving import Archivable
 from postroom.desk import Desk
 from postroom.message import State
