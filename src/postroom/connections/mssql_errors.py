@@ -16,19 +16,20 @@ _NOT_REACHED, _TIMED_OUT, _DEAD = 20009, 20003, 20047
 """FreeTDS numbers, which also stand for the same failures of an ODBC driver."""
 _ODBC_STATES = {"08001": _NOT_REACHED, "HYT00": _TIMED_OUT, "HYT01": _TIMED_OUT}
 _ABORTED = (3947, 3948, 3960, 3966, 41301, 41302, 41305, 41325, 41839)
-_CONFLICTS = {
+CONFLICTS = {
     1205: "deadlock: the transaction was rolled back",
     1222: "lock timeout: look for a transaction that stays open",
     **dict.fromkeys(_ABORTED, "serialization failure: the transaction was rolled back"),
     3961: "a table was altered during the transaction",
 }
-_READ_ONLY = dict.fromkeys(
+"""The transaction failed because of another one; a retry may succeed."""
+READ_ONLY = dict.fromkeys(
     (652, 978, 3906, 3908), "the database is read-only: a replica, or a primary that was demoted"
 )
 FULL = dict.fromkeys(
     (1101, 1105, 9002, 40544), "the disk or the log of the database is full: free some space"
 )
-_LOST = {
+LOST = {
     **dict.fromkeys((20004, 20006, 20017, _DEAD), "the connection to the database was lost"),
     596: "an administrator terminated the connection",
     6005: "the database is shutting down",
@@ -43,7 +44,7 @@ _OVERLOADED = (
     *(40501, 40642, 40675, 40825, 45168, 49918, 49919, 49920),
 )
 TRANSIENT = {
-    **_LOST,
+    **LOST,
     **FULL,
     **dict.fromkeys((20002, _NOT_REACHED), "the database could not be reached"),
     **dict.fromkeys(_UNAVAILABLE, "the database is unavailable"),
@@ -51,16 +52,17 @@ TRANSIENT = {
 }
 """At startup, these are likely to resolve without intervention."""
 _OUTAGES = {
-    **_CONFLICTS,
-    **_READ_ONLY,
+    **CONFLICTS,
+    **READ_ONLY,
     **TRANSIENT,
     _CANNOT_OPEN: "the database cannot be opened: check its name, its state and the user's access",
     # pymssql keeps only the most severe error of a login, and so drops a 4060 before this one.
     _LOGIN_FAILED: f"the login failed: the database cannot be opened, or {REFUSED}",
     **dict.fromkeys((18470, 18486, 18487, 18488), DATABASE_REFUSED),  # disabled or expired
 }
-_MISSING = {207, 208}
-WITHOUT_VALUES = {*_OUTAGES, *_MISSING, 229, 515, 547, *NO_SAVEPOINT}
+MISSING = {207, 208}
+"""A table or column does not exist."""
+WITHOUT_VALUES = {*_OUTAGES, *MISSING, 229, 515, 547, *NO_SAVEPOINT}
 """The server's message is known to contain only names."""
 ROLLED_BACK = {1205, *_ABORTED}
 """The server has rolled back the whole transaction, savepoints included."""
@@ -101,23 +103,3 @@ def _odbc_number(state: str, text: str) -> int | None:
 def outage_reason(number: int | None) -> str | None:
     """Return a reason if the number means that the database is unavailable, otherwise None."""
     return None if number is None else _OUTAGES.get(number)
-
-
-def conflicting(number: int | None) -> bool:
-    """Return whether the transaction failed because of another one; a retry may succeed."""
-    return number in _CONFLICTS
-
-
-def read_only(number: int | None) -> bool:
-    """Return whether the database refuses writes."""
-    return number in _READ_ONLY
-
-
-def missing(number: int | None) -> bool:
-    """Return whether a table or column does not exist."""
-    return number in _MISSING
-
-
-def connection_lost(number: int | None) -> bool:
-    """Return whether the connection has ended."""
-    return number in _LOST

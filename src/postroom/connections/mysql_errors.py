@@ -11,10 +11,10 @@ NO_SAVEPOINT = 1305
 _PACKAGES = {"pymysql", "MySQLdb", "asyncmy"}
 """aiomysql raises the errors of PyMySQL."""
 _GONE = 2006
-_INTERRUPTED = 1317
+_QUERY_INTERRUPTED = 1317
 _KILLED_UPDATE = (1105, "An error occurred in multi-table update")
 """The reply if a kill or a shutdown ends a joined UPDATE; the number alone means "unknown"."""
-_CONFLICTS = {
+CONFLICTS = {
     1020: "serialization failure: the transaction was rolled back",  # MariaDB's snapshot isolation
     1180: "the cluster refused the commit: the transaction was rolled back",
     1205: "lock timeout: look for a transaction that stays open",
@@ -23,12 +23,16 @@ _CONFLICTS = {
     3101: "the cluster refused the commit: the transaction was rolled back",
     3572: "a row is locked by another transaction",
 }
-_READ_ONLY = dict.fromkeys(
+"""The transaction failed because of another one; a retry may succeed.
+
+A lock timeout (1205) undoes only its statement, so roll back before the retry.
+"""
+READ_ONLY = dict.fromkeys(
     (1015, 1036, 1290, 1792, 1836, 1874, 1881, 3989),
     "the database is read-only: a replica, or a primary that was demoted",
 )
 FULL = dict.fromkeys((1021, 1114, 3675), "the disk of the database is full: free some space")
-_LOST = {
+LOST = {
     **dict.fromkeys(
         (1152, 1158, 1159, 1160, 1161, _GONE, 2013, 2055),
         "the connection to the database was lost",
@@ -39,7 +43,7 @@ _LOST = {
     4031: "the connection was idle for too long, and the database ended it",
 }
 TRANSIENT = {
-    **_LOST,
+    **LOST,
     **FULL,
     **dict.fromkeys((2002, 2003, 2005), "the database could not be reached"),
     **dict.fromkeys((1037, 1038, 1041, 1135), "the database is out of resources"),
@@ -52,8 +56,8 @@ TRANSIENT = {
 }
 """At startup, these are likely to resolve without intervention."""
 _OUTAGES = {
-    **_CONFLICTS,
-    **_READ_ONLY,
+    **CONFLICTS,
+    **READ_ONLY,
     **TRANSIENT,
     # The last five: the password has expired, or the account is locked.
     **dict.fromkeys((1044, 1045, 1130, 1698, 1820, 1862, 3118, 3955, 4151), DATABASE_REFUSED),
@@ -62,9 +66,12 @@ _OUTAGES = {
     1129: "the database has blocked this host after failed connections: flush its host cache",
     2026: "the TLS connection to the database failed",
 }
-_MISSING = {1046, 1054, 1146}
-WITHOUT_VALUES = {*_OUTAGES, *_MISSING, 1048, 1142, 1143, 1264, NO_SAVEPOINT, 1406, 1451, 1452}
+MISSING = {1046, 1054, 1146}
+"""A table or column does not exist, or no database is selected."""
+WITHOUT_VALUES = {*_OUTAGES, *MISSING, 1048, 1142, 1143, 1264, NO_SAVEPOINT, 1406, 1451, 1452}
 """The server's message is known to contain only names."""
+INTERRUPTED = {_QUERY_INTERRUPTED, 1969, 3024}
+"""The server ended the statement: a timeout, KILL QUERY or a shutdown."""
 ROLLED_BACK = {1020, DEADLOCK}
 """The server has rolled back the whole transaction, savepoints included."""
 BAD_DATA = {1118, 1153, 1292, 1300, 1301, 1366, 1644, 3819, 4025}
@@ -81,7 +88,7 @@ def number(error: BaseException) -> int | None:
     if not is_mysql(error):
         return None
     if error.args[:2] == _KILLED_UPDATE:
-        return _INTERRUPTED
+        return _QUERY_INTERRUPTED
     first = error.args[0] if error.args else None
     if isinstance(first, int) and first > 0:
         return first
@@ -92,31 +99,3 @@ def number(error: BaseException) -> int | None:
 def outage_reason(number: int | None) -> str | None:
     """Return a reason if the number means that the database is unavailable, otherwise None."""
     return None if number is None else _OUTAGES.get(number)
-
-
-def conflicting(number: int | None) -> bool:
-    """Return whether the transaction failed because of another one; a retry may succeed.
-
-    A lock timeout (1205) undoes only its statement, so roll back before the retry.
-    """
-    return number in _CONFLICTS
-
-
-def read_only(number: int | None) -> bool:
-    """Return whether the server or the transaction refuses writes."""
-    return number in _READ_ONLY
-
-
-def missing(number: int | None) -> bool:
-    """Return whether a table or column does not exist, or no database is selected."""
-    return number in _MISSING
-
-
-def interrupted(number: int | None) -> bool:
-    """Return whether the server ended the statement: a timeout, KILL QUERY or a shutdown."""
-    return number in {_INTERRUPTED, 1969, 3024}
-
-
-def connection_lost(number: int | None) -> bool:
-    """Return whether the connection has ended."""
-    return number in _LOST

@@ -17,7 +17,7 @@ from postroom.connections import mysql
 from postroom.connections.at_once import AtOnce
 from postroom.connections.detect import unwrapped
 from postroom.connections.idle import PoolKind, handler_pools
-from postroom.connections.mysql_errors import connection_lost
+from postroom.connections.mysql_errors import LOST
 from postroom.connections.outages import mysql_number, wrong_server
 from postroom.connections.protocols import AsyncMysqlConnection, MysqlConnection
 from postroom.errors import NoTransaction, SettingsError, StoreUnavailable
@@ -104,7 +104,7 @@ class MysqlTransactions(Generic[B_co]):
             try:
                 return await _begin(idle.connection)
             except Exception as error:
-                if not (connection_lost(mysql_number(error)) or mysql_number(error) is None):
+                if not (mysql_number(error) in LOST or mysql_number(error) is None):
                     raise
 
     async def _open(self, loop: asyncio.AbstractEventLoop | None) -> Any:

@@ -99,8 +99,8 @@ def conflict(error: BaseException) -> bool:
     """
     return any(
         conflicting(code_of(cause))
-        or mysql_errors.conflicting(mysql_number(cause))
-        or mssql_errors.conflicting(_mssql_number(cause))
+        or mysql_number(cause) in mysql_errors.CONFLICTS
+        or _mssql_number(cause) in mssql_errors.CONFLICTS
         for cause in _causes(error)
     )
 
@@ -134,8 +134,8 @@ def wrong_server(error: BaseException) -> bool:
     return any(
         isinstance(cause, OtherServerError)
         or code_of(cause) == "25006"
-        or mysql_errors.read_only(mysql_number(cause))
-        or mssql_errors.read_only(_mssql_number(cause))
+        or mysql_number(cause) in mysql_errors.READ_ONLY
+        or _mssql_number(cause) in mssql_errors.READ_ONLY
         for cause in _causes(error)
     )
 
@@ -181,7 +181,7 @@ def caused_by_server(error: BaseException) -> bool:
     # 25P03 ends a transaction that was idle for too long, as in a process that was frozen.
     in_class = (code_of(error) or "").startswith(("XX", "53", "55", "57", "25P03"))
     interrupted = _sqlite_code(error) == sqlite3.SQLITE_INTERRUPT
-    return in_class or interrupted or mysql_errors.interrupted(mysql_number(error))
+    return in_class or interrupted or mysql_number(error) in mysql_errors.INTERRUPTED
 
 
 def connection_lost(error: BaseException) -> bool:
@@ -204,7 +204,7 @@ def caused_by_setup(error: BaseException) -> bool:
         text = str(_original(error))
         return any(part in text for part in ("no such table", "no such column", "has no column"))
     denied = code == "42501" or mysql in {1044, 1142, 1143} or mssql in {229, 230}
-    return denied or missing(code) or mysql_errors.missing(mysql) or mssql_errors.missing(mssql)
+    return denied or missing(code) or mysql in mysql_errors.MISSING or mssql in mssql_errors.MISSING
 
 
 def caused_by_data(error: BaseException) -> bool:
@@ -263,8 +263,8 @@ def explain(error: Exception, statement: Statement) -> None:
     at_fault = (
         getattr(original, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
         or missing(code)
-        or mysql_errors.missing(mysql_number(error))
-        or mssql_errors.missing(_mssql_number(error))
+        or mysql_number(error) in mysql_errors.MISSING
+        or _mssql_number(error) in mssql_errors.MISSING
     )
     if at_fault and django_cause(error) is not None:
         error.add_note(_NOT_MIGRATED)

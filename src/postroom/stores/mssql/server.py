@@ -62,14 +62,14 @@ class MssqlServer:
     def cause(self, error: Exception) -> Cause:
         """Classify the error."""
         number = mssql_errors.number(error)
-        if number is None or mssql_errors.connection_lost(number) or mssql_errors.read_only(number):
+        if number is None or number in mssql_errors.LOST or number in mssql_errors.READ_ONLY:
             return Cause.LOST
         # The store inserts only missing rows, so a duplicate means that another writer was faster.
         if number in mssql_errors.DUPLICATES or (
-            mssql_errors.conflicting(number) and number != _LOCK_TIMEOUT
+            number in mssql_errors.CONFLICTS and number != _LOCK_TIMEOUT
         ):
             return Cause.CONFLICT
-        return Cause.SCHEMA if mssql_errors.missing(number) else Cause.OTHER
+        return Cause.SCHEMA if number in mssql_errors.MISSING else Cause.OTHER
 
     def translate(self, error: Exception) -> StoreError:
         """Return the matching store error, with a fix if known."""

@@ -91,9 +91,9 @@ class MysqlServer:
         number = mysql_errors.number(error)
         if number == mysql_errors.DEADLOCK:
             return Cause.CONFLICT
-        if number is None or mysql_errors.connection_lost(number) or mysql_errors.read_only(number):
+        if number is None or number in mysql_errors.LOST or number in mysql_errors.READ_ONLY:
             return Cause.LOST
-        return Cause.SCHEMA if mysql_errors.missing(number) else Cause.OTHER
+        return Cause.SCHEMA if number in mysql_errors.MISSING else Cause.OTHER
 
     def translate(self, error: Exception) -> StoreError:
         """Return the matching store error, with a fix if known."""
@@ -107,7 +107,7 @@ class MysqlServer:
             )
         text = str(error.args[-1])
         reason = mysql_errors.outage_reason(number)
-        if mysql_errors.interrupted(number):
+        if number in mysql_errors.INTERRUPTED:
             reason = "a statement timed out or was cancelled"
         if reason:
             return StoreUnavailable(f"{self.location}: {reason} ({number}: {text})")
