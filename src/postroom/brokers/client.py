@@ -7,7 +7,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Generic, Protocol, TypeVar
 
 from postroom._internal.clock import LONGEST_TIMEOUT, check_span
 from postroom._internal.tasks import timeout_after, timeout_at
@@ -172,9 +172,3 @@ async def take(letters: AsyncIterator[T], limit: int) -> list[T]:
 def oldest_first(letters: Iterable[DeadLetter], limit: int) -> list[DeadLetter]:
     """Return the `limit` oldest of several groups' dead letters."""
     return sorted(letters, key=lambda letter: letter.died_at)[:limit]
-
-
-def retrieve_exception(future: "asyncio.Future[Any]") -> None:
-    """Retrieve a future's exception, so that asyncio does not log it for an abandoned call."""
-    if not future.cancelled():
-        future.exception()

@@ -125,10 +125,10 @@ class Publisher:
             if self._probe_first:
                 await self._topics.ping(deadline.sending - time.monotonic())
             topics = await self._topics.describe_topics(names, deadline.sending - time.monotonic())
-            await self._check_partitioner(topics, deadline)
+            writable = [topic for topic in topics.values() if isinstance(topic, Topic)]
+            await self._check_partitioner(writable, deadline)
         except BrokerUnavailable as error:
             return [error] * len(records)
-        writable = [topic for topic in topics.values() if isinstance(topic, Topic)]
         limits = {topic.name: topic.limit or _UNLIMITED for topic in writable}
         results = BatchResults(keys)
         todo = []
@@ -158,12 +158,9 @@ class Publisher:
                 self._topics.invalidate(item.record.topic)
         return found
 
-    async def _check_partitioner(
-        self, topics: Mapping[str, Topic | BrokerError], deadline: Deadline
-    ) -> None:
+    async def _check_partitioner(self, writable: list[Topic], deadline: Deadline) -> None:
         if self._partitioner_check is None:
             return
-        writable = [topic for topic in topics.values() if isinstance(topic, Topic)]
         max_wait = _CHECKING * (deadline.sending - time.monotonic())
         await self._partitioner_check.warn_once(writable, max_wait)
         if self._stopped.is_set():
@@ -252,13 +249,10 @@ class Publisher:
                 return
             reports = self._reports(wave, bounds, unbatched=True)
             for item, report in zip(wave, reports, strict=True):
-                self._invalidate_if_refused(item, report)
+                if _refusal(report):
+                    self._topics.invalidate(item.record.topic)
                 results.record(item.position, _result(report, alone=True))
             left = later
-
-    def _invalidate_if_refused(self, item: _Item, report: Report) -> None:
-        if _refusal(report):
-            self._topics.invalidate(item.record.topic)
 
     def _reports(self, items: Sequence[_Item], bounds: _Bounds, *, unbatched: bool) -> list[Report]:
         if not items or time.monotonic() >= bounds.until:

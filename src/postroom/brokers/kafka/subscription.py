@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
@@ -63,15 +64,9 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
     async def join(self) -> None:
         """Join the group, and wait briefly for partitions. Raises BrokerUnavailable."""
         self.poller.start()
-        joined = asyncio.ensure_future(self._joined.wait())
-        stopped = asyncio.ensure_future(self._stopped.wait())
-        try:
-            await asyncio.wait(
-                (joined, stopped), timeout=_JOIN_TIMEOUT, return_when=asyncio.FIRST_COMPLETED
-            )
-        finally:
-            joined.cancel()
-            stopped.cancel()
+        with suppress(TimeoutError):
+            async with timeout_after(_JOIN_TIMEOUT):
+                await self._joined.wait()
         if self._failure is not None:
             raise BrokerUnavailable(self._failure)
 
@@ -182,8 +177,9 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         self._call_in_loop(self._start_probe)
 
     def ended(self) -> None:
-        """Record that the thread has ended."""
+        """Wake `leave` and `join`, because the thread has ended."""
         self._call_in_loop(self._stopped.set)
+        self._call_in_loop(self._joined.set)
 
     def _call_in_loop(self, what: Callable[[], object]) -> None:
         try:

@@ -1,7 +1,7 @@
 """Subscriptions and deliveries of the memory broker."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from datetime import timedelta
 
 from postroom._internal.clock import LONGEST, Clock, to_micros
@@ -94,20 +94,16 @@ class Subscription(AsyncIterator["MemoryDelivery"]):
         return delivery
 
     async def _wait(self) -> None:
-        waits: list[asyncio.Task[object]] = [asyncio.create_task(_ended(self._woken.wait()))]
+        waits: list[asyncio.Task[object]] = [asyncio.create_task(self._woken.wait())]
         if (due := self.group.next_delay()) is not None:
             seconds = max(due - micros(self.clock), 0) / 1_000_000
-            waits.append(asyncio.create_task(_ended(self.clock.sleep(seconds))))
+            waits.append(asyncio.create_task(self.clock.sleep(seconds)))
         try:
             await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
         finally:
             for wait in waits:
                 wait.cancel()
             await asyncio.gather(*waits, return_exceptions=True)
-
-
-async def _ended(wait: Awaitable[object]) -> object:
-    return await wait
 
 
 def micros(clock: Clock) -> int:

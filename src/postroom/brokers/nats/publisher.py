@@ -118,22 +118,6 @@ class _Call:
     may refuse one message and accept the next a moment later.
     """
 
-    __slots__ = (
-        *(
-            "_after",
-            "checks",
-            "done",
-            "first",
-            "in_flight",
-            "latest",
-            "messages",
-            "on_duplicate",
-            "parsers",
-            "results",
-            "todo",
-        ),
-    )
-
     def __init__(
         self,
         first: int,
@@ -170,11 +154,10 @@ class _Call:
                 continue
             if key is not None and key in last:
                 self._after[last[key]] = position
-                last[key] = position
             else:
                 self.todo.append(position)
-                if key is not None:
-                    last[key] = position
+            if key is not None:
+                last[key] = position
         self._finish()
 
     def answered(self, position: int, result: BrokerError | None, *, late: bool) -> None:
@@ -290,10 +273,8 @@ class Publisher:
             for position in sorted(call.in_flight):
                 message = call.messages[position]
                 if message is not None and message.subject.lower() == subject:
-                    self._in_flight -= 1
                     refusal = f"no permission to publish to {message.subject!r}"
-                    call.answered(position, RefusedForNow(refusal), late=False)
-                    self._schedule_write()
+                    self._record(call, position, RefusedForNow(refusal))
                     return
 
     def ended(self) -> None:

@@ -11,7 +11,7 @@ from pamqp import commands
 from pamqp import frame as codec
 from pamqp.base import Frame
 
-from postroom.brokers.client import retrieve_exception
+from postroom._internal.tasks import discard_error
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.rabbitmq import frames
 from postroom.errors import BrokerUnavailable
@@ -139,7 +139,7 @@ class Channel:
     def begin(self, method: Frame) -> "asyncio.Future[Frame]":
         """Send a method and return a future for its reply, which may fail with ChannelLost."""
         future: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
-        future.add_done_callback(retrieve_exception)
+        future.add_done_callback(discard_error)
         if self.ended is not None:
             future.set_exception(ChannelLost(self.ended))
             return future

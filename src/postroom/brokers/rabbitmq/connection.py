@@ -12,7 +12,7 @@ from pamqp.base import Frame
 from pamqp.header import ProtocolHeader
 
 from postroom._internal.credentials import REFUSED
-from postroom.brokers.client import retrieve_exception
+from postroom._internal.tasks import discard_error
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed, Listener, closed_by
 from postroom.brokers.rabbitmq.url import AmqpUrl
@@ -51,7 +51,7 @@ class Connection(asyncio.Protocol):
         self._highest = 0
         self._channel_max = 1
         self._start: asyncio.Future[tuple[str, str]] = self._loop.create_future()
-        self._start.add_done_callback(retrieve_exception)
+        self._start.add_done_callback(discard_error)
         self._heartbeat_timer: asyncio.TimerHandle | None = None
 
     # Driver interface

@@ -428,7 +428,10 @@ class RedisDelivery:
         )
 
     async def _settle(self, operation: Callable[[], Awaitable[bool]]) -> None:
-        self._end()
+        if not self._open or self.lost or self._subscription.closed:
+            raise _lost()
+        self._open = False
+        self._subscription.untrack(self)
         try:
             ours = await operation()
         except GroupMissing as error:
@@ -438,12 +441,6 @@ class RedisDelivery:
             raise
         if not ours:
             raise _lost()
-
-    def _end(self) -> None:
-        if not self._open or self.lost or self._subscription.closed:
-            raise _lost()
-        self._open = False
-        self._subscription.untrack(self)
 
 
 def _lost() -> DeliveryLost:

@@ -16,7 +16,8 @@ from azure.core.exceptions import AzureError
 from azure.servicebus import ServiceBusSubQueue
 from azure.servicebus.aio import ServiceBusClient, ServiceBusReceiver, ServiceBusSender
 
-from postroom.brokers.client import CLOSED, retrieve_exception
+from postroom._internal.tasks import discard_error
+from postroom.brokers.client import CLOSED
 from postroom.brokers.servicebus import sdk_logs
 from postroom.brokers.servicebus.credentials import Tokens
 from postroom.brokers.servicebus.errors import token_error, unavailable
@@ -79,7 +80,7 @@ class Link(Generic[H]):
         call = asyncio.create_task(work, context=sdk_logs.quiet_context())
         self._call = call
         asyncio.get_running_loop().call_soon(self._note_connection)  # after its first step
-        call.add_done_callback(retrieve_exception)
+        call.add_done_callback(discard_error)
         try:
             await asyncio.wait((call,), timeout=timeout or self._namespace.timeout)
         finally:
@@ -102,7 +103,7 @@ class Link(Generic[H]):
             if self._call is not None:
                 await _cancel(self._call)
             closing = asyncio.ensure_future(self.sdk.close())
-            closing.add_done_callback(retrieve_exception)
+            closing.add_done_callback(discard_error)
             await asyncio.wait((closing,), timeout=_CLOSE_TIMEOUT)
             await _cancel(closing)
         finally:

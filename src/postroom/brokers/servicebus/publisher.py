@@ -18,9 +18,8 @@ from azure.servicebus.exceptions import (
     ServiceBusQuotaExceededError,
 )
 
-from postroom._internal.tasks import task_group, timeout_after, timeout_at
+from postroom._internal.tasks import discard_error, task_group, timeout_after, timeout_at
 from postroom.broker import APPLY
-from postroom.brokers.client import retrieve_exception
 from postroom.brokers.results import BatchResults
 from postroom.brokers.servicebus import errors
 from postroom.brokers.servicebus.client import Link, Namespace
@@ -326,7 +325,8 @@ class Publisher:
 
     def _failure(self, error: BaseException, topic: str, *, sent: bool = True) -> BrokerError:
         if errors.is_missing(error):
-            return _missing(topic)
+            reason = f"there is no queue or topic {topic}: {APPLY}"
+            return RefusedForNow(reason, no_subscribers=True)
         outage = self._unavailable(error, topic)
         if isinstance(error, ServiceBusAuthorizationError):
             return RefusedForNow(outage.reason)
@@ -348,7 +348,7 @@ class Publisher:
             self.layouts.forget(topic)  # the entity may have been created again
             link = self._namespace.sender(topic)
             opening = asyncio.ensure_future(link.open())
-            opening.add_done_callback(retrieve_exception)
+            opening.add_done_callback(discard_error)
         self._senders[topic] = link, opening
         if not opening.done():
             await asyncio.wait((opening,), timeout=call.remaining)
@@ -388,10 +388,6 @@ class Publisher:
 
 def _now() -> float:
     return asyncio.get_running_loop().time()
-
-
-def _missing(topic: str) -> RefusedForNow:
-    return RefusedForNow(f"there is no queue or topic {topic}: {APPLY}", no_subscribers=True)
 
 
 def _rounds(messages: Sequence[Outgoing]) -> list[dict[str, list[Outgoing]]]:

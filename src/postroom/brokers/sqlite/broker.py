@@ -14,9 +14,10 @@ from typing import TypeVar
 from uuid import uuid4
 
 from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
+from postroom._internal.tasks import discard_error
 from postroom.abilities.erasing import BrokerCopy, Subject
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, Destination, QueueStatus
-from postroom.brokers.client import check_positive, retrieve_exception
+from postroom.brokers.client import check_positive
 from postroom.brokers.results import attempt_in_order
 from postroom.brokers.sqlite import admin, deliveries, erasing, publisher
 from postroom.brokers.sqlite.deliveries import Consumer
@@ -380,7 +381,7 @@ class EmbeddedBroker:
 def _wrapped(job: "Future[T]") -> "asyncio.Future[T]":
     """Wrap the job in an asyncio future whose exception need not be retrieved."""
     future = asyncio.wrap_future(job)
-    future.add_done_callback(retrieve_exception)
+    future.add_done_callback(discard_error)
     return future
 
 
