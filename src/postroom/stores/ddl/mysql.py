@@ -19,9 +19,6 @@ class MysqlTables(Tables):
     def __init__(self, prefix: str) -> None:
         super().__init__("mysql", prefix, load_migrations(_PACKAGE, prefix))
 
-    def _name(self, table: str) -> str:
-        return self._prefix + table
-
     def _exists(self, fetch: Fetch, table: str) -> bool:
         return bool(
             fetch(

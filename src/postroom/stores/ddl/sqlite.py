@@ -20,9 +20,6 @@ class SqliteTables(Tables):
     def __init__(self, prefix: str) -> None:
         super().__init__("sqlite", prefix, load_migrations(_PACKAGE, prefix))
 
-    def _name(self, table: str) -> str:
-        return self._prefix + table
-
     def _exists(self, fetch: Fetch, table: str) -> bool:
         name = self._name(table)
         return bool(fetch(f"select 1 from sqlite_master where name = '{name}' collate nocase"))

@@ -113,9 +113,9 @@ class Tables(ABC):
             fetch(f"select count(*) from {self._name('outbox')} where state <> 'sent'")[0][0]
         )
 
-    @abstractmethod
     def _name(self, table: str) -> str:
         """Return the table's name for use in SQL."""
+        return self._prefix + table
 
     @abstractmethod
     def _exists(self, fetch: Fetch, table: str) -> bool: ...

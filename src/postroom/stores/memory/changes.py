@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from postroom._internal.clock import Clock, from_micros, to_micros
 from postroom._internal.reserved_rows import retention_key
 from postroom.errors import InvalidMessage
-from postroom.lane import Lane, lane_of
+from postroom.lane import lane_of
 from postroom.message import Entry, Message, State
 from postroom.store import Addressed, Kept, inbox_route
 from postroom.stores.memory.tables import Mark, Starts, Tables, Version, applied
@@ -139,7 +139,7 @@ class Changes:
     def mark(self, consumer: str, message_id: str, key: str | None) -> int:
         """Mark a new message in the inbox, unless a stored message of its key must go first."""
         mark = consumer, message_id
-        if self._marked(mark) or (key is not None and self._is_behind(consumer, key)):
+        if self._marked(mark) or (key is not None and not self.unblocked(consumer, key)):
             return 0
         self.marks[mark] = self.clock.now().replace()  # a new object, which identifies this row
         return 1
@@ -191,18 +191,14 @@ class Changes:
         self.versions[retention_key(consumer)] = record
         return 1
 
-    def owned(self, lane: Lane) -> int:
-        """Return 1 if the lane still has this epoch."""
-        row = self.tables.lanes.get((lane.route, lane.number))
-        return int(row is not None and row.epoch == lane.epoch and row.owner is not None)
-
     def has_row(self, route: str, message_id: str) -> int:
         """Return 1 if the outbox has this row."""
         return int(self._has((route, message_id)))
 
     def unblocked(self, consumer: str, key: str | None) -> int:
         """Return 1 unless a stored message of the key must go first."""
-        return int(key is None or not self._is_behind(consumer, key))
+        rows = () if key is None else self._stored(consumer, key)
+        return int(not any(row.state is State.READY or row.blocks for row in rows))
 
     def passed(self, consumer: str, key: str, version: int) -> int:
         """Return 1 if the key has reached this version, else 0."""
@@ -240,9 +236,6 @@ class Changes:
 
     def _has(self, key: tuple[str, str]) -> bool:
         return key in self.tables.ids or key in self.ids
-
-    def _is_behind(self, consumer: str, key: str) -> bool:
-        return any(row.state is State.READY or row.blocks for row in self._stored(consumer, key))
 
     def _stored(self, consumer: str, key: str) -> Iterator[Entry]:
         """Yield the consumer's stored messages of a key, as this transaction sees them."""

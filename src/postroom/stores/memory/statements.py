@@ -111,7 +111,7 @@ class MemoryWriter:
 
     def owned_many(self, lanes: Collection[Lane]) -> Statement:
         """Return the statement that counts the lanes that still have their epochs."""
-        return _statement("has-epoch", lambda changes: sum(map(changes.owned, lanes)))
+        return _statement("has-epoch", lambda changes: sum(map(changes.tables.is_owned, lanes)))
 
     def on_server(self, server: str) -> Statement:
         """Return the statement that counts 1 on this server, and 0 on others."""

@@ -163,12 +163,12 @@ class Tables:
 
     def owned(self, lanes: Collection[Lane]) -> frozenset[LaneId]:
         """Return the lanes whose epoch still matches the caller's (the fencing check)."""
-        rows = ((lane, self.lanes.get((lane.route, lane.number))) for lane in lanes)
-        return frozenset(
-            (lane.route, lane.number)
-            for lane, row in rows
-            if row is not None and row.owner is not None and row.epoch == lane.epoch
-        )
+        return frozenset((lane.route, lane.number) for lane in lanes if self.is_owned(lane))
+
+    def is_owned(self, lane: Lane) -> bool:
+        """Return whether the lane has an owner, and still has this epoch."""
+        row = self.lanes.get((lane.route, lane.number))
+        return row is not None and row.owner is not None and row.epoch == lane.epoch
 
     def ours(self, entry: Entry, lane_ids: Collection[LaneId]) -> Entry | None:
         """Return the entry's current row, if it is ready and in one of these lanes."""

@@ -84,9 +84,7 @@ class MemoryTransaction:
 
     def __enter__(self) -> Self:
         """Begin, after waiting for the earlier transactions of other threads."""
-        self._require_not_ended()
-        if self._ticket is None:
-            self._ticket = self._write_lock.wait()
+        self._require_open()
         return self
 
     def __exit__(
