@@ -446,11 +446,10 @@ class Handlers:
             if declared.key is not None:
                 self._keyed.append((declared.name, declared.key, topic))
         function = getattr(handler, "func", handler)  # a partial has no name of its own
-        label = getattr(function, "__name__", type(function).__name__)
         registration = Registration(
             call,
             into,
-            label,
+            function_name(function),
             timeout,
             transaction,
             inbox,
@@ -667,6 +666,11 @@ def with_context(handler: Callable[..., Any]) -> Handler:
             f"def {name}(event, context)"
         )
     return wraps(handler)(lambda event, _context: handler(event))
+
+
+def function_name(function: object) -> str:
+    """Return the name of a function, or of a callable object's class."""
+    return getattr(function, "__name__", type(function).__name__)
 
 
 def accepts(function: Callable[..., Any], count: int) -> bool:

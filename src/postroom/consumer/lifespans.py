@@ -24,7 +24,7 @@ from postroom._internal.replacement import request_replacement
 from postroom._internal.tasks import to_its_end, unless_stopped
 from postroom.connections.redaction import redact_error
 from postroom.consumer.failures import reason_of
-from postroom.consumer.handlers import accepts
+from postroom.consumer.handlers import accepts, function_name
 from postroom.errors import SettingsError
 
 T = TypeVar("T")
@@ -61,12 +61,12 @@ def worker_lifespan(function: _Lifespan, /) -> _Lifespan:
     elif inspect.isgeneratorfunction(function) and accepts(function, 0):
         lifespan = contextmanager(function)
     else:
-        raise SettingsError(f"{_name(function)} cannot be a worker lifespan: {_FORM}")
+        raise SettingsError(f"{function_name(function)} cannot be a worker lifespan: {_FORM}")
     if _runs:
         _LOG.warning(
             "worker lifespan %s does not run, because the consumers have already started: "
             "import its module together with them",
-            _name(function),
+            function_name(function),
         )
     _lifespans.append(lifespan)
     return lifespan
@@ -147,7 +147,7 @@ class _Run:
                     if self._is_over.is_set():
                         return
                     _log_failure(lifespan, "start", error)
-                    self._failure = _name(lifespan), error
+                    self._failure = function_name(lifespan), error
                     break
                 stack.push_async_callback(self._exit, lifespan, block)
             self._attempted.set()
@@ -162,7 +162,7 @@ class _Run:
                 _log_failure(lifespan, "stop", error)
             else:  # its task group has cancelled this task, and handlers lack their clients
                 _log_failure(lifespan, "keep running", error)
-                request_replacement(f"worker lifespan {_name(lifespan)} has failed")
+                request_replacement(f"worker lifespan {function_name(lifespan)} has failed")
 
 
 @asynccontextmanager
@@ -204,8 +204,4 @@ def _ending_transactions() -> AbstractContextManager[object]:
 
 def _log_failure(lifespan: _Lifespan, step: str, error: BaseException) -> None:
     shown = redact_error(error)
-    _LOG.error("worker lifespan %s failed to %s", _name(lifespan), step, exc_info=shown)
-
-
-def _name(function: object) -> str:
-    return getattr(function, "__name__", type(function).__name__)
+    _LOG.error("worker lifespan %s failed to %s", function_name(lifespan), step, exc_info=shown)

@@ -16,6 +16,7 @@ from postroom.consumer.handlers import (
     Middleware,
     accepts,
     batch_context,
+    function_name,
     is_async,
     require_run,
 )
@@ -27,7 +28,7 @@ _FORM = "write a function that takes the context, and has one `yield` where the 
 def as_middleware(function: Callable[..., Any]) -> Middleware:
     """Return a function from a context to a context manager; reject what cannot be one."""
     if inspect.iscoroutinefunction(function) or not accepts(function, 1):
-        raise SettingsError(f"{_name(function)} cannot be a middleware: {_FORM}")
+        raise SettingsError(f"{function_name(function)} cannot be a middleware: {_FORM}")
     if inspect.isasyncgenfunction(function):
         return asynccontextmanager(function)
     return contextmanager(function) if inspect.isgeneratorfunction(function) else function
@@ -43,8 +44,8 @@ class MiddlewareStack:
         for function in () if all(map(is_async, handlers)) else self._functions:
             if inspect.isasyncgenfunction(inspect.unwrap(function)):
                 raise SettingsError(
-                    f"middleware {_name(function)} is async, but consumer {consumer} has sync "
-                    "handlers, which run in threads: write it without `async`"
+                    f"middleware {function_name(function)} is async, but consumer {consumer} has "
+                    "sync handlers, which run in threads: write it without `async`"
                 )
 
     def around(self, handler: Handler, *, awaited: bool | None = None) -> Handler:
@@ -81,7 +82,7 @@ class MiddlewareStack:
             block = function(context)
             if not (hasattr(block, "__enter__") or hasattr(block, "__aenter__")):
                 kind = type(block).__name__
-                raise TypeError(f"middleware {_name(function)} returned a {kind}: {_FORM}")
+                raise TypeError(f"middleware {function_name(function)} returned a {kind}: {_FORM}")
             yield block
 
 
@@ -100,7 +101,3 @@ def _first_error() -> Iterator[Callable[..., None]]:
     yield record
     if errors:
         raise errors[0]
-
-
-def _name(function: object) -> str:
-    return getattr(function, "__name__", type(function).__name__)

@@ -91,7 +91,8 @@ class LockWaits:
         for write in writes:
             if write.is_exempt or write.started >= started_before:
                 continue
-            if exempt < self._max_exempt and not self._is_likely_locked(write):
+            is_likely_locked = write.may_be_locked or self.may_have_peer([write.message_id])
+            if exempt < self._max_exempt and not is_likely_locked:
                 write.is_exempt = True
                 exempt += 1
             else:
@@ -102,9 +103,6 @@ class LockWaits:
         return any(
             message_id in self._since or message_id in self._contested for message_id in message_ids
         )
-
-    def _is_likely_locked(self, write: _LimitedWrite) -> bool:
-        return write.may_be_locked or self.may_have_peer([write.message_id])
 
     def note_contested(self, message_id: str) -> None:
         """Record that another process may still handle the stored message."""
