@@ -1,7 +1,7 @@
 """Hooks, fixtures and helpers for the store tests."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -87,6 +87,14 @@ class Stage:
         async with self.hooks.transaction(self.store) as run:
             return await run(statement)
 
+    @asynccontextmanager
+    async def rolled_back(self) -> AsyncIterator[Run]:
+        """Open a transaction that is rolled back at the end of the block."""
+        with suppress(Rollback):
+            async with self.hooks.transaction(self.store) as run:
+                yield run
+                raise Rollback
+
     async def mark(self, consumer: str, message_id: str) -> int:
         """Insert an inbox row in its own transaction; return the number of affected rows."""
         return await self.run(self.store.mark(consumer, message_id))
@@ -117,6 +125,12 @@ class Stage:
     async def read(self, lanes: Sequence[Lane], *, limit: int = ALL) -> Sequence[Entry]:
         """Read with no byte limit."""
         return await self.store.read(lanes, limit=limit, per_lane=limit, max_bytes=2**40)
+
+    async def put_and_read(self, *messages: Message) -> tuple[Sequence[Lane], Sequence[Entry]]:
+        """Lease the default route and put these messages; return its lanes and ready rows."""
+        lanes = await self.lease()
+        await self.put(*messages)
+        return lanes, await self.read(lanes)
 
     async def settle(
         self, lanes: Sequence[Lane], *settled: Settled, keep: bool = True
@@ -157,6 +171,11 @@ class Stage:
     async def state(self, message_id: str) -> State:
         """Return the state of the one row of this id."""
         return (await self.row(message_id)).state
+
+
+def series(count: int) -> list[Message]:
+    """Return messages of the key `k`, with the ids 0, 1, 2 and so on."""
+    return [message(str(number), key="k") for number in range(count)]
 
 
 def message(

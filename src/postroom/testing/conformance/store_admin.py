@@ -16,6 +16,7 @@ from postroom.testing.conformance.stage import (
     message,
     retry,
     sent,
+    series,
 )
 
 
@@ -271,9 +272,7 @@ class ChangingTests(StoreHooks):
         self, stage: Stage
     ) -> None:
         """An operator who has fixed the cause need not wait for the backoff."""
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(3)), message("alone"))
-        first, *_, alone = await stage.read(lanes)
+        lanes, (first, *_, alone) = await stage.put_and_read(*series(3), message("alone"))
         await stage.settle(lanes, retry(first, 60 * SECOND), retry(alone, 60 * SECOND))
         await stage.hold_all_behind(lanes)
 
@@ -286,7 +285,7 @@ class ChangingTests(StoreHooks):
 
     async def test_replayed_rows_keep_their_order(self, stage: Stage) -> None:
         lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(5)))
+        await stage.put(*series(5))
         await stage.settle(lanes, *(dead(entry) for entry in await stage.read(lanes)))
 
         assert await replay(stage, Query(), limit=3) == 3

@@ -1,13 +1,12 @@
 """Test the optional protocol `UniqueClaims`."""
 
 import asyncio
-from contextlib import suppress
 
 import pytest
 
 from postroom.connections.sqlstates import UNIQUE_VIOLATION, sqlstate
 from postroom.store import UniqueClaims, driver_of
-from postroom.testing.conformance.stage import SECOND, Rollback, Stage, StoreHooks, message, sent
+from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message, sent
 
 _FIRST, _SECOND = bytes(32), b"\xff" * 32
 
@@ -29,11 +28,9 @@ class ClaimingTests(StoreHooks):
     async def test_a_rollback_or_an_unclaim_frees_the_value(self, stage: Stage) -> None:
         store = _claiming(stage)
 
-        with suppress(Rollback):
-            async with stage.hooks.transaction(stage.store) as run:
-                assert await run(store.claim(_FIRST, SECOND)) == 1
-                assert await run(store.claim(_FIRST, SECOND)) == 0
-                raise Rollback
+        async with stage.rolled_back() as run:
+            assert await run(store.claim(_FIRST, SECOND)) == 1
+            assert await run(store.claim(_FIRST, SECOND)) == 0
         async with stage.hooks.transaction(stage.store) as run:
             assert await run(store.claim(_FIRST, SECOND)) == 1
             await run(store.unclaim(_FIRST))

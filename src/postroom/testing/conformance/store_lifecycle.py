@@ -64,9 +64,9 @@ class LifecycleTests(StoreHooks):
         assert list(store.insert([]).rows) == []
 
     async def test_parallel_calls_do_not_mix(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key=f"key-{n}") for n in range(100)))
-        entries = await stage.read(lanes)
+        lanes, entries = await stage.put_and_read(
+            *(message(str(n), key=f"key-{n}") for n in range(100))
+        )
 
         results = await asyncio.gather(
             *(stage.settle(lanes, *(sent(entry) for entry in entries)) for _ in range(5)),
@@ -78,9 +78,9 @@ class LifecycleTests(StoreHooks):
         assert sorted(len(one) for one in settled) == [0, 0, 0, 0, 100]
 
     async def test_a_cancelled_call_is_done_whole_or_not_at_all(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key=f"key-{n}") for n in range(200)))
-        entries = await stage.read(lanes)
+        lanes, entries = await stage.put_and_read(
+            *(message(str(n), key=f"key-{n}") for n in range(200))
+        )
         settling = asyncio.create_task(stage.settle(lanes, *(sent(entry) for entry in entries)))
         await asyncio.sleep(0)
 

@@ -4,7 +4,16 @@ from datetime import timedelta
 
 from postroom.lane import Lane
 from postroom.message import Entry, State
-from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, dead, message, retry, sent
+from postroom.testing.conformance.stage import (
+    SECOND,
+    Stage,
+    StoreHooks,
+    dead,
+    message,
+    retry,
+    sent,
+    series,
+)
 
 
 class OrderTests(StoreHooks):
@@ -59,9 +68,7 @@ class OrderTests(StoreHooks):
         assert await stage.ids(State.HELD) == ["m2"]
 
     async def test_release_stops_at_the_next_row_that_blocks(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(5)))
-        entries = await stage.read(lanes)
+        lanes, entries = await stage.put_and_read(*series(5))
         await stage.settle(lanes, retry(entries[0]), dead(entries[2], blocks=True))
         await stage.hold_all_behind(lanes)
         await make_ready_again(stage)
@@ -133,7 +140,7 @@ class OrderTests(StoreHooks):
 async def blocked(stage: Stage, count: int) -> tuple[list[Lane], Entry]:
     """Put `count` rows of one key, settle the first for a retry, and hold the rest."""
     lanes = list(await stage.lease())
-    await stage.put(*(message(str(n), key="k") for n in range(count)))
+    await stage.put(*series(count))
     head = (await stage.read(lanes, limit=1))[0]
     await stage.settle(lanes, retry(head))
     assert await stage.hold_all_behind(lanes) == count - 1

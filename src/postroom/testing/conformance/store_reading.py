@@ -10,6 +10,7 @@ from postroom.testing.conformance.stage import (
     message,
     retry,
     sent,
+    series,
 )
 
 
@@ -51,7 +52,7 @@ class ReadingTests(StoreHooks):
 
     async def test_at_most_so_many_rows_are_read(self, stage: Stage) -> None:
         lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(20)))
+        await stage.put(*series(20))
 
         entries = await stage.store.read(lanes, limit=7, per_lane=ALL, max_bytes=ALL)
 
@@ -59,7 +60,7 @@ class ReadingTests(StoreHooks):
 
     async def test_at_most_so_many_rows_of_one_lane_are_read(self, stage: Stage) -> None:
         lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(20)))
+        await stage.put(*series(20))
         await stage.put(*(message(f"other {n}", key="m") for n in range(2)))
         assert lane_of("k", "") != lane_of("m", "")
 
@@ -86,7 +87,7 @@ class ReadingTests(StoreHooks):
 
     async def test_rows_in_flight_are_left_out(self, stage: Stage) -> None:
         lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(6)))
+        await stage.put(*series(6))
         flying = [entry.seq for entry in await stage.read(lanes)][:3]
 
         entries = await stage.store.read(
@@ -96,9 +97,7 @@ class ReadingTests(StoreHooks):
         assert [entry.message.id for entry in entries] == ["3", "4"]
 
     async def test_a_waiting_head_has_the_rest_of_its_key_behind(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("head", key="k"))
-        (head,) = await stage.read(lanes)
+        lanes, (head,) = await stage.put_and_read(message("head", key="k"))
         await stage.settle(lanes, retry(head))
 
         await stage.put(message("next", key="k"), message("other", key="m"), message("no key"))
@@ -108,9 +107,9 @@ class ReadingTests(StoreHooks):
 
     async def test_a_held_row_has_later_ones_behind(self, stage: Stage) -> None:
         """This also holds after a takeover, because it depends only on the table."""
-        lanes = await stage.lease()
-        await stage.put(message("1", key="k"), message("2", key="k"))
-        first, second = await stage.read(lanes)
+        lanes, (first, second) = await stage.put_and_read(
+            message("1", key="k"), message("2", key="k")
+        )
         await stage.settle(lanes, retry(first))
         await stage.store.hold(lanes, [second])
         await stage.store.discard(Query(ids=["1"]), limit=1, actor="test", dry_run=False)
@@ -120,25 +119,19 @@ class ReadingTests(StoreHooks):
         assert [entry.behind for entry in await stage.read(lanes)] == [True]
 
     async def test_a_parked_head_has_the_rest_of_its_key_behind(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("1", key="k"), message("2", key="k"))
-        first, _ = await stage.read(lanes)
+        lanes, (first, _) = await stage.put_and_read(message("1", key="k"), message("2", key="k"))
         await stage.settle(lanes, dead(first, blocks=True))
 
         assert [entry.behind for entry in await stage.read(lanes)] == [True]
 
     async def test_what_went_on_or_was_sent_keeps_nothing_back(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(3)))
-        first, second, _ = await stage.read(lanes)
+        lanes, (first, second, _) = await stage.put_and_read(*series(3))
         await stage.settle(lanes, sent(first), dead(second))
 
         assert [entry.behind for entry in await stage.read(lanes)] == [False]
 
     async def test_a_later_row_keeps_nothing_back(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("1", key="k"), message("2", key="k"))
-        _, second = await stage.read(lanes)
+        lanes, (_, second) = await stage.put_and_read(message("1", key="k"), message("2", key="k"))
         await stage.settle(lanes, dead(second, blocks=True))
 
         assert [entry.behind for entry in await stage.read(lanes)] == [False]
@@ -154,9 +147,7 @@ class ReadingTests(StoreHooks):
         assert [entry.behind for entry in await stage.read(lanes)] == [False]
 
     async def test_rows_without_a_key_never_wait_for_each_other(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("1"), message("2"))
-        first, _ = await stage.read(lanes)
+        lanes, (first, _) = await stage.put_and_read(message("1"), message("2"))
         await stage.settle(lanes, retry(first))
 
         assert [entry.behind for entry in await stage.read(lanes)] == [False]

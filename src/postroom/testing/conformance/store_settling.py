@@ -19,9 +19,7 @@ class SettlingTests(StoreHooks):
     """`settle` and `hold`, one entry at a time."""
 
     async def test_a_sent_row_is_kept_with_its_moment(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("a", key="k"))
-        (entry,) = await stage.read(lanes)
+        lanes, (entry,) = await stage.put_and_read(message("a", key="k"))
 
         assert await stage.settle(lanes, sent(entry), keep=True) == {entry.seq}
 
@@ -31,18 +29,14 @@ class SettlingTests(StoreHooks):
         assert await stage.read(lanes) == []
 
     async def test_a_sent_row_is_deleted_where_none_are_kept(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("a"))
-        (entry,) = await stage.read(lanes)
+        lanes, (entry,) = await stage.put_and_read(message("a"))
 
         assert await stage.settle(lanes, sent(entry), keep=False) == {entry.seq}
 
         assert await stage.ids() == []
 
     async def test_a_refused_row_waits_for_its_delay(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("a", key="k"))
-        (entry,) = await stage.read(lanes)
+        lanes, (entry,) = await stage.put_and_read(message("a", key="k"))
 
         await stage.settle(lanes, retry(entry, 7 * SECOND, "unroutable"))
 
@@ -63,9 +57,7 @@ class SettlingTests(StoreHooks):
         assert (await stage.row("b")).due_at == stage.clock.now() + SECOND
 
     async def test_a_dead_row_keeps_its_reason(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("a", key="k"))
-        (entry,) = await stage.read(lanes)
+        lanes, (entry,) = await stage.put_and_read(message("a", key="k"))
 
         await stage.settle(lanes, dead(entry, error="too large"))
 
@@ -75,9 +67,7 @@ class SettlingTests(StoreHooks):
         assert row.message == entry.message
 
     async def test_a_row_may_die_without_an_attempt(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("a", key="k"))
-        (entry,) = await stage.read(lanes)
+        lanes, (entry,) = await stage.put_and_read(message("a", key="k"))
 
         outcome = Dead(error="expired", blocks=False, attempted=False)
         await stage.settle(lanes, Settled(entry, outcome))
@@ -186,9 +176,9 @@ class FenceTests(StoreHooks):
         assert await stage.state("2") is State.READY
 
     async def test_entries_of_lanes_that_are_not_given_are_left_alone(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("1", key="k"), message("2", key="m"))
-        first, second = await stage.read(lanes)
+        lanes, (first, second) = await stage.put_and_read(
+            message("1", key="k"), message("2", key="m")
+        )
         mine = [lane for lane in lanes if lane.number == first.lane]
 
         assert await stage.settle(mine, sent(first), sent(second)) == {first.seq}
@@ -196,17 +186,15 @@ class FenceTests(StoreHooks):
         assert await stage.state(second.message.id) is State.READY
 
     async def test_one_lost_lane_spoils_no_other(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("1", key="k"), message("2", key="m"))
-        first, second = await stage.read(lanes)
+        lanes, (first, second) = await stage.put_and_read(
+            message("1", key="k"), message("2", key="m")
+        )
         await stage.store.give([lane for lane in lanes if lane.number == first.lane])
 
         assert await stage.settle(lanes, sent(first), sent(second)) == {second.seq}
 
     async def test_a_row_is_settled_once(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("1", key="k"))
-        (entry,) = await stage.read(lanes)
+        lanes, (entry,) = await stage.put_and_read(message("1", key="k"))
         await stage.settle(lanes, sent(entry))
 
         assert await stage.settle(lanes, dead(entry)) == frozenset()
@@ -214,9 +202,7 @@ class FenceTests(StoreHooks):
 
     async def test_only_the_very_message_is_settled(self, stage: Stage) -> None:
         """A matching `seq` is not enough: the id must match too."""
-        lanes = await stage.lease()
-        await stage.put(message("1", key="k"))
-        (entry,) = await stage.read(lanes)
+        lanes, (entry,) = await stage.put_and_read(message("1", key="k"))
         other = replace(entry, message=message("2", key="k"))
 
         assert await stage.settle(lanes, sent(other)) == frozenset()

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -15,7 +14,6 @@ from postroom.store import Kept, Query, Reidentifies, inbox_route
 from postroom.testing.conformance.stage import (
     ALL,
     SECOND,
-    Rollback,
     Stage,
     StoreHooks,
     message,
@@ -139,13 +137,11 @@ class StoredMessageTests(StoreHooks):
 
     async def test_what_is_rolled_back_was_never_stored(self, stage: Stage) -> None:
         store = stage.store
-        with suppress(Rollback):
-            async with stage.hooks.transaction(store) as run:
-                assert await run(store.keep([Kept("shipping", message("a", key="k"), WAITS)])) == 1
-                assert await run(store.mark("shipping", "b", key="k")) == 0
-                assert await run(store.start("shipping", "a", 1, most=1)) == 1
-                assert await run(store.advance("shipping", "k", 1)) == 1
-                raise Rollback
+        async with stage.rolled_back() as run:
+            assert await run(store.keep([Kept("shipping", message("a", key="k"), WAITS)])) == 1
+            assert await run(store.mark("shipping", "b", key="k")) == 0
+            assert await run(store.start("shipping", "a", 1, most=1)) == 1
+            assert await run(store.advance("shipping", "k", 1)) == 1
 
         assert await stage.ids() == []
         assert await stage.run(store.start("shipping", "a", 1, most=1)) == 1

@@ -12,6 +12,7 @@ from postroom.testing.conformance.stage import (
     message,
     retry,
     sent,
+    series,
 )
 
 
@@ -148,9 +149,7 @@ class SweepingTests(StoreHooks):
         assert (await stage.row("head")).blocks is False
 
     async def test_held_rows_whose_head_was_discarded_are_freed(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(4)))
-        entries = await stage.read(lanes)
+        lanes, entries = await stage.put_and_read(*series(4))
         await stage.settle(lanes, retry(entries[0], 600 * SECOND))
         await stage.hold_all_behind(lanes)
         await stage.store.discard(Query(ids=["0"]), limit=1, actor="", dry_run=False)
@@ -162,9 +161,7 @@ class SweepingTests(StoreHooks):
         assert await stage.send_all(lanes) == ["1", "2", "3"]
 
     async def test_held_rows_whose_head_was_released_are_freed(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(4)))
-        entries = await stage.read(lanes)
+        lanes, entries = await stage.put_and_read(*series(4))
         await stage.settle(lanes, dead(entries[0], blocks=True))
         await stage.hold_all_behind(lanes)
         await stage.store.release(Query(key="k"), limit=1, actor="", dry_run=False)
@@ -174,9 +171,7 @@ class SweepingTests(StoreHooks):
         assert await stage.send_all(lanes) == ["1", "2", "3"]
 
     async def test_freed_rows_stop_at_the_next_one_that_blocks(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(5)))
-        entries = await stage.read(lanes)
+        lanes, entries = await stage.put_and_read(*series(5))
         await stage.settle(lanes, retry(entries[0], 600 * SECOND), dead(entries[3], blocks=True))
         await stage.hold_all_behind(lanes)
         await stage.store.discard(Query(ids=["0"]), limit=1, actor="", dry_run=False)
@@ -187,9 +182,7 @@ class SweepingTests(StoreHooks):
         assert await stage.ids(State.HELD) == ["4"]
 
     async def test_rows_behind_a_head_that_blocks_are_not_freed(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("0", key="k"), message("1", key="k"))
-        head, _ = await stage.read(lanes)
+        lanes, (head, _) = await stage.put_and_read(message("0", key="k"), message("1", key="k"))
         await stage.settle(lanes, retry(head, timedelta(hours=1)))
         await stage.hold_all_behind(lanes)
 
@@ -229,9 +222,7 @@ class SweepingTests(StoreHooks):
             assert [one for one in done if one.startswith(f"{key}/")] == [f"{key}/1", f"{key}/2"]
 
     async def test_a_replayed_parked_head_goes_before_what_it_held(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(*(message(str(n), key="k") for n in range(3)))
-        entries = await stage.read(lanes)
+        lanes, entries = await stage.put_and_read(*series(3))
         await stage.settle(lanes, dead(entries[0], blocks=True))
         await stage.hold_all_behind(lanes)
 
@@ -241,9 +232,7 @@ class SweepingTests(StoreHooks):
         assert await stage.send_all(lanes) == ["0", "1", "2"]
 
     async def test_a_sent_head_leaves_nothing_for_the_sweep(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("0", key="k"), message("1", key="k"))
-        head, _ = await stage.read(lanes)
+        lanes, (head, _) = await stage.put_and_read(message("0", key="k"), message("1", key="k"))
         await stage.settle(lanes, retry(head))
         await stage.hold_all_behind(lanes)
         stage.clock.advance(1)

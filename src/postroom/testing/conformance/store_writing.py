@@ -1,6 +1,5 @@
 """Test `insert` and `mark` in the caller's transaction."""
 
-from contextlib import suppress
 from datetime import timedelta
 
 import pytest
@@ -9,7 +8,6 @@ from postroom.lane import lane_of
 from postroom.message import Message, State
 from postroom.testing.conformance.stage import (
     SECOND,
-    Rollback,
     Stage,
     StoreHooks,
     message,
@@ -42,11 +40,9 @@ class WritingTests(StoreHooks):
         assert [entry.message.id for entry in await stage.read(lanes)] == ["a"]
 
     async def test_a_rollback_leaves_nothing(self, stage: Stage) -> None:
-        with suppress(Rollback):
-            async with stage.hooks.transaction(stage.store) as run:
-                await run(stage.insert(message("a")))
-                await run(stage.store.mark("shipping", "a"))
-                raise Rollback
+        async with stage.rolled_back() as run:
+            await run(stage.insert(message("a")))
+            await run(stage.store.mark("shipping", "a"))
 
         assert await stage.ids() == []
         assert (await stage.store.stats()).inbox.get("shipping", 0) == 0
@@ -98,9 +94,7 @@ class WritingTests(StoreHooks):
         assert [row.seq for row in rows] == sorted({row.seq for row in rows})
 
     async def test_the_number_of_a_deleted_row_is_never_given_again(self, stage: Stage) -> None:
-        lanes = await stage.lease()
-        await stage.put(message("a"))
-        (entry,) = await stage.read(lanes)
+        lanes, (entry,) = await stage.put_and_read(message("a"))
         await stage.settle(lanes, sent(entry), keep=False)
 
         await stage.put(message("b"))
@@ -141,11 +135,9 @@ class WritingTests(StoreHooks):
         assert await stage.run(store.move(["b", "c", "a", "ready"], now + 9 * SECOND)) == 2
         assert await stage.run(store.move(["c"], now)) == 1
         assert [await stage.run(one) for one in (store.cancel([]), store.move([], now))] == [0, 0]
-        with suppress(Rollback):
-            async with stage.hooks.transaction(store) as run:
-                assert await run(store.cancel(["d"])) == 1
-                assert await run(store.move(["b"], now)) == 1
-                raise Rollback
+        async with stage.rolled_back() as run:
+            assert await run(store.cancel(["d"])) == 1
+            assert await run(store.move(["b"], now)) == 1
 
         rows = [(row.message.id, row.due_at, row.message.deliver_at) for row in await stage.rows()]
         times = {"ready": (None, None), "d": (now + 60 * SECOND,) * 2}
@@ -185,10 +177,8 @@ class WritingTests(StoreHooks):
             assert await run(stage.store.mark("shipping", "1")) == 0
 
     async def test_a_mark_that_was_rolled_back_was_never_there(self, stage: Stage) -> None:
-        with suppress(Rollback):
-            async with stage.hooks.transaction(stage.store) as run:
-                assert await run(stage.store.mark("shipping", "1")) == 1
-                raise Rollback
+        async with stage.rolled_back() as run:
+            assert await run(stage.store.mark("shipping", "1")) == 1
 
         assert await stage.mark("shipping", "1") == 1
 
@@ -214,9 +204,7 @@ class WritingTests(StoreHooks):
     async def test_keys_are_compared_as_bytes(self, stage: Stage, pair: tuple[str, str]) -> None:
         """A blocked key does not block another key that only looks the same."""
         first, second = pair
-        lanes = await stage.lease()
-        await stage.put(message("head", key=first))
-        (head,) = await stage.read(lanes)
+        lanes, (head,) = await stage.put_and_read(message("head", key=first))
         await stage.settle(lanes, retry(head))
 
         await stage.put(message("same", key=first), message("other", key=second))
