@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom import Postroom, Settings, events
+from postroom import Outbox, Postroom, Settings, events
 from postroom.operations import Operations, Selection
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import SERVERS, postgresql_billing
@@ -91,5 +91,20 @@ async def test_it_stays_cancelled_when_its_worker_ends_before_it_has_answered(se
         worker.cancel()
         await asyncio.wait([worker])
 
+        async with running(consumer, billing.broker):
+            await check_runs_only_after_replay(billing, consumer, operations)
+
+
+async def test_it_can_be_cancelled_before_the_relay_has_published_it(server):
+    async with shop(server, {"mode": "direct"}) as (billing, consumer, operations):
+        async with billing.begin() as connection:
+            (message,) = await Outbox(billing.store).put(connection, OrderPlaced("ann", 0))
+
+        billing.invoke.release.set()
+        named = {"consumer": "billing", "consumers": [consumer]}
+        result = await operations.cancel(message.id, actor="ann", **named)
+        await billing.publish(message)
+
+        assert result.outcome == "cancelled"
         async with running(consumer, billing.broker):
             await check_runs_only_after_replay(billing, consumer, operations)

@@ -36,9 +36,11 @@ async def test_a_cancelled_call_parks_its_key_until_its_replay(jobs):
         result = await operations.cancel(placed, actor="ann", timeout=PATIENT)
         (dead,) = await rows(app, State.DEAD)
         jobs.release.set()
+        preview = await operations.replay_dead(TASKS).preview()
         await operations.replay_dead(TASKS).apply(actor="ann")
         await drained(app)
 
+    assert [notice.code for notice in preview.warnings] == ["was_cancelled"]
     assert (result.outcome, dead.blocks) == ("cancelled", True)
     assert [name for name in jobs.names() if name != "follow-up"] == ["placed", "placed", "paid"]
 

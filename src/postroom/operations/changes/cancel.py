@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Literal, cast
 
+from postroom import ids
 from postroom._internal.arguments import check_arguments
 from postroom._internal.reserved_rows import CANCELLED_BY, all_workers, digest_of
 from postroom._internal.running_rows import is_handed_over
@@ -47,20 +48,20 @@ _LISTED_WITHIN = 5.0
 """Seconds from the start of an attempt to the heartbeat that lists it."""
 _POLL = 0.25
 _TEXTS = {
-    "cancelled": "{name} was cancelled; it is a dead letter now, and any on_failure hook runs",
-    "stopping": "{name} has not stopped yet; its worker ({process}) is ending it, and it becomes a "
-    "dead letter unless it finishes first",
+    "cancelled": "{name} was cancelled; it is a dead letter now, and a task's on_failure hook runs",
+    "stopping": "{name} has not stopped yet; its worker ({process}) is ending it, or waits for "
+    "another message of its batch. It becomes a dead letter unless it finishes first",
     "requested": "the request to cancel {name} is recorded; a worker ({process}) has not "
     "confirmed it yet",
     "succeeded": "{name} was not cancelled, because it succeeded first",
     "failed": "{name} was not cancelled, because it failed first",
     "interrupted": "{name} was not cancelled, because it was interrupted first; it may run again",
     "lost": "the cancellation of {name} is recorded, but a worker ({process}) was lost; if that "
-    "process is only frozen, an attempt that it has started can still finish",
+    "process is only frozen, kill it, or an attempt that it has started can still commit",
 }
 _WILL_NOT_RUN = (
-    "{name} was cancelled, and will not run; when its turn comes, a worker makes it a dead letter "
-    "and runs any on_failure hook"
+    "{name} was cancelled, and will not run; the worker that reaches it makes it a dead letter, "
+    "and runs a task's on_failure hook"
 )
 
 
@@ -104,7 +105,7 @@ async def cancel(
 def _several_consumers(message_id: str, names: Sequence[str]) -> InvalidOperation:
     return InvalidOperation(
         f"several consumers have {printable(message_id)}: {', '.join(names)}",
-        fix="name one of them with --from, or as `consumer`",
+        fix="name one of them with --from (in Python, `consumer`)",
     )
 
 
@@ -252,6 +253,10 @@ async def _find_unlisted(sources: Sources, message_id: str, consumer: str | None
         and outcome.state in {"running", "waiting", "no_record", "unknown"}
     ]
     rows = {consumer_of(row.route): row for row in timeline.entries}
+    is_unpublished = None in rows and rows[None].state is not State.SENT
+    keeps_id = any(each.name == consumer and each.ids is ids.own for each in sources.consumers)
+    if consumer and keeps_id and is_unpublished and not unfinished and consumer not in rows:
+        unfinished.append(ConsumerOutcome(consumer=consumer, state="waiting", text=""))
     loaded = {each.name for each in sources.consumers}
     waiting = []
     for outcome in unfinished:
@@ -342,7 +347,7 @@ async def _why_not_running(sources: Sources, message_id: str, consumer: str | No
     reasons = [_at_consumer(timeline, outcome) for outcome in outcomes]
     for row in timeline.entries if consumer is None else ():
         if consumer_of(row.route) is None and row.state is not State.SENT:
-            advice = "`postroom show` tells what changes that"
+            advice = "cancel it for each consumer, with --app and --from"
             if row.state in {State.SCHEDULED, State.WAITING, State.HELD}:
                 advice = "`postroom discard` deletes it"
             reasons.append(f"it is {row.state} in route {row.route}; {advice}")

@@ -24,8 +24,8 @@ from postroom.operations.sources import Database, Sources
 from postroom.store import Query, consumer_of, inbox_route
 
 _JUST_STARTED = (
-    "the consumer is running: an attempt that began in the last few seconds is not listed yet, and "
-    "continues; `postroom status` shows it, and `postroom cancel` stops it"
+    "the consumer is running: an attempt that began in the last few seconds, or in a frozen "
+    "worker, is not listed and continues; `postroom cancel` stops an attempt"
 )
 
 
@@ -161,7 +161,8 @@ class Executor:
         refs = [ref for ref in refs if ref.id not in running]
         if any(ref.state is State.READY for ref in refs):
             workers = await database.abilities.workers()
-            if any(worker.is_alive and inbox_route(worker.consumer) == route for worker in workers):
+            active = (worker for worker in workers if worker.is_alive or worker.running)
+            if any(inbox_route(worker.consumer) == route for worker in active):
                 self.sources.warn("in_flight", _JUST_STARTED)
         return refs
 

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from postroom.abilities.workers import fingerprint
 from postroom.chain import CORRELATION, header_of
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message
@@ -15,7 +16,7 @@ from postroom.operations.timeline.evidence import Evidence, collect
 from postroom.operations.timeline.outcomes import ConsumerOutcome, broker_waits, outcomes_of
 from postroom.operations.timeline.steps import TimelineStep, steps_of
 from postroom.operations.timeline.waits import Wait, row_waits, running_waits
-from postroom.store import consumer_of
+from postroom.store import consumer_of, inbox_route
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,10 +60,26 @@ async def build_timeline(sources: Sources, message_id: str, *, quick: bool) -> T
         correlation_id=None if message is None else header_of(message.headers, CORRELATION),
         steps=tuple(steps),
         consumers=tuple(outcomes),
-        waits=(*waits, *broker_waits(evidence, outcomes)),
+        waits=(
+            *await _cancellations(evidence, outcomes),
+            *waits,
+            *broker_waits(evidence, outcomes),
+        ),
         warnings=sources.notices,
         attempts=tuple(evidence.running),
     )
+
+
+async def _cancellations(evidence: Evidence, outcomes: Sequence[ConsumerOutcome]) -> list[Wait]:
+    waits = []
+    for outcome in outcomes:
+        home = evidence.home(outcome.consumer)
+        if outcome.state in {"waiting", "no_record"} and home is not None and not home.down:
+            cancelled = await home.abilities.cancelled(outcome.consumer)
+            if actor := cancelled.get(fingerprint(evidence.id)):
+                text = f"it was cancelled by {actor}, so no worker starts it"
+                waits.append(Wait(code="cancelled", route=inbox_route(outcome.consumer), text=text))
+    return waits
 
 
 async def _waits(evidence: Evidence) -> list[Wait]:

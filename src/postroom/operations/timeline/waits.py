@@ -5,7 +5,12 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
-from postroom._internal.reserved_rows import HAS_EXPIRED, waits_for_version, waits_without_failure
+from postroom._internal.reserved_rows import (
+    CANCELLED_BY,
+    HAS_EXPIRED,
+    waits_for_version,
+    waits_without_failure,
+)
 from postroom._internal.running_rows import is_handed_over
 from postroom.abilities.workers import Worker, fingerprint, running_in
 from postroom.app import Postroom
@@ -102,11 +107,6 @@ async def row_waits(evidence: Evidence, database: Database, row: Entry) -> list[
         # On SQLite, a handler's transaction keeps its process from renewing the lease.
         stopped = [wait for wait in stopped if wait.code != "not_running"]
     stopped += operator_pause(evidence, database, row.route)
-    if row.state is not State.DEAD and (consumer := consumer_of(row.route)):
-        cancelled = await database.abilities.cancelled(consumer)
-        if actor := cancelled.get(fingerprint(row.message.id)):
-            text = f"it was cancelled by {actor}, and becomes a dead letter when its turn comes"
-            stopped.insert(0, Wait(code="cancelled", route=row.route, text=text))
     waits = stopped if stopped and own.code == "queued" else [own, *stopped]
     return [
         replace(wait, repairs=tuple(_in(database, one) for one in wait.repairs)) for wait in waits
@@ -201,6 +201,8 @@ def _own_wait(row: Entry, head: Entry | None) -> Wait:
         case State.DEAD:
             parks = ", and it parks its key" if row.blocks and row.message.key is not None else ""
             advice = "fix the cause, then replay it"
+            if error.startswith(CANCELLED_BY):
+                advice = "replay it only if it should run after all"
             if queued_hook_id(row.error):
                 advice = "check what its on_failure hook has done before you replay it"
             replay = _change("replay_dead", advice, row)
