@@ -10,6 +10,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from prometheus_client import Gauge
 from sqlalchemy import create_engine, text
 
 from postroom import Backoff, Postroom, RetryPolicy
@@ -24,6 +25,8 @@ log.propagate = False
 
 if "INSTRUMENTED" in os.environ:
     import instrumentation  # noqa: F401
+if "GAUGE" in os.environ:
+    Gauge("answer", "A constant.").set_function(lambda: 42)
 if "BINDS" in os.environ:
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(f"\0{os.environ['BINDS']}")

@@ -12,10 +12,12 @@ from pathlib import Path
 from types import SimpleNamespace
 from uuid import uuid4
 
+import httpx
 import pytest
 from sqlalchemy import text
 
 from postroom import Message, Query, State
+from postroom.lab.servers.postgresql import free_port
 from postroom.operations import Operations
 from tests.cli.service import service
 from tests.support.waiting import until
@@ -105,19 +107,14 @@ def start(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(
     "environ",
-    [
-        {},
-        {"LIMIT": "1s"},
-        {"LIMIT": "1s", "BINDS": uuid4().hex},
-        {"LIMIT": "1s", "POSTROOM_BROKER": "memory:"},
-    ],
-    ids=["cancel", "time_limit", "single-import", "memory-broker"],
+    [{"LIMIT": "1h"}, {"LIMIT": "1s"}, {"LIMIT": "1s", "POSTROOM_BROKER": "memory:"}],
+    ids=["cancel", "time_limit", "memory-broker"],
 )
 async def test_a_stuck_thread_does_not_end_the_relay(start, environ):
     async with start(**environ) as shop:
         message_id = shop.defer(shop.tasks.hang)
         await until(lambda: pids("started"))
-        if not environ:
+        if environ["LIMIT"] == "1h":
             await shop.cancel(message_id)
 
         await shop.wait_for_starts(2)
@@ -126,18 +123,45 @@ async def test_a_stuck_thread_does_not_end_the_relay(start, environ):
         await until(lambda: pids("quick"))
 
         assert shop.worker.stop() == 0
-    is_supervised = pids("started") != [str(shop.worker.process.pid)]
-    assert is_supervised == (environ == {"LIMIT": "1s"})
 
 
-@pytest.mark.parametrize(("logger", "limit"), [("postroom", None), ("shop", "1s")])
-async def test_a_process_is_replaced_although_a_logs_lock_stays_held(start, logger, limit):
-    async with start(**{"LIMIT": limit} if limit else {}) as shop:
+async def test_an_application_that_cannot_be_imported_twice_runs_in_one_process(start):
+    async with start(LIMIT="1s", BINDS=uuid4().hex) as shop:
+        shop.defer(shop.tasks.quick)
+
+        assert await until(lambda: pids("quick")) == [str(shop.worker.process.pid)]
+
+
+async def test_a_time_limit_keeps_the_applications_metrics(start):
+    address = f"127.0.0.1:{free_port()}"
+
+    def scrape():
+        lines = httpx.get(f"http://{address}/metrics", timeout=30).text.splitlines()
+        has_counters = any(line.startswith("postroom_") and "_total{" in line for line in lines)
+        return lines if has_counters and "answer 42.0" in lines else None
+
+    async with start(f"{RUN} --listen {address}", LIMIT="1h", GAUGE="1") as shop:
+        shop.defer(shop.tasks.quick)
+        lines = await until(scrape)
+
+    families = Counter(line.split()[2] for line in lines if line.startswith("# TYPE"))
+    assert families["process_resident_memory_bytes"] == max(families.values()) == 1
+
+
+async def test_a_process_exits_although_a_logs_lock_stays_held(start):
+    async with start() as shop:
         shop.defer(shop.tasks.chatter)
-        message_id = shop.defer(shop.tasks.keep_lock, logger)
+        message_id = shop.defer(shop.tasks.keep_lock, "postroom")
         await until(lambda: pids("started"))
-        if limit is None:
-            await shop.cancel(message_id)
+        await shop.cancel(message_id)
+
+        assert await until(shop.worker.process.poll, within=90) == 75
+
+
+async def test_a_worker_is_replaced_although_a_logs_lock_stays_held(start):
+    async with start(LIMIT="1s") as shop:
+        shop.defer(shop.tasks.chatter)
+        shop.defer(shop.tasks.keep_lock, "shop")
 
         await until(lambda: len(pids("chatter")) == 2, within=90)
         await shop.publish()

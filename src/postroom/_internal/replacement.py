@@ -2,7 +2,6 @@
 
 import _thread
 import asyncio
-import atexit
 import logging
 import os
 import sys
@@ -23,9 +22,7 @@ _EXIT_TIMEOUT = 5.0
 """Seconds for closing connections, joining threads and `atexit`, once the work has stopped."""
 _FLUSH_TIMEOUT = 1.0
 _FROZEN = 7
-"""Seconds without a sign of life after which a process with an interrupted thread exits.
-
-It is below the deadline of the watchdog, which cannot restart the process."""
+"""Seconds without a sign of life after which a process with an interrupted thread exits."""
 _LOG = logging.getLogger("postroom")
 
 Announce = Callable[[float | None], object]
@@ -54,7 +51,6 @@ class _State:
     is_blocked: Callable[[], bool] | None = None
     silent_seconds: int = 0
     """Counted, because the time also passes while the whole process is suspended."""
-    restart: Callable[[], object] | None = None
 
 
 _state = _State()
@@ -120,7 +116,6 @@ def effective_grace(grace: timedelta | None) -> timedelta | None:
 def note_stop_signal() -> None:
     """Apply `grace` from now on, also if the process was already stopping without a limit."""
     _state.is_signalled = _state.owner is not None
-    _state.restart = None
 
 
 @contextmanager
@@ -215,15 +210,6 @@ def postpone_armed_exit() -> None:
     _state.silent_seconds = 0
 
 
-def restart_after_interruption(restart: Callable[[], object] | None) -> None:
-    """Call the function in place of an exit that a stuck handler has caused.
-
-    Call it early, so that the application's `atexit` functions run first.
-    """
-    _state.restart = restart
-    atexit.register(_restart)
-
-
 def exit_if_blocked(is_blocked: Callable[[], bool]) -> None:
     """Bound the exit of a process that has stopped: a pool's shutdown waits for its jobs."""
     _state.is_blocked = is_blocked
@@ -261,20 +247,10 @@ def _exit(code: int, last_line: str = "") -> None:
     with suppress(RuntimeError):  # Python 3.12 starts no thread during its shutdown
         _thread.start_new_thread(_flush, (last_line,))
         time.sleep(_FLUSH_TIMEOUT)
-    try:
-        _restart(flush=False)
-    finally:
-        os._exit(code)
+    os._exit(code)
 
 
-def _restart(*, flush: bool = True) -> None:
-    if _state.is_armed and (restart := _state.restart) is not None:
-        if flush:
-            _flush()
-        restart()
-
-
-def _flush(last_line: str = "") -> None:
+def _flush(last_line: str) -> None:
     with suppress(OSError):
         os.write(2, last_line.encode(errors="replace"))
     for stream in (sys.stdout, sys.stderr):

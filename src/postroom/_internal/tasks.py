@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -64,6 +64,13 @@ async def _timeout_in_cancelled_task(
         if timeout.expired() and task.cancelling() <= earlier_cancellations:
             raise TimeoutError from error
         raise
+
+
+async def wait_at_most(waiting: Awaitable[object], seconds: float | None) -> None:
+    """Wait for it, and return without an error when the time is up."""
+    with suppress(TimeoutError):
+        async with timeout_after(seconds):
+            await waiting
 
 
 async def for_each(items: Iterable[T], work: Callable[[T], Awaitable[R]]) -> list[R]:

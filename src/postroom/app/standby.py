@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import timeout_after, wait_at_most
 from postroom.app.resources import Resources
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import State
@@ -66,9 +66,9 @@ class Standby:
         """
         resources = self._resources
         while not self._wakeup.is_set():
-            with suppress(TimeoutError):
-                async with timeout_after(resources.settings.relay.renewal.total_seconds()):
-                    await self._wakeup.wait()
+            await wait_at_most(
+                self._wakeup.wait(), resources.settings.relay.renewal.total_seconds()
+            )
             if put_count(resources.name) != puts or self._needs_broker():
                 return
 

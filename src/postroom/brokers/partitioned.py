@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Generic, TypeVar
 
 from postroom._internal.clock import SystemClock
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import timeout_after, wait_at_most
 from postroom.brokers.client import StorageFull
 from postroom.brokers.membership import Member, MemberStore, assignment, encode
 from postroom.brokers.partitions import fair_share
@@ -199,9 +199,7 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
     async def _run(self) -> None:
         # A failed subscription delivers nothing, so its lease must expire for others to take over.
         while self._failure is None:
-            with suppress(TimeoutError):
-                async with timeout_after(min(self._poll, self._lease / 6)):
-                    await self._wake.wait()
+            await wait_at_most(self._wake.wait(), min(self._poll, self._lease / 6))
             self._wake.clear()
             await self.step()
 

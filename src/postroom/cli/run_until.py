@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from postroom._internal.tasks import task_group, timeout_after, timeout_at
+from postroom._internal.tasks import task_group, timeout_at, wait_at_most
 from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.filters import parse_duration
@@ -73,6 +73,4 @@ async def _wait_until(empty: Empty, done: asyncio.Event) -> None:
         with suppress(StoreError):  # the relay or consumer reports it and retries
             if await empty():
                 return
-        with suppress(TimeoutError):
-            async with timeout_after(POLL_INTERVAL):
-                await done.wait()
+        await wait_at_most(done.wait(), POLL_INTERVAL)

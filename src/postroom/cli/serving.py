@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from postroom import events
-from postroom._internal.tasks import task_group, timeout_after, unless_stopped
+from postroom._internal.tasks import task_group, unless_stopped, wait_at_most
 from postroom.consumer import Consumer
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.outboxes.member import consumer_part
@@ -33,9 +33,7 @@ async def run_together(host: AnyApp, consumers: Sequence[AnyConsumer], stop: asy
     async with task_group() as group:
         consuming = group.create_task(run_consumers(host, consumers, stop))
         with host.observing(subscribed), host.health.part("startup", "waits for the consumers"):
-            with suppress(TimeoutError):
-                async with timeout_after(_SUBSCRIBE_TIMEOUT):
-                    await unless_stopped(subscribed.wait(), stop)
+            await wait_at_most(unless_stopped(subscribed.wait(), stop), _SUBSCRIBE_TIMEOUT)
             group.create_task(host.run_relay(stop_relay))
             await asyncio.sleep(0)  # the relay now reports its own health
         await stop.wait()

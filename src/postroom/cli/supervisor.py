@@ -11,17 +11,18 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from importlib.util import find_spec
+from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from postroom._internal.replacement import SHUTDOWN
-from postroom._internal.tasks import task_group, unless_stopped
+from postroom._internal.replacement import SHUTDOWN, replacement_reason
+from postroom._internal.tasks import task_group, unless_stopped, wait_at_most
 from postroom.cli.exit_codes import CommandFailed, Exit, InvalidUsage
 from postroom.cli.worker_process import Launcher, Process, WorkerProcess
 from postroom.consumer import Consumer
 from postroom.drivers import MEMORY
 from postroom.events import Observer
 from postroom.observe.health import Report
-from postroom.observe.metrics import EventMetrics
+from postroom.observe.metrics import WORKER_REGISTRY, EventMetrics
 from postroom.operations.members import AnyApp, AnyConsumer, outboxes_of
 from postroom.operations.status.monitor import configured_meter_provider
 from postroom.outboxes.outboxes import sample_of
@@ -30,6 +31,7 @@ from postroom.retry import Backoff
 _LOG = logging.getLogger("postroom.supervisor")
 _METRICS_DIRECTORY = "PROMETHEUS_MULTIPROC_DIR"
 _RESTART = Backoff(initial=timedelta(seconds=0.25), maximum=timedelta(seconds=30))
+_EXPORT_INTERVAL = 5.0
 _STABLE = 30.0
 """Seconds for which a worker must run to reset its backoff."""
 _REPLACE_INTERVAL = 1.0
@@ -237,6 +239,8 @@ def sharing_metrics(launcher: Launcher) -> Iterator[None]:
     # Windows does not delete a file that this process has mapped.
     with TemporaryDirectory(prefix="postroom-metrics-", ignore_cleanup_errors=True) as directory:
         launcher.environ[_METRICS_DIRECTORY] = os.environ[_METRICS_DIRECTORY] = directory
+        if launcher.is_implicit:
+            Path(directory, WORKER_REGISTRY).touch()
         try:
             yield
         finally:
@@ -250,6 +254,17 @@ def worker_metrics() -> list[Observer]:
     from postroom.observe.prometheus import PrometheusExporter  # noqa: PLC0415 - an extra
 
     return [EventMetrics(PrometheusExporter(dict, None, private=True))]
+
+
+async def export_registry(stop: asyncio.Event) -> None:
+    """In the only worker, pass on what multiprocess mode would lose, such as custom collectors."""
+    file = Path(os.environ.get(_METRICS_DIRECTORY, ""), WORKER_REGISTRY)
+    if _shares_metrics() and file.exists() and not configured_meter_provider():  # noqa: ASYNC240
+        from postroom.observe.prometheus import write_registry  # noqa: PLC0415 - an extra
+
+        while not stop.is_set() and replacement_reason() is None:
+            write_registry(file)
+            await wait_at_most(stop.wait(), _EXPORT_INTERVAL)
 
 
 def _shares_metrics() -> bool:

@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from postroom._internal import signals
+from postroom._internal.tasks import wait_at_most
 from postroom.cli import windows
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.observe.health import Health, Report
@@ -56,14 +57,12 @@ class Launcher:
             reason = f"`{argument}` repeats the command line of this process, which is another one"
             raise InvalidUsage(reason, fix="run it from a shell or as a subprocess")
         self.environ = dict(os.environ)
+        self.is_implicit = False
+        """Whether the user has asked for one process, and so expects the metrics of one."""
         self._directory = Path.cwd()
 
     def restart(self) -> None:
         """Run the command again in this process, without a supervisor; not on Windows."""
-        # A forked child would keep the sockets of this process open, and never see it end.
-        if multiprocessing := sys.modules.get("multiprocessing"):
-            for child in multiprocessing.active_children():
-                child.kill()
         os.chdir(self._directory)
         environ = {**self.environ, _RESTARTED: str(os.getpid())}
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environ)  # noqa: S606
@@ -199,8 +198,7 @@ class WorkerProcess:
             self._terminate()
         if sys.platform != "win32":
             self._signal(signal.SIGCONT)
-        with suppress(TimeoutError):
-            await asyncio.wait_for(self.process.wait(), timeout)
+        await wait_at_most(self.process.wait(), timeout)
 
 
 class Parent:

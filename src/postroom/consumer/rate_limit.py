@@ -8,7 +8,6 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import TYPE_CHECKING, Self
@@ -16,7 +15,7 @@ from typing import TYPE_CHECKING, Self
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, convert_durations, duration
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 from postroom.errors import SettingsError
 from postroom.store import TokenBuckets
 
@@ -92,9 +91,7 @@ class RateLimiter:
                 wait = (self._due[0] if self._due else self._ask_at) - time.monotonic()
                 if wait > 0:
                     self._returned.clear()
-                    with suppress(TimeoutError):
-                        async with timeout_after(min(wait, _POLL)):
-                            await self._returned.wait()
+                    await wait_at_most(self._returned.wait(), min(wait, _POLL))
                 elif not self._due:
                     await self.reserve(wanted)
                 else:

@@ -14,7 +14,7 @@ from typing import Protocol, cast
 
 from postroom._internal.observers import Observers
 from postroom._internal.optional import Abilities
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 from postroom.abilities.tasks import RunsTasks, ScheduleRecord
 from postroom.abilities.workers import Worker
 from postroom.consumer import shared_schedules
@@ -79,9 +79,7 @@ class Scheduler:
             except StoreError as error:
                 self._warn(error)
                 wait = _LONGEST_WAIT
-            with suppress(TimeoutError):
-                async with timeout_after(wait.total_seconds()):
-                    await stop.wait()
+            await wait_at_most(stop.wait(), wait.total_seconds())
 
     async def catch_up(self) -> None:
         """Put all ticks that are due now; raises StoreUnavailable."""

@@ -10,6 +10,7 @@ from datetime import UTC, datetime, timedelta
 from postroom import events
 from postroom._internal.redact import without_credentials
 from postroom._internal.reserved_rows import notes_id
+from postroom._internal.tasks import wait_at_most
 from postroom.errors import StoreUnavailable
 from postroom.store import Failure, FailureLog, Store, Writer, inbox_route
 
@@ -128,8 +129,7 @@ class _Queue:
         while self._queued:
             if len(self._queued) < _BATCH and self._queued[-1][0].outcome == "note":
                 # Every webhook has a note; a transaction for each would slow the sender.
-                with suppress(TimeoutError):
-                    await asyncio.wait_for(self._closing.wait(), _NOTE_DELAY)
+                await wait_at_most(self._closing.wait(), _NOTE_DELAY)
             last_try = self._closing.is_set()
             try:
                 await self._write(log)
@@ -142,8 +142,7 @@ class _Queue:
                 continue
             if last_try:
                 return
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._closing.wait(), _RETRY_DELAY)
+            await wait_at_most(self._closing.wait(), _RETRY_DELAY)
 
     async def _write(self, log: FailureLog) -> None:
         # Use the store's clock, which also dates the message's rows.

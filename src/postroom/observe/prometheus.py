@@ -1,6 +1,8 @@
 """Export the metrics through `prometheus-client` (extra `prometheus`)."""
 
+import logging
 import os
+import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
@@ -10,14 +12,29 @@ from math import inf
 from pathlib import Path
 from typing import Any, cast
 
-from prometheus_client import REGISTRY, CollectorRegistry, Counter, Histogram, generate_latest
+from prometheus_client import (
+    REGISTRY,
+    CollectorRegistry,
+    Counter,
+    Histogram,
+    generate_latest,
+    write_to_textfile,
+)
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.core import Metric as Family
 from prometheus_client.multiprocess import MultiProcessCollector, mark_process_dead
 from prometheus_client.registry import Collector
 
 from postroom.errors import SettingsError
-from postroom.observe.metrics import BUCKETS, METRICS, OUTBOX, Gauges, Labels, Metric
+from postroom.observe.metrics import (
+    BUCKETS,
+    METRICS,
+    OUTBOX,
+    WORKER_REGISTRY,
+    Gauges,
+    Labels,
+    Metric,
+)
 
 
 class PrometheusExporter:
@@ -63,7 +80,19 @@ class PrometheusExporter:
         registry = CollectorRegistry()
         workers(registry)
         registry.register(self._gauges)
-        return generate_latest(registry)
+        file = Path(os.environ["PROMETHEUS_MULTIPROC_DIR"], WORKER_REGISTRY)
+        of_worker = file.read_bytes() if file.exists() else b""
+        families = re.split(rb"(?m)^(?=# HELP )", generate_latest(registry))[1:]
+        others = (text for text in families if b"# HELP %s " % text.split(b" ")[2] not in of_worker)
+        return b"".join(others) + of_worker
+
+
+def write_registry(file: Path) -> None:
+    """Replace the file with the default registry's metrics."""
+    try:
+        write_to_textfile(str(file), REGISTRY)
+    except Exception:  # a collector of the application must not end the worker
+        logging.getLogger("postroom").exception("the application's metrics cannot be exported")
 
 
 def forget_process(pid: int) -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Self
 
 from postroom import events
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import timeout_after, wait_at_most
 from postroom.app import Postroom, applications
 from postroom.app.wiring import resources_of, runner_of
 from postroom.broker import Broker
@@ -208,9 +208,7 @@ class Member(Postroom):
         reason, delay = reason_of(error), self.settings.relay.probe.delay(failures)
         self.failures[part] = reason
         resources_of(self).emit(events.OutboxFailed(part=part, error=reason, delay=delay))
-        with suppress(TimeoutError):
-            async with timeout_after(delay.total_seconds()):
-                await stop.wait()
+        await wait_at_most(stop.wait(), delay.total_seconds())
 
     async def _attempt(self, part: str, work: Work, stop: asyncio.Event) -> None:
         if not self._is_open:

@@ -3,12 +3,11 @@
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from datetime import timedelta
 
 from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
 from postroom.lane import Lane, LeasedLanes, Pause
 from postroom.relay.intervals import Intervals
@@ -99,9 +98,7 @@ class LaneLeases:
     async def wait_until_due(self) -> None:
         """Wait until it is time to renew."""
         self._hurried = asyncio.Event()  # another run may have another event loop
-        with suppress(TimeoutError):
-            async with timeout_after(max(self.due_in, 0.01)):
-                await self._hurried.wait()
+        await wait_at_most(self._hurried.wait(), max(self.due_in, 0.01))
 
     def lanes(self, route: str) -> Sequence[Lane]:
         """Return a route's lanes to work on; none without a lease, at shutdown or in a pause."""

@@ -2,13 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from datetime import timedelta
 from typing import TypeVar
 
 from postroom._internal.clock import Clock
 from postroom._internal.observers import Observers
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import StoreBack, StoreLost
 from postroom.retry import Backoff
@@ -144,9 +143,7 @@ class StoreOutageGuard:
         async with self._probing:
             if self._probes != probes or not self._outage.active:
                 return
-            with suppress(TimeoutError):
-                async with timeout_after(max(self._outage.next_in, 0)):
-                    await stop.wait()
+            await wait_at_most(stop.wait(), max(self._outage.next_in, 0))
             if stop.is_set():
                 return
             self._probes += 1

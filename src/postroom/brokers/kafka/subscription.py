@@ -3,12 +3,11 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
 from postroom._internal.clock import LONGEST
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import timeout_after, wait_at_most
 from postroom.brokers.kafka.mapping import native_id_of
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.poller import PartitionKey, Poller
@@ -64,9 +63,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
     async def join(self) -> None:
         """Join the group, and wait briefly for partitions. Raises BrokerUnavailable."""
         self.poller.start()
-        with suppress(TimeoutError):
-            async with timeout_after(_JOIN_TIMEOUT):
-                await self._joined.wait()
+        await wait_at_most(self._joined.wait(), _JOIN_TIMEOUT)
         if self._failure is not None:
             raise BrokerUnavailable(self._failure)
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from pamqp import commands
 from pamqp.base import Frame
 
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import timeout_after, wait_at_most
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed, RawMessage
 from postroom.brokers.rabbitmq.client import MISSING, REFUSED, Client, translate
@@ -152,9 +152,7 @@ class Membership:
             self._due.clear()
             with suppress(BrokerUnavailable):  # the next announcement tries again
                 await self._announce()
-            with suppress(TimeoutError):
-                async with timeout_after(INTERVAL):
-                    await self._due.wait()
+            await wait_at_most(self._due.wait(), INTERVAL)
 
     async def _announce(self) -> None:
         connection = await self._publishing.connection()

@@ -13,11 +13,10 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 from zlib import crc32
 
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import timeout_after, wait_at_most
 from postroom.brokers.partitions import partition_of
 from postroom.brokers.rabbitmq import mapping
 from postroom.brokers.rabbitmq.assignment import assign
@@ -221,9 +220,9 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
 
     async def _keep_balanced(self, connection: Connection) -> None:
         while True:
-            with suppress(TimeoutError):  # members expire without an event
-                async with timeout_after(_CHECK_INTERVAL):
-                    await self._stale.wait()
+            await wait_at_most(
+                self._stale.wait(), _CHECK_INTERVAL
+            )  # members expire without an event
             await self._balance(connection)
 
     async def _balance(self, connection: Connection) -> None:

@@ -13,7 +13,7 @@ from pamqp import commands
 
 from postroom._internal.clock import LONGEST, to_micros
 from postroom._internal.store_clock import store_now
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import timeout_after, wait_at_most
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.acks import AckBuffer
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
@@ -148,9 +148,7 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
                 return False
             self._arrival.clear()
             queue = await channel.call(status, commands.Queue.DeclareOk)
-            with suppress(TimeoutError):
-                async with timeout_after(_TIMEOUT if queue.message_count else _QUIET):
-                    await self._arrival.wait()
+            await wait_at_most(self._arrival.wait(), _TIMEOUT if queue.message_count else _QUIET)
             # The first reply can overtake deliveries. This one follows those that the channel has.
             await channel.call(status, commands.Queue.DeclareOk)
             if not self._arrival.is_set():

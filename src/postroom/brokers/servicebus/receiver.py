@@ -16,7 +16,7 @@ from azure.servicebus.exceptions import (
     ServiceBusServerBusyError,
 )
 
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 from postroom.brokers.servicebus import errors, mapping, rejection
 from postroom.brokers.servicebus.buffer import Buffer, Locked
 from postroom.brokers.servicebus.client import Link
@@ -186,9 +186,7 @@ class Receiver:
             else:
                 if self.buffer:
                     self._owner.changed()  # a retry may be due
-                with suppress(TimeoutError):
-                    async with timeout_after(_POLL_INTERVAL):
-                        await self._wakeup.wait()
+                await wait_at_most(self._wakeup.wait(), _POLL_INTERVAL)
         except Exception as error:
             if not errors.is_throttled(error) or self._stopping:
                 raise

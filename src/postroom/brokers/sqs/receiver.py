@@ -3,11 +3,10 @@
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from uuid import uuid4
 
-from postroom._internal.tasks import for_each, timeout_after
+from postroom._internal.tasks import for_each, timeout_after, wait_at_most
 from postroom.brokers.sqs import errors
 from postroom.brokers.sqs.client import BATCH, TRANSIENT, Client, Fields
 from postroom.brokers.sqs.names import FIFO
@@ -134,8 +133,7 @@ class Receiver:
 
     async def _maintain(self) -> None:
         while self._to_release or not self._closing.is_set():
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._closing.wait(), min(self._visibility / 6, 1))
+            await wait_at_most(self._closing.wait(), min(self._visibility / 6, 1))
             self._drop_expired()
             renew_by = self._loop.time() + self._visibility * 2 / 3
             due = [receipt for receipt in self._held if receipt.expires_at < renew_by]

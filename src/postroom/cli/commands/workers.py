@@ -11,7 +11,8 @@ import typer
 
 from postroom import events
 from postroom._internal.loops import LoopFactory, for_databases
-from postroom._internal.replacement import replaceable, restart_after_interruption
+from postroom._internal.replacement import replaceable
+from postroom._internal.tasks import in_background
 from postroom._internal.watchdog import watching_loop
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
@@ -55,6 +56,7 @@ from postroom.cli.serving import run_consumers, run_together
 from postroom.cli.supervisor import (
     CannotStart,
     Supervisor,
+    export_registry,
     require_shareable,
     sharing_metrics,
     worker_metrics,
@@ -154,7 +156,7 @@ def run_command(  # noqa: PLR0913 - one parameter per option
         raise InvalidUsage("--unordered needs --workers")
     until, results = RunUntil(timeout, until_empty=until_empty), Results[Summary]()
     launcher = Launcher("--workers") if workers else limits.launcher()
-    own_launcher = None if launcher or until_empty else _own_launcher()
+    own_launcher = Launcher("run") if is_command_line() and "run" in sys.orig_argv else None
     consumers = consumers_to_run(context, paths)
     if launcher:
         count = workers or 1
@@ -166,7 +168,7 @@ def run_command(  # noqa: PLR0913 - one parameter per option
     elif until_empty:
         factory = _handlers_loop(context, loop)
         done, results = run(_run_until_empty(context, consumers, until, health), factory)
-    elif own_launcher and _needs_supervisor(context, consumers, own_launcher):
+    elif own_launcher and not own_launcher.has_restarted and _needs_supervisor(context, consumers):
         done = _supervise_if_possible(context, consumers, own_launcher, health)
     else:
         done = serve(context, consumers, loop=loop, health=health, limits=limits)
@@ -295,28 +297,13 @@ def consume(
         finish(done, results, as_json=as_json)
 
 
-def _own_launcher() -> Launcher | None:
-    """Let a plain `run` replace itself after a stuck handler, so that its relay continues."""
-    if not is_command_line() or "run" not in sys.orig_argv:
-        return None
-    launcher = Launcher("run")
-    if sys.platform != "win32":
-        restart_after_interruption(launcher.restart)
-    return launcher
-
-
-def _needs_supervisor(
-    context: typer.Context, consumers: Sequence[AnyConsumer], launcher: Launcher
-) -> bool:
-    """Return whether a time limit makes replacements routine, and another process can work."""
-    settings = global_options(context).settings()
-    samples = list(map(sample_of, consumers))
-    stores = [consumer.store for consumer in consumers if isinstance(consumer, Consumer)]
-    if MEMORY in (scheme_of(settings.store), *(getattr(store, "name", "") for store in stores)):
-        restart_after_interruption(None)  # a restart would hide the loss of its messages
+def _needs_supervisor(context: typer.Context, consumers: Sequence[AnyConsumer]) -> bool:
+    """Return whether a time limit could end the relay, and another process can do the work."""
+    scheme = scheme_of(global_options(context).settings().store)
+    stores = (consumer.store for consumer in consumers if isinstance(consumer, Consumer))
+    if MEMORY in (scheme, *(getattr(store, "name", "") for store in stores)):
         return False
-    if launcher.has_restarted or MEMORY in map(scheme_of, settings.by_broker.values()):
-        return False
+    samples = map(sample_of, consumers)
     return any(sample.handlers.time_limits(sample.time_limit) for sample in samples)
 
 
@@ -324,6 +311,7 @@ def _supervise_if_possible(
     context: typer.Context, consumers: Sequence[AnyConsumer], launcher: Launcher, health: str | None
 ) -> Summary:
     """Fall back on one process: an application that binds a port cannot be imported twice."""
+    launcher.is_implicit = True
     try:
         return run(_supervise(context, consumers, launcher, workers=1, health=health))
     except CannotStart:
@@ -370,6 +358,7 @@ def serve(
         async with (
             _hosting(context, consumers, observers, health) as (host, _),
             parent.reporting(host.health, counts) if parent else nullcontext(),
+            in_background(export_registry) if parent else nullcontext(),
             setup(host),
         ):
             _check_run(host, consumers)

@@ -8,12 +8,11 @@ both. Only a message's last start never runs beside another message that a crash
 import asyncio
 import math
 import time
-from contextlib import suppress
 from enum import Enum, auto
 from functools import partial
 from weakref import WeakValueDictionary
 
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 from postroom.consumer.attempts.admission import Admission, NotAdmittedError
 
 _MAX_HOLD = 1.0
@@ -93,9 +92,7 @@ class Turns:
     async def _wait_while_blocked(self, turn: Turn, admission: Admission) -> None:
         while self._is_blocked(turn) and admission.is_open():
             self._turn_ended.clear()
-            with suppress(TimeoutError):
-                async with timeout_after(_RECHECK):
-                    await self._turn_ended.wait()
+            await wait_at_most(self._turn_ended.wait(), _RECHECK)
 
     def _is_blocked(self, turn: Turn) -> bool:
         """Return whether a writer would wait in the queue for more than recent readers."""

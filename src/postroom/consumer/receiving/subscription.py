@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from postroom import events
 from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
-from postroom._internal.tasks import cancel_until_done, timeout_after, unless_stopped
+from postroom._internal.tasks import cancel_until_done, unless_stopped, wait_at_most
 from postroom.broker import Delivery, GroupPreparer, Subscriber
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.receiving.ack import Acknowledger
@@ -273,9 +273,7 @@ class Subscription:
             self._observers.emit(
                 events.ConsumerPaused(consumer=self._consumer, error=error, delay=delay)
             )
-            with suppress(TimeoutError):
-                async with timeout_after(delay.total_seconds()):
-                    await stop.wait()
+            await wait_at_most(stop.wait(), delay.total_seconds())
             reason = await unless_stopped(self._probe(), stop)
             if reason is None:
                 break

@@ -6,14 +6,13 @@ The rows are in the outbox table. They have lanes and leases like a relay's rows
 
 import asyncio
 from collections.abc import Coroutine, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from typing import cast
 
 from postroom import events
 from postroom._internal.observers import Observers
 from postroom._internal.store_extensions import LOAD_AWARE_DRIVERS
-from postroom._internal.tasks import task_group, timeout_after
+from postroom._internal.tasks import task_group, wait_at_most
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.receiving.catch_up import CatchUp
@@ -119,9 +118,7 @@ async def wait_for_stored_messages(options: ConsumerOptions, stop: asyncio.Event
             interval = options.poll
         except StoreError:  # this mode works without an open or readable store
             interval = options.lease * 4
-        with suppress(TimeoutError):
-            async with timeout_after(interval.total_seconds()):
-                await stop.wait()
+        await wait_at_most(stop.wait(), interval.total_seconds())
     return False
 
 

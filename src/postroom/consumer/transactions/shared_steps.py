@@ -2,11 +2,10 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -59,15 +58,9 @@ class SharedStep(Generic[T]):
     async def _await_turn(self, group: _Group[T], linger: float) -> None:
         try:
             if linger:
-                await _wait(group.hurried, linger)
+                await wait_at_most(group.hurried.wait(), linger)
             await asyncio.sleep(0)  # calls that were woken together stay together
             if self._running is not None and not self._running.ended.is_set():
-                await _wait(self._running.ended, _MAX_WAIT)
+                await wait_at_most(self._running.ended.wait(), _MAX_WAIT)
         finally:
             self._waiting = None
-
-
-async def _wait(event: asyncio.Event, seconds: float) -> None:
-    with suppress(TimeoutError):
-        async with timeout_after(seconds):
-            await event.wait()

@@ -16,7 +16,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple
 
 from postroom._internal.daemon_threads import thread_queue
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 from postroom.connections.at_once import at_once
 from postroom.connections.idle import PoolKind, after_backlog, handler_pools, thread_connections
 from postroom.connections.interrupts import Interruption, resolved
@@ -112,9 +112,7 @@ class ThreadJob:
                 return
             # In a thread, because both steps may block on the network.
             threading.Thread(target=self._interrupt, args=(step,), daemon=True).start()
-            with suppress(TimeoutError):
-                async with timeout_after(_RETURN_WITHIN):
-                    await self.woken
+            await wait_at_most(self.woken, _RETURN_WITHIN)
         if not self.done:
             arguments = (Interruption.leave_pool,)
             threading.Thread(target=self._interrupt, args=arguments, daemon=True).start()

@@ -3,9 +3,8 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable
-from contextlib import suppress
 
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import wait_at_most
 from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreError
 from postroom.stores.wakeups import Wakeups
@@ -62,6 +61,4 @@ class Poller:
                 self._known = found
                 # A slow poll must not keep the server busy.
                 pause = max(pause, min(2 * (time.monotonic() - started), _LONGEST_PAUSE))
-            with suppress(TimeoutError):
-                async with timeout_after(pause):
-                    await self._closing.wait()
+            await wait_at_most(self._closing.wait(), pause)

@@ -4,12 +4,11 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
 from typing import Any
 
 from asyncpg import PostgresError
 
-from postroom._internal.tasks import timeout_after
+from postroom._internal.tasks import timeout_after, wait_at_most
 from postroom.abilities.finding_work import WaitResult
 from postroom.errors import StoreUnavailable
 from postroom.stores.postgresql.database import Database
@@ -248,9 +247,7 @@ class Listener:
             await tx.value("notify", channel=self._channel, payload=_ECHO)
 
         await self._database.write(notify)
-        with suppress(TimeoutError):
-            async with timeout_after(REPLY_TIMEOUT):
-                await self._echoed.wait()
+        await wait_at_most(self._echoed.wait(), REPLY_TIMEOUT)
         return self._echoed.is_set()
 
     def _notified(self, _connection: Any, _pid: int, _channel: str, payload: str) -> None:

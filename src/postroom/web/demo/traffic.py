@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import count
 from random import Random
 
-from postroom._internal.tasks import task_group
+from postroom._internal.tasks import task_group, wait_at_most
 from postroom.errors import StoreUnavailable
 from postroom.web.demo.consumers import BILLING_ATTEMPTS
 from postroom.web.demo.history import NUMBERS
@@ -66,5 +66,4 @@ class Traffic:
 
 
 async def _pause(stop: asyncio.Event, seconds: float) -> None:
-    with suppress(TimeoutError):
-        await asyncio.wait_for(stop.wait(), seconds)
+    await wait_at_most(stop.wait(), seconds)

@@ -1,6 +1,5 @@
 """Actions: a preview, its confirmation, and the progress."""
 
-import asyncio
 import re
 import secrets
 from collections.abc import Mapping
@@ -11,6 +10,7 @@ from hashlib import sha256
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
+from postroom._internal.tasks import wait_at_most
 from postroom.errors import InvalidOperation, PostroomError
 from postroom.operations import Operations, ReplayControl
 from postroom.operations.changes.model import Action, Applied
@@ -142,8 +142,7 @@ async def apply(jobs: Jobs, context: Context) -> Response:
     job_id = sha256(repr((context.outbox, token, form.get("submission"))).encode()).hexdigest()[:20]
     new = Job(token=token, outbox=context.outbox, message_id=form.get("message"))
     job = jobs.start(job_id, new, work)
-    with suppress(TimeoutError):
-        await asyncio.wait_for(job.ended.wait(), _FIRST_WAIT)
+    await wait_at_most(job.ended.wait(), _FIRST_WAIT)
     # No redirect: with several workers, the next request may reach one that lacks the job.
     response = await _progress(context, job_id, job)
     # Servers wait for a response's background task before they shut down.
