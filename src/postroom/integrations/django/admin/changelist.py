@@ -52,12 +52,9 @@ class DeadLetterList(ChangeList):
             page = outbox.run(lambda one: read_page(one, filters, number, self.list_per_page))
         except PostroomError as error:
             self.error = explanation(error)
-        found = [Notice(code="discovery_failed", message=one) for one in outbox.problems]
-        found += page.listing.groups.warnings if page else ()
-        self.notices = [
-            Notice(code=one.code, message=explanation(one.message), level=one.level)
-            for one in found
-        ]
+        notices = [Notice(code="discovery_failed", message=text) for text in outbox.problems]
+        notices += page.listing.groups.warnings if page else ()
+        self.notices = [replace(notice, message=explanation(notice.message)) for notice in notices]
         self._set_filters(filters, outbox, page)
         self._set_page(filters, outbox, page)
 

@@ -36,7 +36,7 @@ from postroom.integrations.django.admin.text import explanation, place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.message import SENSITIVE, Message, is_sensitive
 from postroom.operations import Operations, RunningMessage
-from postroom.operations.changes.model import MAX_PREVIEWED, Applied, Preview
+from postroom.operations.changes.model import Applied, Preview
 from postroom.operations.notices import counted, has_outage
 from postroom.operations.running import cancel_effects, running_messages
 from postroom.route import type_title
@@ -202,13 +202,10 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
                 self.message_user(request, warning, messages.WARNING)
             text = "None of the selected messages is among the dead letters now."
             return self._back(request, request.GET, text, messages.WARNING)
-        request.current_app = self.admin_site.name
         context = {
-            **self.admin_site.each_context(request),
-            "opts": self.opts,
-            "breadcrumb_list": django.VERSION >= (6, 1),
             "title": f"{action.capitalize()} {counted(len(preview.messages), 'dead letter')}?",
-            "subtitle": f"Outbox {outbox.name}" if len(outbox.names) > 1 else None,
+            "breadcrumb": action.capitalize(),
+            "confirming": True,
             "preview": preview,
             "rows": [
                 [
@@ -227,7 +224,7 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
             "apply_url": self._url("apply", request.GET),
             "list_url": self._url("changelist", request.GET),
         }
-        return TemplateResponse(request, "admin/postroom/deadletter/confirmation.html", context)
+        return self._page(request, outbox, "confirmation.html", context)
 
     def apply_view(self, request: HttpRequest) -> HttpResponse:
         """Apply a confirmed change to those of its messages that have not changed since."""
@@ -293,7 +290,7 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
                 self.message_user(request, explanation(warning.message), messages.WARNING)
             level = messages.SUCCESS if result.outcome == "cancelled" else messages.WARNING
             self.message_user(request, explanation(result.text), level)
-        return HttpResponseRedirect(self._url("running", _query(outbox=outbox.name)))
+        return HttpResponseRedirect(self._url("running", {"outbox": outbox.name}))
 
     def _attempts_page(self, request: HttpRequest, chosen: tuple[str, str] | None) -> HttpResponse:
         """Show all attempts or, for a confirmation, that of this consumer and id."""
@@ -310,29 +307,23 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
             ]
             warnings = [explanation(warning.message) for warning in running.warnings]
             is_readable = True
-        running_url = self._url("running", _query(outbox=outbox.name))
+        running_url = self._url("running", {"outbox": outbox.name})
         if chosen and is_readable and not rows:
             self.message_user(request, "That message is not running now.", messages.WARNING)
             return HttpResponseRedirect(running_url)
-        request.current_app = self.admin_site.name
         context = {
-            **self.admin_site.each_context(request),
-            "opts": self.opts,
-            "breadcrumb_list": django.VERSION >= (6, 1),
             "title": "Cancel this attempt?" if chosen and rows else "Running attempts",
-            "subtitle": f"Outbox {outbox.name}" if len(outbox.names) > 1 else None,
-            "outboxes": [
-                (name, self._url("running", _query(outbox=name))) for name in outbox.names
-            ],
+            "breadcrumb": "Running attempts",
+            "outboxes": [(name, self._url("running", {"outbox": name})) for name in outbox.names],
             "rows": rows,
             "warnings": warnings,
             "is_readable": is_readable,
             "confirming": bool(chosen and rows),
             "may_cancel": self.has_discard_permission(request),
             "running_url": running_url,
-            "list_url": self._url("changelist", _query(outbox=outbox.name)),
+            "list_url": self._url("changelist", {"outbox": outbox.name}),
         }
-        return TemplateResponse(request, "admin/postroom/deadletter/running.html", context)
+        return self._page(request, outbox, "running.html", context)
 
     def _attempt_row(
         self, request: HttpRequest, outbox: str, attempt: RunningMessage, running: queries.Running
@@ -348,7 +339,8 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
             str(attempt.attempt),
             progress or "-",
         )
-        query = _query(outbox=outbox, consumer=attempt.consumer, id=encodable(attempt.message_id))
+        message_id = encodable(attempt.message_id)
+        query = {"outbox": outbox, "consumer": attempt.consumer, "id": message_id}
         return {
             "cells": list(map(encodable, cells)),
             "started_at": attempt.started_at,
@@ -358,19 +350,25 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
             "cancel_url": self._url("cancel", query),
         }
 
+    def _page(
+        self, request: HttpRequest, outbox: OutboxChoice, template: str, values: dict[str, Any]
+    ) -> HttpResponse:
+        request.current_app = self.admin_site.name
+        context = {
+            **self.admin_site.each_context(request),
+            "opts": self.opts,
+            "breadcrumb_list": django.VERSION >= (6, 1),
+            "subtitle": f"Outbox {outbox.name}" if len(outbox.names) > 1 else None,
+        }
+        return TemplateResponse(request, f"admin/postroom/deadletter/{template}", context | values)
+
     def _back(self, request: HttpRequest, query: QueryDict, text: str, level: int) -> HttpResponse:
         self.message_user(request, text, level)
         return HttpResponseRedirect(self._url("changelist", query))
 
-    def _url(self, name: str, query: QueryDict) -> str:
+    def _url(self, name: str, query: QueryDict | dict[str, str]) -> str:
         view = f"admin:postroom_deadletter_{name}"
         return reverse(view, current_app=self.admin_site.name, query=query)
-
-
-def _query(**parameters: str) -> QueryDict:
-    query = QueryDict(mutable=True)
-    query.update(parameters)
-    return query
 
 
 def _may(request: Any, action: str) -> bool:
@@ -384,7 +382,7 @@ def _actor(request: HttpRequest) -> str:
 def _preview(request: HttpRequest, action: Action, outbox: OutboxChoice) -> Preview:
     if request.POST.get("select_across") == "1":
         filters = Filters.of(request)
-        return outbox.run(lambda one: queries.preview_all(one, action, filters, MAX_PREVIEWED))
+        return outbox.run(lambda one: queries.preview_all(one, action, filters))
     picked = [Reference.decoded(one) for one in request.POST.getlist(ACTION_CHECKBOX_NAME)]
     preview = outbox.run(lambda one: queries.preview_picked(one, action, picked))
     if any(one.outbox != outbox.name for one in picked):

@@ -106,12 +106,11 @@ async def preview_picked(
     return await Operations(postroom, passive=True).preview(action, picks=picks)
 
 
-async def preview_all(postroom: Postroom, action: Action, filters: Filters, limit: int) -> Preview:
+async def preview_all(postroom: Postroom, action: Action, filters: Filters) -> Preview:
     """Preview the action on the messages of all pages."""
     selection = in_route(await _searched(Lists(postroom), filters.term), filters.route)
     causes = [filters.cause] if filters.cause else None
-    operations = Operations(postroom, passive=True)
-    return await operations.preview(action, selection, causes=causes, limit=limit)
+    return await Operations(postroom, passive=True).preview(action, selection, causes=causes)
 
 
 async def _searched(lists: Lists, term: str) -> Selection:

@@ -81,11 +81,15 @@ class Command(BaseCommand):
 
     def handle(self, *args: str, **options: Any) -> None:
         """Run the command; under `call_command`, an exit code becomes a CommandError."""
-        settings = _settings() if args and _WITHOUT_SETTINGS.isdisjoint(args) else None
+        try:
+            settings = _settings() if args and _WITHOUT_SETTINGS.isdisjoint(args) else None
+            consumers = _consumers() if settings else ()
+        except SettingsError as error:
+            raise CommandError(error.reason, returncode=Exit.USAGE) from error
         given = GlobalOptions(
             given=settings,
             given_store=lambda: _shared_store(settings),
-            consumers=_consumers() if settings else (),
+            consumers=consumers,
             program=self._program,
         )
         args = ("--debug", *args) if options.get("traceback") else args
@@ -134,21 +138,14 @@ def _shared_store(settings: Settings | None) -> Store | None:
 
 
 def _consumers() -> tuple[str | Consumer, ...]:
-    try:
-        return (*consumer_paths(), *celery_consumers(), *backend_consumers(), *declared_consumers())
-    except SettingsError as error:
-        raise CommandError(error.reason, returncode=Exit.USAGE) from error
+    return (*consumer_paths(), *celery_consumers(), *backend_consumers(), *declared_consumers())
 
 
 def _settings() -> Settings:
-    try:
-        settings = command_settings()
-    except SettingsError as error:
-        raise CommandError(error.reason, returncode=Exit.USAGE) from error
+    settings = command_settings()
     if any(url.startswith(IN_MEMORY) for url in settings.by_outbox.values()):
-        raise CommandError(
+        raise SettingsError(
             "Postroom's commands cannot open an in-memory SQLite database: set a file as NAME in "
-            'DATABASES, or in tests as "TEST": {"NAME": ...}',
-            returncode=Exit.USAGE,
+            'DATABASES, or in tests as "TEST": {"NAME": ...}'
         )
     return settings
