@@ -275,9 +275,9 @@ async def test_a_slow_first_handler_is_not_taken_for_another_database(monkeypatc
 
 
 async def test_effects_where_the_store_is_are_well(store: MemoryStore) -> None:
-    effect = consumer_checks.FirstEffect()
-    effect.set()
     handle(store, "billing", "1")
     consumer = Consumer("billing", begin=store.begin, store=store)
+    effect = consumer_checks.FirstEffect(consumer)
+    effect.set()
 
     assert [one async for one in consumer_checks.mismatch_after_commit(consumer, effect)] == []

@@ -7,7 +7,6 @@ from datetime import timedelta
 from functools import partial
 
 import postroom.consumer.runtime  # noqa: F401 - before a relay runs, which a later import would block
-from postroom._internal.observers import Observers
 from postroom._internal.replacement import effective_grace, replaceable
 from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import cancel_until_done, task_group, timeout_after, unless_stopped
@@ -21,7 +20,7 @@ from postroom.checks.finding import Finding
 from postroom.checks.store import server_findings
 from postroom.consumer import Consumer
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.events import Committed, Event, Observer, Paused, Published
+from postroom.events import Event, Observer, Paused, Published
 from postroom.observe.stalls import report_stalls
 from postroom.outbox import put_count
 from postroom.relay import Relay
@@ -147,7 +146,7 @@ class Runner:
         self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event
     ) -> None:
         """Run a configured consumer until `stop` is set."""
-        first_commit = _FirstCommit(consumer)
+        first_commit = FirstEffect(consumer)
         consumer = consumer.within(observers=[first_commit])
         checks = (
             at_start(consumer, broker, self._resources.settings.retention),
@@ -209,30 +208,6 @@ class IdleRunner(Runner):
     ) -> None:
         """Only wait: a relay would send a development database's messages into memory."""
         await stop.wait()
-
-
-class _FirstCommit(FirstEffect):
-    """An observer that is set once a consumer has committed a message with an inbox row."""
-
-    def __init__(self, consumer: Consumer) -> None:
-        super().__init__()
-        self._handlers = consumer.handlers
-        self._clock = consumer.clock
-
-    def __call__(self, event: Event) -> None:
-        if isinstance(event, Committed) and self._handlers.uses_inbox(event.message):
-            self.began = self._clock.elapsed() - event.seconds
-            self.set()
-            Observers.refresh()
-
-    def _ignores(self, kind: type[Event]) -> bool:
-        """See `Observers.emit`."""
-        return kind is not Committed or self.is_set()
-
-    def _tally(self, first: Event, _count: int) -> bool:
-        """See `Observers.emit_each`."""
-        self(first)
-        return True
 
 
 async def run_until_signal(

@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span
+from postroom._internal.observers import Observers
 from postroom.broker import Broker
 from postroom.checks.broker import broker_retention, compacted
 from postroom.checks.finding import Finding, from_driver
@@ -26,6 +27,7 @@ from postroom.consumer.transactions.commit_check import CommitCheck
 from postroom.consumer.transactions.executor import Executor
 from postroom.diagnostics import SubscriptionChecker
 from postroom.errors import NoTransaction, PostroomError, StoreError, StoreUnavailable
+from postroom.events import Committed, Event
 from postroom.settings import Retention
 from postroom.store import InboxStatus, Store, inbox_route
 
@@ -184,10 +186,30 @@ async def missing_commit(consumer: Consumer) -> Finding | None:
 
 
 class FirstEffect(asyncio.Event):
-    """Is set once a consumer has committed an inbox row."""
+    """An observer that is set once a consumer has committed a message with an inbox row."""
 
-    began: float | None = None
-    """When that attempt began, by the consumer's clock."""
+    def __init__(self, consumer: Consumer) -> None:
+        super().__init__()
+        self.began: float | None = None
+        """When that attempt began, by the consumer's clock."""
+        self._handlers = consumer.handlers
+        self._clock = consumer.clock
+
+    def __call__(self, event: Event) -> None:
+        """Note a commit."""
+        if isinstance(event, Committed) and self._handlers.uses_inbox(event.message):
+            self.began = self._clock.elapsed() - event.seconds
+            self.set()
+            Observers.refresh()
+
+    def _ignores(self, kind: type[Event]) -> bool:
+        """See `Observers.emit`."""
+        return kind is not Committed or self.is_set()
+
+    def _tally(self, first: Event, _count: int) -> bool:
+        """See `Observers.emit_each`."""
+        self(first)
+        return True
 
 
 async def mismatch_after_commit(consumer: Consumer, effect: FirstEffect) -> AsyncIterator[Finding]:

@@ -1,7 +1,6 @@
 """Shared setup for commands: settings, logging, an open Postroom, and signal handling."""
 
 import asyncio
-import contextlib
 import logging
 import re
 import signal
@@ -19,8 +18,9 @@ from collections.abc import (
     Iterator,
     Sequence,
 )
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from types import FrameType
 from typing import Annotated, TypeVar
@@ -29,7 +29,7 @@ import typer
 
 from postroom._internal import signals
 from postroom._internal.loops import LoopFactory, for_databases
-from postroom._internal.tasks import unless_stopped
+from postroom._internal.tasks import in_background, unless_stopped
 from postroom.app import Postroom
 from postroom.app.wiring import application_on, resources_of, runner_of
 from postroom.checks.broker import needs_broker
@@ -225,10 +225,7 @@ async def opened(
                 settings, store=store, brokers=brokers, observers=observers, patient=patient
             )
         runner_of(application).undeclared_consumers = [*map(sample_of, consumers)]
-        monitoring = (
-            _monitoring(context, application, health, consumers) if service else nullcontext()
-        )
-        async with monitoring, AsyncExitStack() as stack:
+        async with _monitoring(context, application, health, consumers), AsyncExitStack() as stack:
             yield await _starting(stack.enter_async_context(application), service=service)
     except SchemaMismatch as error:
         if "store" in settings.origins:
@@ -261,7 +258,7 @@ async def opened_all(
     )
     async with AsyncExitStack() as stack:
         await _starting(stack.enter_async_context(outboxes), service=service)
-        async with _monitoring(context, outboxes, health, consumers) if service else nullcontext():
+        async with _monitoring(context, outboxes, health, consumers):
             yield outboxes
 
 
@@ -397,8 +394,9 @@ async def _monitoring(
     address: str | None,
     consumers: Sequence[AnyConsumer],
 ) -> AsyncIterator[None]:
-    """Run a monitor if there is an address to serve at, or a meter provider to export to."""
-    if address is None and configured_meter_provider() is None:
+    """Monitor a service if there is an address to serve at, or a meter provider to export to."""
+    is_service = context.command.name in _SERVICES
+    if not is_service or (address is None and configured_meter_provider() is None):
         yield
         return
     async with AsyncExitStack() as stack:
@@ -423,13 +421,8 @@ async def logging_summaries(observer: LogObserver) -> AsyncIterator[None]:
             await asyncio.sleep(_TICK)
             observer.tick()
 
-    task = asyncio.create_task(tick(), name="log summaries")
-    try:
+    async with in_background(partial(unless_stopped, tick())):
         yield
-    finally:
-        task.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await task
 
 
 def run(work: Coroutine[object, object, T], loop: LoopFactory | None = _COMMAND_LOOP) -> T:

@@ -113,7 +113,36 @@ class Lists:
         selection, bounds = with_spellings(_checked(selection)), _bounds(offset, limit)
         sources = await Sources(self._postroom, self._consumers).open()
         query = query_of(await with_task_type(sources, selection, State.WAITING, State.DEAD))
-        return await _blocked_page(sources, query, *bounds)
+
+        async def first(database: Database, count: int) -> _Rows:
+            store = database.store
+            if (browsable := database.abilities.browsable) is not None:
+                return dict.fromkeys(await browsable.blocked_heads(query, limit=count))
+            found: dict[Place, Entry] = {}
+            async for row in scan_rows(store, replace(query, states=(State.WAITING, State.DEAD))):
+                if is_head(row):
+                    found[_place(row, row.created_at)] = row
+                if len(found) == count:
+                    break
+            return found
+
+        async def counts(database: Database) -> Mapping[int, int]:
+            own = [head for home, head in heads if home is database]
+            if own and (store := database.abilities.browsable) is not None:
+                return await store.held_behind([one.seq for one in own])
+            return {one.seq: await _count_held(database.store, one) for one in own}
+
+        page = await _page(sources, first, *bounds)
+        heads = [
+            (home, row) for home, row in page.items if is_head(row) and not is_handed_over(row)
+        ]
+        held = await sources.each(counts)
+        keys = tuple(
+            BlockedKey(key=head.message.key or "", head=head, held=held[home].get(head.seq, 0))
+            for home, head in heads
+            if home in held
+        )
+        return Listing(items=keys, more=page.more, warnings=sources.notices)
 
     async def scheduled(
         self, selection: Selection | None = None, *, offset: int = 0, limit: int = 50
@@ -122,7 +151,21 @@ class Lists:
         selection, bounds = with_spellings(_checked(selection)), _bounds(offset, limit)
         sources = await Sources(self._postroom, self._consumers).open()
         query = query_of(await with_task_type(sources, selection, State.SCHEDULED))
-        return await _scheduled_page(sources, query, *bounds)
+
+        async def first(database: Database, count: int) -> _Rows:
+            store = database.store
+            if (browsable := database.abilities.browsable) is not None:
+                return dict.fromkeys(await browsable.next_scheduled(query, limit=count))
+            found: list[tuple[Place, Entry]] = []
+            async for row in scan_rows(store, replace(query, states=(State.SCHEDULED,))):
+                found.append((_place(row, row.due_at), row))
+                if len(found) == 2 * count:
+                    found = sorted(found)[:count]
+            return dict(sorted(found)[:count])
+
+        page = await _page(sources, first, *bounds)
+        rows = tuple(row for _, row in page.items if row.state is State.SCHEDULED)
+        return Listing(items=rows, more=page.more, warnings=sources.notices)
 
     async def audit(self, *, offset: int = 0, limit: int = 50) -> Listing[AuditRecord]:
         """Return the audit records of all databases, newest first."""
@@ -163,61 +206,6 @@ def _bounds(offset: int, limit: int) -> tuple[int, int]:
     if offset < 0:
         raise InvalidOperation(f"offset must be at least 0, not {offset}")
     return min(offset, ALL), checked_limit(limit)
-
-
-async def _blocked_page(
-    sources: Sources, query: Query, offset: int, limit: int
-) -> Listing[BlockedKey]:
-    """Return a page of blocked keys."""
-
-    async def first(database: Database, count: int) -> _Rows:
-        store = database.store
-        if (browsable := database.abilities.browsable) is not None:
-            return dict.fromkeys(await browsable.blocked_heads(query, limit=count))
-        found: dict[Place, Entry] = {}
-        async for row in scan_rows(store, replace(query, states=(State.WAITING, State.DEAD))):
-            if is_head(row):
-                found[_place(row, row.created_at)] = row
-            if len(found) == count:
-                break
-        return found
-
-    async def counts(database: Database) -> Mapping[int, int]:
-        own = [head for home, head in heads if home is database]
-        if own and (store := database.abilities.browsable) is not None:
-            return await store.held_behind([one.seq for one in own])
-        return {one.seq: await _count_held(database.store, one) for one in own}
-
-    page = await _page(sources, first, offset, limit)
-    heads = [(home, row) for home, row in page.items if is_head(row) and not is_handed_over(row)]
-    held = await sources.each(counts)
-    keys = tuple(
-        BlockedKey(key=head.message.key or "", head=head, held=held[home].get(head.seq, 0))
-        for home, head in heads
-        if home in held
-    )
-    return Listing(items=keys, more=page.more, warnings=sources.notices)
-
-
-async def _scheduled_page(
-    sources: Sources, query: Query, offset: int, limit: int
-) -> Listing[Entry]:
-    """Return a page of scheduled messages."""
-
-    async def first(database: Database, count: int) -> _Rows:
-        store = database.store
-        if (browsable := database.abilities.browsable) is not None:
-            return dict.fromkeys(await browsable.next_scheduled(query, limit=count))
-        found: list[tuple[Place, Entry]] = []
-        async for row in scan_rows(store, replace(query, states=(State.SCHEDULED,))):
-            found.append((_place(row, row.due_at), row))
-            if len(found) == 2 * count:
-                found = sorted(found)[:count]
-        return dict(sorted(found)[:count])
-
-    page = await _page(sources, first, offset, limit)
-    rows = tuple(row for _, row in page.items if row.state is State.SCHEDULED)
-    return Listing(items=rows, more=page.more, warnings=sources.notices)
 
 
 async def _page(

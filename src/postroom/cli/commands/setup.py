@@ -61,11 +61,11 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
     or in postroom.toml. It is idempotent, so it can run before every start of a program.
     Exchanges, queues and streams are created by `postroom topology --apply`, before or after this.
     """
-    if _has_many_outboxes(context):
+    chosen = global_options(context)
+    config = chosen.config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
+    if _has_many_outboxes(context, config):
         run(_init_many(context, as_json=as_json))
         return
-    config = global_options(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
-    chosen = global_options(context)
     has_file = (chosen.given is None and chosen.app is None) or chosen.config is not None
     written = has_file and _write_config(config)
 
@@ -136,10 +136,9 @@ async def _migrate_inboxes(
                 await store.close()
 
 
-def _has_many_outboxes(context: typer.Context) -> bool:
+def _has_many_outboxes(context: typer.Context, file: Path) -> bool:
     """Return whether there are named outboxes, so that no file with a `store` may be written."""
     chosen = global_options(context)
-    file = chosen.config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
     in_environment = any(name.startswith(_OUTBOX_VARIABLES) for name in os.environ)
     if chosen.outbox is not None:
         return True
