@@ -16,10 +16,8 @@ Beside what `queries.sql` explains, it relies on these pages of Microsoft's Tran
 
 import logging
 from collections.abc import Collection, Sequence
-from datetime import timedelta
 from functools import partial
 
-from postroom._internal.clock import Clock
 from postroom.connections import mssql_errors
 from postroom.diagnostics import Problem
 from postroom.lane import Lane
@@ -30,13 +28,10 @@ from postroom.stores.mssql.sequences import MssqlSequences
 from postroom.stores.mssql.server import MssqlServer
 from postroom.stores.passwords import Password
 from postroom.stores.polling.server import Timeouts
-from postroom.stores.polling.store import POLL_INTERVAL, PollingStore
+from postroom.stores.polling.store import PollingStore
 from postroom.stores.sql import migrations, sequences
-from postroom.stores.sql.queries import load_migrations, load_queries
 
 _PACKAGE = "postroom.stores.mssql"
-_LONGEST_PREFIX = 100
-"""Names have at most 128 characters."""
 _log = logging.getLogger(_PACKAGE)
 _CREATE_DENIED = 262
 
@@ -52,43 +47,15 @@ class MssqlStore(PollingStore):
         "enlarge the disk or the file's MAXSIZE, or back up the transaction log; then prune "
         "again, and new rows reuse the space"
     )
+    _package = _PACKAGE
+    _longest_prefix = 100
+    """Names have at most 128 characters."""
     _caller = MssqlCaller
     _warned = False
 
-    def __init__(
-        self,
-        url: str,
-        *,
-        prefix: str = "postroom_",
-        clock: Clock | None = None,
-        connections: int = 4,
-        timeouts: Timeouts | None = None,
-        poll_interval: timedelta = POLL_INTERVAL,
-        password: Password | None = None,
-    ) -> None:
-        """Set the database URL and table prefix; opens nothing.
-
-        `clock` replaces the database's clock, for tests. Raises ValueError for an invalid URL or
-        prefix, or if `connections` is less than 1.
-
-        `password` overrides the URL's. It may be a function, sync or async, which is called for
-        each new connection.
-        """
-        sql = load_queries(_PACKAGE, prefix, comments=False)
-        if len(prefix) > _LONGEST_PREFIX:
-            raise ValueError(f"a table prefix may have at most {_LONGEST_PREFIX} characters")
-        timeouts = timeouts or Timeouts()
-        super().__init__(
-            MssqlServer(url, sql, timeouts=timeouts, password=password),
-            sql,
-            load_migrations(_PACKAGE, prefix),
-            prefix=prefix,
-            clock=clock,
-            connections=connections,
-            timeouts=timeouts,
-            poll_interval=poll_interval,
-        )
-        self._sequences: MssqlSequences = MssqlSequences(prefix)
+    def _configure(self, url: str, timeouts: Timeouts, password: Password | None) -> MssqlServer:
+        self._sequences: MssqlSequences = MssqlSequences(self.prefix)
+        return MssqlServer(url, self._sql, timeouts=timeouts, password=password)
 
     async def open(self) -> None:
         """Connect; idempotent. The first call logs a warning."""

@@ -4,11 +4,9 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from contextlib import asynccontextmanager, suppress
-from datetime import timedelta
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from postroom._internal.clock import Clock
 from postroom.connections.outages import mysql_number
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
@@ -18,11 +16,10 @@ from postroom.stores.mysql.server import MysqlServer
 from postroom.stores.passwords import Password
 from postroom.stores.polling.server import Mode, Timeouts
 from postroom.stores.polling.steps import Caller
-from postroom.stores.polling.store import POLL_INTERVAL, PollingStore
+from postroom.stores.polling.store import PollingStore
 from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import text_of
 from postroom.stores.sql import migrations
-from postroom.stores.sql.queries import load_migrations, load_queries
 from postroom.stores.sql.statements import Values
 
 T = TypeVar("T")
@@ -32,9 +29,6 @@ _UNKNOWN_VARIABLE = 1193
 _LOCK_TIMEOUT = 1205
 _NO_NAMED_LOCKS = {1105, 1235}
 """The errors with which Percona XtraDB Cluster and MariaDB's Galera refuse GET_LOCK."""
-_PACKAGE = "postroom.stores.mysql"
-_LONGEST_PREFIX = 48
-"""Names have at most 64 characters, including the generated names of constraints."""
 _SAFE_PACKET = 1_000_000
 """Statements up to this size are sent without a check of `max_allowed_packet`."""
 
@@ -199,44 +193,16 @@ class MysqlStore(PollingStore):
         "needs; then prune again, and new rows reuse the space"
     )
     _waits_on_full_disk = True
+    _package = "postroom.stores.mysql"
+    _longest_prefix = 48
+    """Names have at most 64 characters, including the generated names of constraints."""
     _caller = _MysqlCaller
     _chooses_lanes_first = True
     _last_poll: frozenset[Any] = frozenset()
     """Its rows were committed, so an equal result needs no second query."""
 
-    def __init__(
-        self,
-        url: str,
-        *,
-        prefix: str = "postroom_",
-        clock: Clock | None = None,
-        connections: int = 4,
-        timeouts: Timeouts | None = None,
-        poll_interval: timedelta = POLL_INTERVAL,
-        password: Password | None = None,
-    ) -> None:
-        """Set the database URL and table prefix; opens nothing.
-
-        `clock` replaces the database's clock, for tests. Raises ValueError for an invalid URL or
-        prefix, or if `connections` is less than 1.
-
-        `password` overrides the URL's. It may be a function, sync or async, which is called for
-        each new connection: use that for tokens that expire.
-        """
-        sql = load_queries(_PACKAGE, prefix, comments=False)
-        if len(prefix) > _LONGEST_PREFIX:
-            raise ValueError(f"a table prefix may have at most {_LONGEST_PREFIX} characters")
-        timeouts = timeouts or Timeouts()
-        super().__init__(
-            MysqlServer(url, sql, prefix=prefix, timeouts=timeouts, password=password),
-            sql,
-            load_migrations(_PACKAGE, prefix),
-            prefix=prefix,
-            clock=clock,
-            connections=connections,
-            timeouts=timeouts,
-            poll_interval=poll_interval,
-        )
+    def _configure(self, url: str, timeouts: Timeouts, password: Password | None) -> MysqlServer:
+        return MysqlServer(url, self._sql, prefix=self.prefix, timeouts=timeouts, password=password)
 
     def _is_denial(self, error: BaseException) -> bool:
         return error.args[:1] == (_CREATE_DENIED,)

@@ -104,15 +104,10 @@ class Connection(Protocol):
 class Server(Protocol):
     """Connects to a database, and interprets its errors."""
 
-    @property
-    def location(self) -> str:
-        """The database's URL, without a password."""
-        ...
-
-    @property
-    def errors(self) -> tuple[type[Exception], ...]:
-        """Every error that the client library raises."""
-        ...
+    location: str
+    """The database's URL, without a password."""
+    errors: tuple[type[Exception], ...]
+    """Every error that the client library raises."""
 
     async def connect(self) -> Connection:
         """Return a new connection, within the connect timeout."""

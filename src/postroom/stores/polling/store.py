@@ -1,7 +1,7 @@
 """Implement the store contract on a server with row locks and no notifications."""
 
 import secrets
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -22,6 +22,7 @@ from postroom.outcome import Settled
 from postroom.statement import Executor, Statement
 from postroom.store import Addressed, InboxStatus, Query, StoreFeatures, Swept, inbox_route
 from postroom.stores.actions import Action
+from postroom.stores.passwords import Password
 from postroom.stores.polling import reading, settling, steps, sweeping
 from postroom.stores.polling.dialect import PollingDialect
 from postroom.stores.polling.poller import Poller
@@ -31,7 +32,7 @@ from postroom.stores.polling.transaction import Transaction
 from postroom.stores.rows import by_route, new_row, text_of, used_lanes
 from postroom.stores.sql import admin, dialect, migrations
 from postroom.stores.sql.overdue import place_overdue
-from postroom.stores.sql.queries import Migration
+from postroom.stores.sql.queries import load_migrations, load_queries
 from postroom.stores.sql.servers import ServerStore
 from postroom.stores.sql.statements import Values
 
@@ -47,35 +48,49 @@ _CONSUMER_BYTES = _COLUMN_BYTES["route"] - len(inbox_route(""))
 class PollingStore(ServerStore):
     """The base of the MySQL and SQL Server stores.
 
-    A subclass sets `name` and `_caller`, and adds `schema` and `diagnose`.
+    A subclass sets `name` and the fields below, and adds `_configure`, `schema` and `diagnose`.
     """
 
     features = StoreFeatures(wakes=True, durable=True, many_processes=True)
+    _package: str
+    """The package with the queries and migrations."""
+    _longest_prefix: int
     _caller: type[steps.Caller]
     _chooses_lanes_first = False
     """Whether `first-ready` sets its own isolation level, and so runs before a read's snapshot."""
 
     def __init__(
         self,
-        server: Server,
-        sql: Mapping[str, str],
-        known: Sequence[Migration],
+        url: str,
         *,
-        prefix: str,
-        clock: Clock | None,
-        connections: int,
-        timeouts: Timeouts,
-        poll_interval: timedelta,
+        prefix: str = "postroom_",
+        clock: Clock | None = None,
+        connections: int = 4,
+        timeouts: Timeouts | None = None,
+        poll_interval: timedelta = POLL_INTERVAL,
+        password: Password | None = None,
     ) -> None:
-        """Set the server, its queries and its migrations; opens nothing."""
+        """Set the database URL and table prefix; opens nothing.
+
+        `clock` replaces the database's clock, for tests. Raises ValueError for an invalid URL or
+        prefix, or if `connections` is less than 1.
+
+        `password` overrides the URL's. It may be a function, sync or async, which is called for
+        each new connection: use that for tokens that expire.
+        """
+        sql = load_queries(self._package, prefix, comments=False)
+        if len(prefix) > self._longest_prefix:
+            raise ValueError(f"a table prefix may have at most {self._longest_prefix} characters")
+        timeouts = timeouts or Timeouts()
+        self.prefix = prefix
+        self._sql = sql
+        server = self._configure(url, timeouts, password)
         if connections < 1:
             raise ValueError(f"connections={connections}: must be at least 1")
         least = timedelta(milliseconds=1)
         check_span("poll_interval", poll_interval, least=least, most=LONGEST_TIMEOUT)
-        self.prefix = prefix
         self._clock = clock
-        self._sql = sql
-        self._migrations = known
+        self._migrations = load_migrations(self._package, prefix)
         self._pool = Pool(
             server, sql, size=connections, timeouts=timeouts, now=self._now, check=self._check
         )
@@ -84,6 +99,10 @@ class PollingStore(ServerStore):
         self._progress = sweeping.Progress()
         self._poll_interval = poll_interval
         self._poller: Poller | None = None
+
+    def _configure(self, url: str, timeouts: Timeouts, password: Password | None) -> Server:
+        """Set up what only this database has, and return its server; opens nothing."""
+        raise NotImplementedError
 
     @property
     def url(self) -> str:
