@@ -122,9 +122,9 @@ class PostgresqlFixture:
         store = PostgresqlStore(
             url, schema=place.schema, clock=clock, patience=Patience(statement=_PATIENCE)
         )
-        queries = store._database._sql
+        queries = store._database.sql
         begin = queries["begin-write"].replace("{lock}", _LOCK_PATIENCE)
-        store._sql = store._database._sql = {**queries, "begin-write": begin}
+        store._sql = store._database.sql = {**queries, "begin-write": begin}
         store._marks = Marks(clock.elapsed)
         store._progress = exhausted()  # nothing that keeps the rules may need a backstop
         self.store: Store = store

@@ -114,7 +114,7 @@ class StoreFixture:
         )
         store._marks = Marks(self.clock.elapsed)
         store._progress = unhurried(self.clock)
-        store._sql = store._database._sql = planted(store, plants)
+        store._sql = store._database.sql = planted(store, plants)
         self.stores.append(store)
         await store.open()
         return store

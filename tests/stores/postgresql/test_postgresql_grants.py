@@ -23,6 +23,7 @@ from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Failure, Kept, Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.names import identifier
+from postroom.stores.postgresql.transaction import Transaction
 from tests.stores.postgresql.fixtures import (
     SECOND,
     StoreFixture,
@@ -216,7 +217,7 @@ async def relay(staff: RestrictedRole) -> None:
     assert store._listener is not None
     await sandbox.sql("select setval('postroom_asleep', 0)")
     assert await store._listener._listen()
-    await store._listener._wrap(store._listener._connection, 9).rows("sleep", length=1)
+    await Transaction(store._listener._connection, store._sql, None, 9).rows("sleep", length=1)
     await store._keep_marks(lanes)
     await store.stats()
     await store.take_tokens(name, interval=SECOND, burst=1, wanted=1)

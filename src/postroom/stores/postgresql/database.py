@@ -87,10 +87,10 @@ class Database:
         self._connector = Connector(
             dsn, timeout=timeouts.connect.total_seconds(), password=password
         )
-        self._sql = sql
+        self.sql = sql
         self._size = size
         self.timeouts = timeouts
-        self._now = now
+        self.now = now
         self._pool: Pool | None = None
         self.on_lost: Callable[[], None] = lambda: None
         """Called when a connection ends, because cached state may describe a different server."""
@@ -186,7 +186,7 @@ class Database:
         connection = await self.connect()
         try:
             seconds = timeout or self.timeouts.statement.total_seconds()
-            yield Transaction(connection, self._sql, None, seconds)
+            yield Transaction(connection, self.sql, None, seconds)
         finally:
             connection.terminate()
 
@@ -260,10 +260,10 @@ class Database:
     async def _transaction(self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
         seconds = timeout.total_seconds() + 1
         start = (
-            f"{self._begin(begin, timeout)}, {marker_sql(self._sql['mark-transaction'], seconds)}"
+            f"{self._begin(begin, timeout)}, {marker_sql(self.sql['mark-transaction'], seconds)}"
         )
         async with self._in_transaction(start, seconds) as connection:
-            result = await procedure(Transaction(connection, self._sql, self._now(), seconds))
+            result = await procedure(Transaction(connection, self.sql, self.now(), seconds))
             await connection.execute("commit", timeout=seconds)
             return result
 
@@ -346,7 +346,7 @@ class Database:
     def _begin(self, name: str, timeout: timedelta) -> str:
         statement = timeout // _MILLISECOND
         short = self.timeouts.statement // _MILLISECOND
-        return self._sql[name].format(statement=statement, lock=short // 2, idle=short)
+        return self.sql[name].format(statement=statement, lock=short // 2, idle=short)
 
 
 class _NotBegun(Exception):

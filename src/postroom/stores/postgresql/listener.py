@@ -52,12 +52,8 @@ class Listener:
     logs one warning, and `wait` only waits for the timeout.
     """
 
-    def __init__(
-        self, database: Database, reader: ReadConnection, wrap: Callable[[Any, float], Transaction]
-    ) -> None:
-        """`wrap` wraps a connection and a timeout in a `Transaction`."""
+    def __init__(self, database: Database, reader: ReadConnection) -> None:
         self._database = database
-        self._wrap = wrap
         self._reader = reader
         self._may_use_reader = True
         self._connection: Any = None
@@ -186,7 +182,8 @@ class Listener:
             self.pooled = not await self._receives_notifications(connection)
             if not self.pooled:
                 # Prepared, because it adds to the latency between a commit and the next read.
-                self._set_flag = await self._wrap(connection, REPLY_TIMEOUT).prepare_with(
+                tx = Transaction(connection, self._database.sql, None, REPLY_TIMEOUT)
+                self._set_flag = await tx.prepare_with(
                     "sleep", length=int(IDLE_FLAG_TTL * 1_000_000)
                 )
         except (StoreUnavailable, *CLIENT_ERRORS) as error:
@@ -207,7 +204,7 @@ class Listener:
 
     async def _receives_notifications(self, connection: Any) -> bool:
         """Run LISTEN; return whether notifications arrive, which a transaction pooler prevents."""
-        tx = self._wrap(connection, REPLY_TIMEOUT)
+        tx = Transaction(connection, self._database.sql, None, REPLY_TIMEOUT)
         backend = await tx.value("backend")
         direct = backend == connection.get_server_pid()
         if not direct and await self._shared(backend):
@@ -224,7 +221,7 @@ class Listener:
 
     async def _unlisten(self, connection: Any, backend: int) -> None:
         """Run UNLISTEN on the pooler's session, because other clients will reuse it."""
-        tx = self._wrap(connection, REPLY_TIMEOUT)
+        tx = Transaction(connection, self._database.sql, None, REPLY_TIMEOUT)
         for _ in range(_UNLISTEN_TRIES):
             async with connection.transaction():
                 if await tx.value("backend") == backend:

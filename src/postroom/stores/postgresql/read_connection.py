@@ -7,7 +7,7 @@ this connection a read is a single round trip. The listener uses the same connec
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -33,7 +33,6 @@ _LOCK_TIMEOUT = 0.005
 """Seconds that a read waits for another; the pool would cost it about as much."""
 _CANCELLED = "57014"
 _MILLISECOND = timedelta(milliseconds=1)
-_Wrap = Callable[[Any, float, dict[str, Any]], Transaction]
 
 
 class ReadConnection:
@@ -43,10 +42,8 @@ class ReadConnection:
     the session. If it fails, reads fall back to the pool.
     """
 
-    def __init__(self, database: Database, wrap: _Wrap) -> None:
-        """`wrap` builds a `Transaction` from a connection, a timeout and prepared statements."""
+    def __init__(self, database: Database) -> None:
         self._database = database
-        self._wrap = wrap
         self._connection: Any = None
         self._statements: dict[str, Any] = {}
         self.lock = asyncio.Lock()
@@ -82,6 +79,9 @@ class ReadConnection:
             finally:
                 self.lock.release()
         return await self._database.read(procedure)
+
+    def _wrap(self, connection: Any, timeout: float, prepared: Mapping[str, Any]) -> Transaction:
+        return Transaction(connection, self._database.sql, self._database.now(), timeout, prepared)
 
     async def _try_lock(self) -> bool:
         try:

@@ -194,8 +194,8 @@ class PostgresqlStore(ServerStore):
         """Connect; idempotent."""
         await self._database.open()
         if self._listener is None and self._watch is None:
-            self._reader = ReadConnection(self._database, self._wrap_prepared)
-            self._listener = Listener(self._database, self._reader, self._wrap)
+            self._reader = ReadConnection(self._database)
+            self._listener = Listener(self._database, self._reader)
 
     async def close(self) -> None:
         """Wait for running work, and disconnect; idempotent."""
@@ -568,14 +568,6 @@ class PostgresqlStore(ServerStore):
 
     def _now(self) -> int | None:
         return None if self._clock is None else to_micros(self._clock.now())
-
-    def _wrap(self, connection: Any, timeout: float) -> Transaction:
-        return Transaction(connection, self._sql, None, timeout)
-
-    def _wrap_prepared(
-        self, connection: Any, timeout: float, prepared: Mapping[str, Any]
-    ) -> Transaction:
-        return Transaction(connection, self._sql, self._now(), timeout, prepared)
 
     async def _check(self, tx: Transaction) -> None:
         await require_utf8(tx, self._database.location)
