@@ -8,6 +8,7 @@ from azure.servicebus import ServiceBusReceivedMessage
 
 from postroom.brokers.servicebus import rejection
 from postroom.brokers.servicebus.mapping import decode, encode
+from postroom.brokers.servicebus.names import Source
 from postroom.errors import RefusedForGood
 from postroom.message import Message
 from tests.brokers.producing import text_headers
@@ -150,7 +151,8 @@ def test_cloud_events_are_read_in_both_modes():
 def test_a_rejection_keeps_its_error_and_attempts_and_a_foreign_one_its_reason():
     def read(reason, text):
         properties = {"DeadLetterReason": reason, "DeadLetterErrorDescription": text}
-        found = rejection.rejection_of(raw(properties=properties, delivery_count=10))
+        source = Source("orders", "billing", is_queue=False)
+        found = rejection.letter_of(raw(properties=properties, delivery_count=10), source, 1)
         return found.reason, found.attempts
 
     assert read(rejection.REASON, rejection.description("a\n(b)", 3)) == ("a\n(b)", 3)

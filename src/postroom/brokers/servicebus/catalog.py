@@ -63,24 +63,10 @@ class SourceCounts:
     """An existing queue or subscription, and its counts."""
 
     source: Source
-    active: int
-    """Includes locked messages."""
-    dead: int
+    status: QueueStatus
+    """Locked messages count as ready: the service reports no locks, receivers or ages."""
     certain: bool
     """False if only its name suggests that it belongs to the group."""
-
-    @property
-    def status(self) -> QueueStatus:
-        """The counts for `Keeper`. The service reports no locks, receivers or ages."""
-        return QueueStatus(
-            group=self.source.group,
-            topic=self.source.topic,
-            ready=self.active,
-            out=0,
-            delayed=0,
-            dead=self.dead,
-            oldest_at=None,
-        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,5 +199,13 @@ class Catalog:
 
 
 def _backlog(source: Source, counts: Any, *, certain: bool) -> SourceCounts:
-    active, dead = counts.active_message_count, counts.dead_letter_message_count
-    return SourceCounts(source, active or 0, dead or 0, certain)
+    status = QueueStatus(
+        group=source.group,
+        topic=source.topic,
+        ready=counts.active_message_count or 0,
+        out=0,
+        delayed=0,
+        dead=counts.dead_letter_message_count or 0,
+        oldest_at=None,
+    )
+    return SourceCounts(source, status, certain)

@@ -18,11 +18,11 @@ from azure.servicebus.exceptions import MessageLockLostError
 from postroom._internal.tasks import for_each
 from postroom.broker import DeadLetter
 from postroom.brokers.client import hashed_position, selection
-from postroom.brokers.servicebus import errors, mapping
+from postroom.brokers.servicebus import errors
 from postroom.brokers.servicebus.client import Link, Namespace
 from postroom.brokers.servicebus.names import Source
 from postroom.brokers.servicebus.publisher import Publisher
-from postroom.brokers.servicebus.rejection import rejection_of
+from postroom.brokers.servicebus.rejection import letter_of
 from postroom.brokers.servicebus.replay import copy_of
 from postroom.errors import (
     BrokerError,
@@ -138,17 +138,9 @@ class _Queue:
         ):
             start = max(raw.sequence_number or 0 for raw in page) + 1
             for raw in page:
-                if selected(position := position_of(self.source, raw)):
-                    rejection = rejection_of(raw)
-                    letter = DeadLetter(
-                        group=self.source.group,
-                        position=position,
-                        message=mapping.decode(raw, self.source.topic),
-                        reason=rejection.reason,
-                        attempts=rejection.attempts,
-                        died_at=rejection.at,
-                    )
-                    found.append(letter)
+                position = position_of(self.source, raw)
+                if selected(position):
+                    found.append(letter_of(raw, self.source, position))
         if start >> _PARTITION_SHIFT and positions is None:
             _log.warning(
                 "%s is partitioned, so some dead letters may be missing here: compare with the "
