@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 from postroom._internal.clock import LONGEST
-from postroom._internal.tasks import timeout_after, wait_at_most
+from postroom._internal.tasks import wait_at_most
 from postroom.brokers.kafka.mapping import native_id_of
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.poller import PartitionKey, Poller
@@ -79,9 +79,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         self.poller.stop(commit=connected)
         if self._probing is not None:
             self._probing.cancel()
-        ending = asyncio.ensure_future(self._stopped.wait())
-        await asyncio.wait((ending,), timeout=_LEAVE_TIMEOUT if connected else _ABORT_TIMEOUT)
-        ending.cancel()
+        await wait_at_most(self._stopped.wait(), _LEAVE_TIMEOUT if connected else _ABORT_TIMEOUT)
 
     def fail(self, reason: str) -> None:
         """Make iteration raise BrokerUnavailable from now on."""
@@ -99,11 +97,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
             delivery, due = self._take()
             if delivery is not None:
                 return delivery
-            try:
-                async with timeout_after(None if due is None else max(due, 0)):
-                    await self._changed.wait()
-            except TimeoutError:
-                pass
+            await wait_at_most(self._changed.wait(), None if due is None else max(due, 0))
 
     def _take(self) -> "tuple[KafkaDelivery | None, float | None]":
         """Return the next delivery, or the seconds until the next retry is due."""

@@ -564,7 +564,7 @@ class NatsBroker:
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         client, group_names = self._consuming(), self._names_of(group)
-        api, inbox_prefix = await client.api(), self._options.inbox_prefix
+        api = await client.api()
         if foreign := self._foreign(group, topics):
             await foreign.require_foreign_parts(api)
             # Only the consumer knows the keys, so one process must read the whole stream.
@@ -584,16 +584,12 @@ class NatsBroker:
         name = next(each for each in names if each not in self._subscriptions.values())
         subscription: _AnySubscription
         if self._partitions is None and not foreign:
-            subscription = Subscription(
-                client, self._names, group, prefetch=prefetch, inbox_prefix=inbox_prefix
-            )
+            subscription = Subscription(client, self._names, group, prefetch=prefetch)
         else:
             lease = max(consumers[0]["config"]["ack_wait"] / _SECOND, _SHORTEST_LEASE)
             subscription = PartitionedSubscription(
                 members,
-                lambda number: Partition(
-                    client, parts[number], group, prefetch=prefetch, inbox_prefix=inbox_prefix
-                ),
+                lambda number: Partition(client, parts[number], group, prefetch=prefetch),
                 name=name,
                 partitions=len(parts),
                 prefetch=prefetch,

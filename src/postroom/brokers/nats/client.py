@@ -18,11 +18,11 @@ class Client(Reconnecting[Connection]):
     def __init__(self, options: Options, name: str) -> None:
         """Connect with these options; `name` is the connection name shown by the server."""
         super().__init__(lambda: open_connection(options, name), timeout=options.connect_timeout)
-        self._options = options
+        self.options = options
 
     async def api(self) -> JetStream:
         """Return a JetStream API client. Raises BrokerUnavailable."""
-        timeout = self._options.connect_timeout.total_seconds()
+        timeout = self.options.connect_timeout.total_seconds()
         return JetStream(await self.connection(), timeout=timeout)
 
 

@@ -40,11 +40,9 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
     consumer's sequence numbers shows that a message went elsewhere, and interrupts the reader.
     """
 
-    def __init__(
-        self, client: Client, names: Names, group: str, *, prefetch: int, inbox_prefix: str
-    ) -> None:
+    def __init__(self, client: Client, names: Names, group: str, *, prefetch: int) -> None:
         """Consume the partition that `names` is for."""
-        super().__init__(client, names, group, prefetch=prefetch, inbox_prefix=inbox_prefix)
+        super().__init__(client, names, group, prefetch=prefetch)
         self._collecting = True
         self._wanted = 0
         """While collecting: how many messages to pull."""

@@ -47,9 +47,7 @@ The margin is needed because the server's timer starts before ours.
 class Subscription(BufferedSubscription["NatsDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the broker is lost."""
 
-    def __init__(
-        self, client: Client, names: Names, group: str, *, prefetch: int, inbox_prefix: str
-    ) -> None:
+    def __init__(self, client: Client, names: Names, group: str, *, prefetch: int) -> None:
         """Consume for `group`, holding at most `prefetch` messages."""
         super().__init__()
         self._client = client
@@ -57,7 +55,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         self.partition = names.partition
         self._group = group
         self._prefetch = prefetch
-        self._inbox = f"{inbox_prefix}.{uuid4().hex}"
+        self._inbox = f"{client.options.inbox_prefix}.{uuid4().hex}"
         self.failure_store = FailureStore(names, group, client.api)
         self._loop = asyncio.get_running_loop()
         self._unknown: set[NatsDelivery] = set()
@@ -204,13 +202,9 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
 
     async def _look_up(self, delivery: "NatsDelivery") -> None:
         """Look up a delivery's failed attempts; later messages wait until that is done."""
-        try:
-            delivery.failures = await self.failure_store.failures(delivery.metadata)
-        except BrokerUnavailable as error:
-            self.fail(error.reason)
-        else:
-            self._unknown.discard(delivery)
-            self._changed.set()
+        delivery.failures = await self.failure_store.failures(delivery.metadata)
+        self._unknown.discard(delivery)
+        self._changed.set()
 
     async def _watch(self, api: JetStream) -> None:
         await api.connection.done.wait()

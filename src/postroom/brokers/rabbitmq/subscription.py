@@ -264,6 +264,8 @@ class RabbitmqDelivery:
     subscription, which requeues the message.
     """
 
+    native_id: str | None = None
+    """Always None: a delivery tag changes with every delivery of a message."""
     acks_locally = True
     """`ack` does not wait for the broker."""
 
@@ -278,13 +280,9 @@ class RabbitmqDelivery:
         self._content = content
         self._redelivered = content.redelivered
         self._open = False
+        self.tag = content.tag
         self.position = content.tag
         """Increases in queue order."""
-
-    @property
-    def tag(self) -> int:
-        """The delivery tag."""
-        return self._content.tag
 
     @property
     def attempt(self) -> int | None:
@@ -295,11 +293,6 @@ class RabbitmqDelivery:
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
         return self._redelivered or self._failed > 0
-
-    @property
-    def native_id(self) -> str | None:
-        """Always None: a delivery tag changes with every delivery of a message."""
-        return None
 
     def requeues(self, version: tuple[int, int]) -> int:
         """Return how often a quorum queue on this server version has requeued the message."""

@@ -1,12 +1,10 @@
 """Read one partition as its only consumer, and keep the record of a group's members."""
 
-from collections.abc import Sequence
-
 from postroom.brokers.membership import Snapshot
 from postroom.brokers.partitioned import PartitionReader
 from postroom.brokers.redis import scripts
 from postroom.brokers.redis.client import Client
-from postroom.brokers.redis.consumer import Consumer, Entry, GroupMissing
+from postroom.brokers.redis.consumer import Entry, GroupMissing
 from postroom.brokers.redis.protocol import command
 from postroom.brokers.redis.subscription import RedisDelivery, Subscription
 from postroom.errors import BrokerUnavailable
@@ -18,26 +16,14 @@ class Partition(Subscription, PartitionReader[RedisDelivery]):
     """Reads and claims only while the partition's key names it, which the scripts check.
 
     So a former owner that resumes cannot take entries from between those of its successor.
+    The name of its consumer must never have been used before.
     """
-
-    def __init__(
-        self,
-        consumer: Consumer,
-        reader: Client,
-        topics: Sequence[str],
-        *,
-        prefetch: int,
-        lease: float,
-        timeout: float,
-    ) -> None:
-        """Receive as `consumer`, whose name must never have been used before."""
-        super().__init__(consumer, reader, topics, prefetch=prefetch, lease=lease, timeout=timeout)
-        self._to_sweep = set(self._topics)
 
     async def join(self) -> None:
         """Shut out the previous owner, and claim its entries. Raises BrokerUnavailable."""
         await self.consumer.fence()
         self._active = True
+        self._to_sweep = set(self._topics)
         try:
             await super().join()
         except GroupMissing as error:

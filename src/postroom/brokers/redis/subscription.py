@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from postroom._internal.clock import LONGEST, SystemClock
 from postroom._internal.store_clock import store_now
-from postroom._internal.tasks import timeout_at
+from postroom._internal.tasks import wait_at_most
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client
@@ -193,11 +193,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         while True:
             self._wake.clear()
             if not self._claim_due and loop.time() < self._claim_at:
-                try:
-                    async with timeout_at(self._claim_at):
-                        await self._wake.wait()
-                except TimeoutError:
-                    pass
+                await wait_at_most(self._wake.wait(), self._claim_at - loop.time())
                 continue
             self._claim_due = False
             takeover = loop.time() >= self._takeover_at or self._is_stale()

@@ -1,7 +1,7 @@
 """Insert messages with one delivery row per group, and prune finished messages."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from sqlite3 import Connection
 
 from postroom.brokers.sqlite.mapping import COLUMNS, PLACEHOLDERS, to_row
@@ -64,14 +64,6 @@ def prune(connection: Connection, low: int, cutoffs: PruneCutoffs) -> int | None
         (low, _CHUNK - 1),
     ).fetchone()
     high = next_position(connection) if row is None else row[0]
-    connection.execute(
-        _PRUNE,
-        {
-            "low": low,
-            "high": high,
-            "claimed_before": cutoffs.claimed_before,
-            "unclaimed_before": cutoffs.unclaimed_before,
-        },
-    )
+    connection.execute(_PRUNE, {"low": low, "high": high, **asdict(cutoffs)})
     finished = row is None or row[1] >= cutoffs.claimed_before
     return None if finished else int(high)

@@ -15,7 +15,6 @@ from postroom.brokers.sqlite import deliveries
 from postroom.brokers.sqlite.deliveries import Consumer, DeliveryRow, PollResult
 from postroom.brokers.sqlite.worker import Worker
 from postroom.errors import BrokerUnavailable, DeliveryLost, OutcomeUnknown
-from postroom.message import Message
 
 _POLL = 0.5
 """Seconds between polls of the queue when no commit is detected."""
@@ -191,21 +190,11 @@ class EmbeddedDelivery:
         """Bind the delivery to its subscription."""
         self._subscription = subscription
         self._row = delivered
-
-    @property
-    def message(self) -> Message:
-        """The delivered message."""
-        return self._row.message
-
-    @property
-    def attempt(self) -> int | None:
+        self.message = delivered.message
+        self.attempt = delivered.attempts + 1
         """The attempt number: 1 plus the number of earlier `retry` calls."""
-        return self._row.attempts + 1
-
-    @property
-    def redelivered(self) -> bool:
+        self.redelivered = delivered.number > 1
         """Whether the message was delivered before, and so may already have been handled."""
-        return self._row.number > 1
 
     @property
     def native_id(self) -> str | None:
