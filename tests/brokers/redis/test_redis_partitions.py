@@ -155,7 +155,8 @@ async def test_a_former_owner_can_neither_read_nor_claim(connect):
         first = await receive(box)
 
         assert await former.read_fenced([TOPIC], 5) is None
-        assert not (await former.claim(TOPIC, 5, takeover=True, everything=True)).entries
+        entries, _ = await former.claim(TOPIC, 5, takeover=True, everything=True)
+        assert not entries
 
         await first.ack()
         assert await drain(box, 2) == ["b", "c"]
