@@ -202,7 +202,7 @@ BUGS = {
     ),
     "cancellation-is-ignored": Bug(
         "consumer/attempts/cancellations.py",
-        "running.stopper.cancel({name: self._actors[name] for name in due})",
+        "self._stopper.cancel({name: self._actors[name] for name in due})",
         "pass",
         "not ended",
         seed=4,

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
+from functools import partial
 
 EXIT_CODE = 75
 """`EX_TEMPFAIL` of sysexits.h."""
@@ -33,7 +34,7 @@ Announce = Callable[[float | None], object]
 class _Owner:
     """The command or `serve` call that may end this process."""
 
-    stop: Callable[[], None]
+    stop: Callable[[], object]
     grace: timedelta | None
     announce: Announce | None
     has_standby: Callable[[], bool]
@@ -141,12 +142,9 @@ def replaceable(
             finally:
                 stop.set()
 
-    def stop_from_any_thread() -> None:
-        loop.call_soon_threadsafe(stop_on_loop)
-
     state = _state
     owner = _Owner(
-        stop=stop_from_any_thread,
+        stop=partial(loop.call_soon_threadsafe, stop_on_loop),
         grace=grace,
         announce=announce,
         has_standby=has_standby,

@@ -25,6 +25,7 @@ from postroom.consumer.failures import CancelledByRequest, reason_of, warning
 from postroom.errors import StoreUnavailable, printable
 from postroom.store import Store
 
+_WorkerState = Literal["running", "stopping", "stopped"]
 _RUNNING_TICKS = 2
 """Ticks between two heartbeats while an attempt is recorded."""
 _ACTIVE, _IDLE = 5.0, 30.0
@@ -50,9 +51,9 @@ class Heartbeat:
         self._options = parts.options
         self._name = parts.name
         self._store = store
-        self._running = parts.attempts.running
-        self._stats = parts.attempts.running.stats
-        self._cancellations = parts.attempts.cancellations
+        self._running = parts.running
+        self._stats = parts.running.stats
+        self._cancellations = parts.cancellations
         self._has_started = self._cancellations.has_heartbeat = asyncio.Event()
         self._emit = parts.observers.emit
         # On SQLite, a heartbeat that waits for a handler's lock must give way to one that lists it.
@@ -97,7 +98,7 @@ class Heartbeat:
             return False
         return self._due_at - time.monotonic() > _ACTIVE
 
-    async def _beat(self, state: Literal["running", "stopping", "stopped"], timeout: float) -> None:
+    async def _beat(self, state: _WorkerState, timeout: float) -> None:
         running = self._running
         attempts = running.long()
         self._last = self._state()
@@ -161,12 +162,7 @@ class Heartbeat:
                     self._stats.adopt(worker, now)
         return names
 
-    def _report(
-        self,
-        state: Literal["running", "stopping", "stopped"],
-        attempts: list[Attempt],
-        interval: float,
-    ) -> Worker:
+    def _report(self, state: _WorkerState, attempts: list[Attempt], interval: float) -> Worker:
         options = self._options
         now = options.clock.now()
         moment = moments(now)

@@ -94,10 +94,9 @@ class Runtime:
     async def _run(self, broker: Subscriber | None) -> None:
         options = self._options
         emit = self._parts.observers.emit
-        running_handlers.set(self._parts.attempts.running.handlers)
+        running_handlers.set(self._parts.running.handlers)
         emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
         ended_by: str | None = None
-        attempts = self._parts.attempts
         store = options.store
         heartbeat = Heartbeat(self._parts, store) if isinstance(store, RecordsWorkers) else None
         # Outside the task group, because handlers outlast it.
@@ -129,7 +128,7 @@ class Runtime:
                 await self._parts.active.wait()
                 cancel_until_done(supervising)
                 await asyncio.wait((supervising,))
-                await attempts.crash_loops.close()
+                await self._parts.crash_loops.close()
                 if heartbeat is not None:
                     await heartbeat.send_last()
                 # A thread may still be waiting for a connection; do not block the event loop.
@@ -145,17 +144,17 @@ class Runtime:
 
     async def _supervise(self, heartbeat: Heartbeat | None) -> None:
         """Record and bound the running attempts, until cancelled."""
-        attempts = self._parts.attempts
+        parts = self._parts
         async with task_group() as group:
-            group.create_task(attempts.running.stopper.enforce_limits())
-            group.create_task(attempts.running.release_idle_connections())
+            group.create_task(parts.stopper.enforce_limits())
+            group.create_task(parts.running.release_idle_connections())
             if heartbeat is not None:
                 group.create_task(heartbeat.run())
-                group.create_task(attempts.cancellations.watch())
+                group.create_task(parts.cancellations.watch())
             await self._stop.wait()
-            attempts.running.is_stopping = True
-            await asyncio.sleep(attempts.running.tick / 2)  # quick ones reset their own counts
-            await attempts.crash_loops.note_stop()
+            parts.running.is_stopping = True
+            await asyncio.sleep(parts.running.tick / 2)  # quick ones reset their own counts
+            await parts.crash_loops.note_stop()
 
     async def _watch_database(self, *, subscribes: bool) -> None:
         if not subscribes:  # the inbox worker would only pause for a wrong `begin`

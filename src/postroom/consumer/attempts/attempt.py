@@ -12,29 +12,20 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from postroom import events
-from postroom._internal.observers import Observers
 from postroom.connections.commit_guard import CommitGuard, EndedByHandler
 from postroom.connections.conflicts import conflict_delay, persistently_async
-from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.batches import Batches
 from postroom.consumer.attempts.calls import Calls
-from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.classification import FailureClassifier
-from postroom.consumer.attempts.crash_loops import CrashLoopGuard
-from postroom.consumer.attempts.deduplication import Deduplicator, Progress
-from postroom.consumer.attempts.peer_heartbeats import PeerHeartbeats
+from postroom.consumer.attempts.deduplication import Progress
+from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt
-from postroom.consumer.attempts.running import RunningAttempts
-from postroom.consumer.attempts.stats import AttemptStats
 from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.handlers import Registration
-from postroom.consumer.middleware import MiddlewareStack
-from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
-from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.executor import Transaction
-from postroom.consumer.versions import VersionGapError, VersionTracker
+from postroom.consumer.versions import VersionGapError
 from postroom.errors import NoTransaction
 from postroom.message import Message
 from postroom.tracing import NO_SPAN, ProcessSpan, tracer
@@ -45,53 +36,31 @@ _Apply = Callable[[Registration, object, Progress, Transaction], Awaitable[Resul
 class Attempts:
     """The attempts of one running consumer."""
 
-    def __init__(
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        versions: VersionTracker,
-        *,
-        active: ActiveTasks,
-        observers: Observers,
-        driver: str,
-        worker: str,
-    ) -> None:
-        """`driver` is the name of the broker's driver, for spans; empty if it is unknown."""
-        self._options = options
+    def __init__(self, parts: AttemptParts) -> None:
+        self._options = options = parts.options
         self._max_bytes = options.max_payload_bytes
         self._has_direct_deliveries = options.mode == "direct" and options.broker is not None
-        self._driver = driver
-        self._active = active
-        self._database = database
-        self._versions = versions
-        self._emit = observers.emit
-        self._middleware = MiddlewareStack(options.name, options.handlers)
-        self._deduplicator = Deduplicator(options, database, versions, observers)
-        self.running = RunningAttempts(options, AttemptStats(options, observers, worker))
-        self.crash_loops = CrashLoopGuard(options, database)
-        self.cancellations = Cancellations(options, self.running)
-        self.peers = PeerHeartbeats(options, self.running)
-        self.failures = FailureClassifier(
-            options, database, self._deduplicator, self.peers, self.cancellations
-        )
-        self.calls = Calls(options, database, versions, self._deduplicator, observers)
-        self.batches = Batches(
-            options,
-            database,
-            versions,
-            self._deduplicator,
-            cancellations=self.cancellations,
-            crash_loops=self.crash_loops,
-            failures=self.failures,
-            running=self.running,
-            observers=observers,
-            driver=driver,
-        )
+        self._driver = parts.driver
+        self._active = parts.active
+        self._database = parts.database
+        self._versions = parts.versions
+        self._emit = parts.observers.emit
+        self._middleware = parts.middleware
+        self._deduplicator = parts.deduplicator
+        self._running = parts.running
+        self._stopper = parts.stopper
+        self._crash_loops = parts.crash_loops
+        self._cancellations = parts.cancellations
+        self.failures = FailureClassifier(parts)
+        self.calls = Calls(parts)
+        self.batches = Batches(parts, self.failures)
 
-    async def run(self, attempt: Attempt) -> AttemptOutcome:
+    async def run(self, attempt: Attempt) -> AttemptOutcome:  # noqa: C901 - all the steps
         """Apply the message unless it has already taken effect, and return the outcome."""
         message = attempt.message
-        self.running.begin(attempt)
+        self._running.begin(attempt)
+        if self._stopper.limits:
+            self._stopper.guard(attempt)
         try:
             # 1. Admit.
             refusal = await self._admit(attempt)
@@ -115,7 +84,7 @@ class Attempts:
                     raise EndedByHandler(reason)
 
                 # 4. Call the handler, unless a cancellation, a pause or a stop came meanwhile.
-                if cancellation := self.cancellations.of(message.id):
+                if cancellation := self._cancellations.of(message.id):
                     raise cancellation
                 attempt.admission.start()
                 attempt.scope = transaction.scope
@@ -149,8 +118,10 @@ class Attempts:
             # 7. Conclude: apply the policy `ignore`, and report the outcome.
             return await self._conclude(attempt, outcome)
         finally:
-            self.running.end(attempt)
-            self.crash_loops.end_turn(attempt)
+            self._running.end(attempt)
+            if not isinstance(attempt.outcome, Result):
+                self._stopper.note_end(attempt)
+            self._crash_loops.end_turn(attempt)
             if attempt.span is not NO_SPAN:
                 _end_span(attempt.span, attempt.outcome)
 
@@ -169,13 +140,13 @@ class Attempts:
         if was_locked and (waiting := await self.failures.wait_for_peer(message)):
             return waiting
         # Another worker may just have ended it, or a replay may have cleared its cancellation.
-        is_doubtful = was_locked or attempt.is_recovered or self.cancellations.of(message.id)
-        if outage := await self.cancellations.refresh(0 if is_doubtful else self.running.tick):
+        is_doubtful = was_locked or attempt.is_recovered or self._cancellations.of(message.id)
+        if outage := await self._cancellations.refresh(0 if is_doubtful else self._running.tick):
             return outage
-        if cancellation := self.cancellations.of(message.id):
+        if cancellation := self._cancellations.of(message.id):
             return await self._without_handler(attempt, cancellation)
         try:
-            refusal = await self.crash_loops.take_turn(attempt)
+            refusal = await self._crash_loops.take_turn(attempt)
         except NotAdmittedError:
             return NOT_ADMITTED
         if refusal is None and self.failures.has_carried_over(message):
@@ -242,7 +213,7 @@ class Attempts:
                 self._versions.committed(message)
             self._emit(self._event_of(outcome, message, attempt.began))
         if attempt.is_recovered:
-            await self.crash_loops.reset(attempt, outcome)
+            await self._crash_loops.reset(attempt, outcome)
         attempt.outcome = outcome
         return outcome
 

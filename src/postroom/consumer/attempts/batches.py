@@ -14,17 +14,14 @@ from typing import NamedTuple
 from postroom import events
 from postroom._internal.derived_ids import refusing_puts_without_cause
 from postroom._internal.frames import clear_locals
-from postroom._internal.observers import Observers
 from postroom.chain import in_sensitive_batch
 from postroom.connections import persistently_async
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
 from postroom.consumer.attempts.admission import Admission, NotAdmittedError
-from postroom.consumer.attempts.cancellations import Cancellations
 from postroom.consumer.attempts.classification import FailureClassifier
-from postroom.consumer.attempts.crash_loops import CrashLoopGuard
-from postroom.consumer.attempts.deduplication import Deduplicator, Progress, is_cancelled
+from postroom.consumer.attempts.deduplication import Progress, is_cancelled
+from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt
-from postroom.consumer.attempts.running import RunningAttempts
 from postroom.consumer.failures import (
     CancelledByRequest,
     TimeLimitError,
@@ -33,13 +30,9 @@ from postroom.consumer.failures import (
     requested_retry,
 )
 from postroom.consumer.handlers import BatchHandler, Handler, Registration
-from postroom.consumer.middleware import MiddlewareStack
-from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import BatchOutcome, Result, Split
-from postroom.consumer.transactions.database import ConsumerDatabase
 from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.locks import LockTimeoutError
-from postroom.consumer.versions import VersionTracker
 from postroom.inbox import SeenBefore
 from postroom.message import Message, is_sensitive
 from postroom.retry import RetryAfter
@@ -91,32 +84,20 @@ class _BatchFailedError(Exception):
 class Batches:
     """The batches of one running consumer."""
 
-    def __init__(  # noqa: PLR0913 - the parts that it shares with single attempts
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        versions: VersionTracker,
-        deduplicator: Deduplicator,
-        *,
-        cancellations: Cancellations,
-        crash_loops: CrashLoopGuard,
-        failures: FailureClassifier,
-        running: RunningAttempts,
-        observers: Observers,
-        driver: str,
-    ) -> None:
-        self._options = options
+    def __init__(self, parts: AttemptParts, failures: FailureClassifier) -> None:
+        self._options = options = parts.options
         self._max_bytes = options.max_payload_bytes
-        self._database = database
-        self._versions = versions
-        self._deduplicator = deduplicator
-        self._cancellations = cancellations
-        self._crash_loops = crash_loops
+        self._database = parts.database
+        self._versions = parts.versions
+        self._deduplicator = parts.deduplicator
+        self._cancellations = parts.cancellations
+        self._crash_loops = parts.crash_loops
         self._failures = failures
-        self._running = running
-        self._observers = observers
-        self._driver = driver
-        self._middleware = MiddlewareStack(options.name, options.handlers)
+        self._running = parts.running
+        self._stopper = parts.stopper
+        self._observers = parts.observers
+        self._driver = parts.driver
+        self._middleware = parts.middleware
 
     def may_include(self, message: Message) -> bool:
         """Return False if the message's version is checked, or its handler has no transaction."""
@@ -191,6 +172,8 @@ class Batches:
         batch.span, batch.item_spans = tracer().process_batch(messages, consumer, self._driver)
         ended = "interrupted"
         self._running.begin(batch.attempt)
+        if self._stopper.limits:
+            self._stopper.guard(batch.attempt)
         try:
             await persistently_async(partial(self._commit, batch), self._options.clock)
             ended = Result.DONE.value
@@ -214,6 +197,7 @@ class Batches:
                 self._note_forced_end(batch.progress, error)
         finally:
             self._running.end(batch.attempt)
+            self._stopper.note_end(batch.attempt)
             batch.span.end(ended)
         divided = events.BatchDivided(consumer=consumer, count=len(messages), error=reason)
         self._observers.emit(divided)
@@ -322,8 +306,8 @@ class Batches:
             transaction.scope.progress = f"the first of {len(messages)} messages in one call"
         attempt.scope = transaction.scope
         attempt.started = time.monotonic()
-        if self._running.stopper.limits:
-            self._running.stopper.guard(attempt)
+        if self._stopper.limits:
+            self._stopper.guard(attempt)
         with refusing_puts_without_cause(), as_cause, span.current():
             async with transaction.interruptible(registration):
                 self._deduplicator.note_start(progress, guard, messages, registration.name)

@@ -19,7 +19,6 @@ from postroom._internal.cache import BoundedCache
 from postroom._internal.combinations import warn_once
 from postroom._internal.frames import clear_locals
 from postroom._internal.handler_work import WorkingThread, work_of
-from postroom._internal.observers import Observers
 from postroom._internal.store_extensions import CallGroups
 from postroom.abilities.workers import RecordsWorkers
 from postroom.chain import caused_by
@@ -28,8 +27,9 @@ from postroom.connections.await_check import AwaitCheck
 from postroom.connections.call_scope import CallScope, call_sessions_of
 from postroom.connections.outages import caused_by_data
 from postroom.connections.tracked_threads import bypass_blocked_threads
-from postroom.consumer.attempts.deduplication import Deduplicator, Progress
+from postroom.consumer.attempts.deduplication import Progress
 from postroom.consumer.attempts.handler_threads import threads_of
+from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt, LeasedRow, StoredRow
 from postroom.consumer.failures import LeaseLostError, warning
 from postroom.consumer.handlers import (
@@ -40,15 +40,12 @@ from postroom.consumer.handlers import (
     private_copy,
     require_run,
 )
-from postroom.consumer.middleware import MiddlewareStack
-from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
-from postroom.consumer.transactions.database import ConsumerDatabase, checks_of
+from postroom.consumer.transactions.database import checks_of
 from postroom.consumer.transactions.executor import Transaction
 from postroom.consumer.transactions.shared_steps import SharedStep
 from postroom.consumer.transactions.threads import ThreadJob, ThreadPool, Timeout
-from postroom.consumer.versions import VersionTracker
 from postroom.errors import StoreError, StoreUnavailable, printable
 from postroom.message import Message
 from postroom.outbox import PreparedPut
@@ -91,22 +88,15 @@ class _MayRun(Exception):
 class Calls:
     """Calls each message's handler at least once, and commits its puts once."""
 
-    def __init__(
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        versions: VersionTracker,
-        deduplicator: Deduplicator,
-        observers: Observers,
-    ) -> None:
-        self._options = options
+    def __init__(self, parts: AttemptParts) -> None:
+        self._options = options = parts.options
         self._max_bytes = options.max_payload_bytes
-        self._database = database
-        self._versions = versions
-        self._deduplicator = deduplicator
-        self._emit = observers.emit
-        self._middleware = MiddlewareStack(options.name, options.handlers)
-        self._outbox = database.executor.sync_outbox
+        self._database = parts.database
+        self._versions = parts.versions
+        self._deduplicator = parts.deduplicator
+        self._emit = parts.observers.emit
+        self._middleware = parts.middleware
+        self._outbox = parts.database.executor.sync_outbox
         self._sessions = call_sessions_of(options.begin) or options.handlers.app_sessions
         self._sync_scope: CallScope | None = None
         self._threads = ThreadPool(options.concurrency, f"postroom-{options.name}-call")

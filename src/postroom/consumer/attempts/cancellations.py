@@ -15,6 +15,7 @@ from postroom._internal.optional import KeepsCancellations
 from postroom._internal.reserved_rows import all_workers, digest_of
 from postroom.abilities.workers import fingerprint
 from postroom.consumer.attempts.running import RunningAttempts
+from postroom.consumer.attempts.stopping import HandlerStopper
 from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Unavailable
@@ -24,9 +25,12 @@ from postroom.errors import StoreError, StoreUnavailable
 class Cancellations:
     """Reads the cancellations of one consumer, and applies them to its attempts."""
 
-    def __init__(self, options: ConsumerOptions, running: RunningAttempts) -> None:
+    def __init__(
+        self, options: ConsumerOptions, running: RunningAttempts, stopper: HandlerStopper
+    ) -> None:
         self._options = options
         self._running = running
+        self._stopper = stopper
         self._actors: Mapping[str, str] = {}
         """Who has cancelled each message, by its fingerprint."""
         self._known_at_last_tick: set[str] = set()
@@ -81,7 +85,7 @@ class Cancellations:
             await self.refresh(0 if running.attempts else self._options.lease.total_seconds() / 3)
             # A tick late, so that a peer which waits for the inbox row's lock has read it too.
             due = self._known_at_last_tick & self._actors.keys()
-            running.stopper.cancel({name: self._actors[name] for name in due})
+            self._stopper.cancel({name: self._actors[name] for name in due})
             self._known_at_last_tick = set(self._actors)
             await asyncio.sleep(running.tick)
 
@@ -95,4 +99,4 @@ class Cancellations:
                         name = all_workers(options.name)
                         await options.store.request_cancel(name, message.id, actor=actor)
                 return  # `watch` interrupts them
-        self._running.stopper.cancel(requests)
+        self._stopper.cancel(requests)

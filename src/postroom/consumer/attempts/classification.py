@@ -23,9 +23,8 @@ from postroom.connections.outages import (
 )
 from postroom.consumer.attempts.admission import NOT_ADMITTED, NotAdmittedError
 from postroom.consumer.attempts.calls import CallFailedError
-from postroom.consumer.attempts.cancellations import Cancellations
-from postroom.consumer.attempts.deduplication import Deduplicator, NotBegunError, is_cancelled
-from postroom.consumer.attempts.peer_heartbeats import PeerHeartbeats
+from postroom.consumer.attempts.deduplication import NotBegunError, is_cancelled
+from postroom.consumer.attempts.parts import AttemptParts
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.failures import (
     AmbiguousError,
@@ -36,9 +35,8 @@ from postroom.consumer.failures import (
     reason_without_sql,
     requested_retry,
 )
-from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import AttemptOutcome, Failed, Locked, Unavailable
-from postroom.consumer.transactions.database import CLAIM_STATEMENTS, ConsumerDatabase
+from postroom.consumer.transactions.database import CLAIM_STATEMENTS
 from postroom.consumer.transactions.locks import LockTimeoutError
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import CodecUnavailable, HandlerTimeout, SettingsError, printable
@@ -109,21 +107,15 @@ class OutageClassifier:
 class FailureClassifier:
     """Turns the error of an attempt into its outcome."""
 
-    def __init__(
-        self,
-        options: ConsumerOptions,
-        database: ConsumerDatabase,
-        deduplicator: Deduplicator,
-        peers: PeerHeartbeats,
-        cancellations: Cancellations,
-    ) -> None:
+    def __init__(self, parts: AttemptParts) -> None:
+        options = parts.options
         self._has_batches = options.batch > 1
-        self._peers = peers
-        self._cancellations = cancellations
+        self._peers = parts.peers
+        self._cancellations = parts.cancellations
         self._policy = options.failures
         self._handlers = options.handlers
-        self._database = database
-        self._deduplicator = deduplicator
+        self._database = parts.database
+        self._deduplicator = parts.deduplicator
         self._outages = OutageClassifier(options.clock)
         self._carried_over = BoundedCache[str, RetryAfter | HandlerTimeout]()
         """By message id; the handler of an evicted message is called once more."""

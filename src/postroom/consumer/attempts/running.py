@@ -10,11 +10,11 @@ from postroom._internal.replacement import has_standby, owns_process
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.stats import AttemptStats
-from postroom.consumer.attempts.stopping import PATIENCE, HandlerStopper
 from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.result import Result
 
+PATIENCE = 900.0
+"""Seconds for which a replacement that would interrupt long attempts is put off."""
 _in_process: "WeakSet[RunningAttempts]" = WeakSet()
 
 
@@ -36,25 +36,18 @@ class RunningAttempts:
         """Seconds between two looks at the attempts."""
         self.turns = process_turns()
         """Shared by the consumers of one process."""
-        self.stopper = HandlerStopper(options, self)
         _in_process.add(self)
 
     def begin(self, attempt: Attempt) -> None:
         """Add the attempt; `end` must follow."""
         self.attempts[attempt] = time.monotonic()
-        if self.stopper.limits:
-            self.stopper.guard(attempt)
 
     def end(self, attempt: Attempt) -> None:
-        """Remove and count the attempt; a thread that a `timeout` has left keeps its time limit."""
+        """Remove the attempt, and count it if its handler was called."""
         del self.attempts[attempt]
         handler_pools.used_at = time.monotonic()
-        if attempt.scope is None:  # its handler was not called
-            return
-        if not attempt.batch:
+        if attempt.scope is not None and not attempt.batch:
             self.stats.add_attempt(attempt)
-        if not isinstance(attempt.outcome, Result):
-            self.stopper.note_failure(attempt)
 
     def long(self) -> list[Attempt]:
         """Return the attempts to record and to hand over; during a stop, all but the quick ones."""

@@ -13,7 +13,6 @@ import math
 import time
 from collections.abc import Mapping
 from threading import Thread
-from typing import Protocol
 
 from postroom._internal import watchdog
 from postroom._internal.handler_work import kill_with_descendants, work_of
@@ -36,7 +35,7 @@ from postroom.consumer.attempts.handler_threads import (
     threads_of,
 )
 from postroom.consumer.attempts.request import Attempt
-from postroom.consumer.attempts.stats import AttemptStats
+from postroom.consumer.attempts.running import PATIENCE, RunningAttempts
 from postroom.consumer.failures import CancelledByRequest, TimeLimitError
 from postroom.consumer.handlers import is_async
 from postroom.consumer.options import ConsumerOptions
@@ -45,33 +44,14 @@ from postroom.errors import HandlerTimeout, printable
 
 _RETURN_WITHIN = 3.0
 """Seconds that a handler has to end after it was told, and again after it was interrupted."""
-PATIENCE = 900.0
-"""Seconds for which a replacement that would interrupt long attempts is put off."""
 _stopped: "list[HandlerStopper]" = []
 """Those whose consumer has stopped before its handlers, in a worker process."""
-
-
-class Record(Protocol):
-    """What `HandlerStopper` needs of `RunningAttempts`."""
-
-    attempts: dict[Attempt, float]
-    stats: AttemptStats
-    is_stopping: bool
-    tick: float
-
-    def time_limit(self, attempt: Attempt) -> float:
-        """Return the seconds after which the attempt's handler is ended."""
-        ...
-
-    def process_has_long_attempts(self, since: float) -> bool:
-        """Return whether a replacement would interrupt a long attempt."""
-        ...
 
 
 class HandlerStopper:
     """Stops the handlers of one consumer."""
 
-    def __init__(self, options: ConsumerOptions, running: Record) -> None:
+    def __init__(self, options: ConsumerOptions, running: RunningAttempts) -> None:
         self._options = options
         self._running = running
         self._forced: dict[Attempt, float] = {}
@@ -89,7 +69,7 @@ class HandlerStopper:
         attempt.commit_wait = 0  # the handlers of a batch share an attempt
         watchdog.deadline.lower(self._running.time_limit(attempt))
 
-    def note_failure(self, attempt: Attempt) -> None:
+    def note_end(self, attempt: Attempt) -> None:
         """Keep following a handler that outlasts its attempt, as after a `timeout` or a stop."""
         is_cut_short = is_cancelled()
         is_stop = self._running.is_stopping or is_cut_short

@@ -42,7 +42,7 @@ class StallMonitor:
         self._database = parts.database
         self._acks = acks
         self._active = parts.active
-        self._running = parts.attempts.running
+        self._running = parts.running
         per_handler = max(8, parts.options.batch * 2)
         self._normal = parts.options.prefetch or parts.options.concurrency * per_handler
         self.prefetch = self._normal

@@ -47,7 +47,7 @@ class Subscription:
         self._acks = acks
         self._capacity = parts.slots
         self._active = parts.active
-        self._running = parts.attempts.running
+        self._running = parts.running
         self._state = acks.subscription
         self._observers = acks.observers
         self._stalls = StallMonitor(parts, acks)

@@ -30,6 +30,7 @@ class DebouncedCalls:
         self._options = parts.options
         self._database = parts.database
         self._attempts = parts.attempts
+        self._running = parts.running
         store = parts.options.store
         self._store = store if isinstance(store, Debounces) else None
         self._covered = BoundedCache[tuple[int, str], str]()
@@ -54,7 +55,7 @@ class DebouncedCalls:
             return False
         await self._database.write(self._options.store.mark(self._options.name, message.id))
         note = f"debounced: it did not run, because {covering_id} started after its put"
-        self._attempts.running.stats.note(message, note)
+        self._running.stats.note(message, note)
         return True
 
     async def run(self, row: Row, attempt: Attempt) -> AttemptOutcome:

@@ -43,7 +43,7 @@ class Handovers:
         self._options = parts.options
         self._name = parts.name
         self._store = cast("RecordsWorkers", parts.options.store)
-        self._running = parts.attempts.running
+        self._running = parts.running
         self._fence = parts.database.fence
         self._has_row_locks = parts.database.locks.has_row_locks
         self._leases = leases

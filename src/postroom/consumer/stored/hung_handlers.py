@@ -26,10 +26,10 @@ class HungHandlers:
     def __init__(self, parts: SharedParts) -> None:
         options = parts.options
         self._lease = options.lease
-        self._heartbeats = parts.attempts.peers
-        self._running = parts.attempts.running
+        self._heartbeats = parts.peers
+        self._running = parts.running
         self._max_slots = max(options.concurrency // 2, 1)
-        self.may_exist = bool(self._running.stopper.limits) and len(options.handlers.names()) > 1
+        self.may_exist = bool(parts.stopper.limits) and len(options.handlers.names()) > 1
         """Whether a handler has a time limit, and another could use its slots."""
         self._postponed = Counter[str]()
 

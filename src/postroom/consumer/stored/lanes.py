@@ -19,7 +19,7 @@ class OccupiedLanes:
 
     def __init__(self, parts: SharedParts, leases: LaneLeases, ahead: ReadAhead) -> None:
         self._options = parts.options
-        self._running = parts.attempts.running
+        self._running = parts.running
         self._route = inbox_route(parts.options.name)
         self._leases = leases
         self._ahead = ahead

@@ -61,7 +61,7 @@ class StoredMessages(LaneOwner):
         )
         self._workers = [self._worker]
         self._begin = options.begin
-        self._stopper = parts.attempts.running.stopper
+        self._stopper = parts.stopper
         parts.versions.wake = lambda: self.wake(due=True)
 
     async def run(self, stop: asyncio.Event) -> None:

@@ -20,7 +20,7 @@ class Peers:
 
     def __init__(self, parts: SharedParts) -> None:
         self._lease = parts.options.lease.total_seconds()
-        self._heartbeats = parts.attempts.peers
+        self._heartbeats = parts.peers
         handlers = parts.options.handlers
         self._own_types = frozenset(
             (kind, handlers.module_of(kind) or "") for kind in handlers.names()

@@ -158,7 +158,7 @@ class _SlowKeys:
         self._leases = leases
         self._observers = parts.observers
         self._options = parts.options
-        self._running = parts.attempts.running
+        self._running = parts.running
         self._ahead = ahead
         self._held_at = -math.inf
         self._warned_at = -math.inf

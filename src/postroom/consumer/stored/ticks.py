@@ -64,7 +64,7 @@ class StaleTicks:
         self._handlers = parts.options.handlers
         self._store = cast("TaskStore", parts.options.store)
         self._database = parts.database
-        self._stats = parts.attempts.running.stats
+        self._stats = parts.running.stats
         self._emit = parts.observers.emit
         self._ahead = ahead
         self._tasks: dict[str, _Task] = {}

@@ -90,6 +90,7 @@ class InboxWorker(RouteWorker):
         self._database = parts.database
         self._database.fence.on_change = self._forget_rows
         self._attempts = parts.attempts
+        self._running = parts.running
         self._active = parts.active
         self._slots = parts.slots
         self._limiter: RateLimiter | None = None
@@ -152,7 +153,7 @@ class InboxWorker(RouteWorker):
             return Load.STALLED
         if not self._slots.locked():
             return Load.AVAILABLE
-        running = self._attempts.running
+        running = self._running
         # A slot without an attempt waits for a token, as it would in any other process.
         is_stalled = len(running.stalled()) >= max(
             len(running.attempts), self._consumer.concurrency
@@ -193,11 +194,10 @@ class InboxWorker(RouteWorker):
             return
         self.is_finishing = True
         self.wakeup.set()
-        tick = self._attempts.running.tick
         # The inbox row of any other transaction keeps the next owner from repeating it.
         deadline = math.inf if has_calls else time.monotonic() + self._consumer.stalled_after
         while self._tasks and (time.monotonic() < deadline or self.handovers.rows):
-            await asyncio.wait(self._tasks, timeout=tick)
+            await asyncio.wait(self._tasks, timeout=self._running.tick)
             if self._tasks:
                 self.wakeup.set()
                 self.leases.hurry()  # gives up the lanes that have become idle
@@ -621,7 +621,7 @@ class InboxWorker(RouteWorker):
                 pass  # the lease reports the outage
             if not self._may_try_again(failed_at):
                 break
-            await asyncio.sleep(self._attempts.running.tick)
+            await asyncio.sleep(self._running.tick)
         self.handovers.remove(row)
         self._abort(row)
         if not is_settled:

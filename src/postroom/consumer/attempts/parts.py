@@ -1,0 +1,45 @@
+"""What single attempts, batches and calls share."""
+
+import asyncio
+import os
+import socket
+from secrets import token_hex
+
+from postroom._internal.observers import Observers
+from postroom.consumer.attempts.active import ActiveTasks
+from postroom.consumer.attempts.cancellations import Cancellations
+from postroom.consumer.attempts.crash_loops import CrashLoopGuard
+from postroom.consumer.attempts.deduplication import Deduplicator
+from postroom.consumer.attempts.peer_heartbeats import PeerHeartbeats
+from postroom.consumer.attempts.running import RunningAttempts
+from postroom.consumer.attempts.stats import AttemptStats
+from postroom.consumer.attempts.stopping import HandlerStopper
+from postroom.consumer.middleware import MiddlewareStack
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.transactions.database import ConsumerDatabase
+from postroom.consumer.versions import VersionTracker
+
+
+class AttemptParts:
+    """Built anew for each run of a consumer."""
+
+    def __init__(self, options: ConsumerOptions, driver: str, *, stepping: bool) -> None:
+        """`driver` is the name of the broker's driver, for spans; empty if it is unknown."""
+        self.options = options
+        self.driver = driver
+        self.name = f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
+        """Identifies this run in the store."""
+        self.observers = Observers(options.observers)
+        self.slots = asyncio.Semaphore(options.concurrency)
+        """Each running handler holds one."""
+        self.active = ActiveTasks()
+        self.versions = VersionTracker(options.store, options.name, options.versions)
+        self.is_stepping = stepping
+        self.database = ConsumerDatabase(options, self.observers, stepping=stepping)
+        self.middleware = MiddlewareStack(options.name, options.handlers)
+        self.deduplicator = Deduplicator(options, self.database, self.versions, self.observers)
+        self.running = RunningAttempts(options, AttemptStats(options, self.observers, self.name))
+        self.stopper = HandlerStopper(options, self.running)
+        self.crash_loops = CrashLoopGuard(options, self.database)
+        self.cancellations = Cancellations(options, self.running, self.stopper)
+        self.peers = PeerHeartbeats(options, self.running)
