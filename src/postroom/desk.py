@@ -63,7 +63,8 @@ class Desk:
         await self._refuse_running(query, states)
         cancelled = {} if dry_run else await self._maybe_cancelled(query, limit)
         count = await self._store.discard(query, limit=limit, actor=self._actor, dry_run=dry_run)
-        for consumer, ids in cancelled.items():  # their inbox rows have taken over
+        # Their inbox rows have taken over, unless other rows have used up the limit.
+        for consumer, ids in cancelled.items() if query.states or count < limit else ():
             await self._abilities.clear_cancellations(consumer, ids)
         return self._done("discard", count, dry_run=dry_run)
 

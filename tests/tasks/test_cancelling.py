@@ -1,10 +1,16 @@
 """Cancelling and discarding calls that wait, and what a cancellation does to a key."""
 
+import asyncio
 from datetime import timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
-from postroom import Query, State
+from postroom import Postroom, Query, State
+from postroom._internal.reserved_rows import all_workers
+from postroom.consumer.attempts.calls import Calls
+from postroom.consumer.attempts.stopping import HandlerStopper
+from postroom.consumer.failures import CancelledByRequest
 from postroom.operations import Operations, Selection
 from tests.consumer.test_hung_handlers import running
 from tests.operations.test_running import operating
@@ -97,3 +103,52 @@ async def test_a_discarded_call_without_an_inbox_does_not_run(jobs, transaction)
         await drained(app)
 
     assert [name for name in jobs.names() if name != "follow-up"] == ["first", "third"]
+
+
+async def cancel_and_read(app, message_id, cancellations):
+    await app.store.request_cancel(all_workers("tasks"), message_id, actor="ann")
+    await cancellations.refresh(0)
+
+
+async def test_a_cancellation_during_the_lookup_keeps_a_call_from_starting(tmp_path, monkeypatch):
+    async def cancel_meanwhile(calls, leased):
+        await cancel_and_read(app, leased.row.entry.message.id, calls._cancellations)
+        return True
+
+    monkeypatch.setattr(Calls, "_is_new", cancel_meanwhile)
+    jobs = Jobs(f"sqlite:///{tmp_path}/shop.db")
+    async with jobs.worker() as app:
+        defer(app, app.quick, "quick")
+        await drained(app)
+
+        assert (jobs.names(), len(await rows(app, State.DEAD))) == ([], 1)
+
+
+async def test_a_late_cancellation_is_not_charged_to_the_next_message_of_a_batch(tmp_path):
+    app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker="memory:")
+    consumer = app.consumer("tasks", broker=None, batch=2, poll=0.05)
+    started = []
+
+    @app.task
+    def step(context):
+        started.append(context.message.id)
+        if len(started) == 2:
+            raise CancelledByRequest(started[0], "ann")
+
+    async with app:
+        await app.store.migrate()
+        with app.begin() as session:
+            for _ in range(2):
+                step.using(key="k").defer(session)
+        async with running(consumer, None):
+            await drained(app)
+
+        assert [row.message.id for row in await rows(app, State.DEAD)] == started[:1]
+
+
+async def test_a_consumer_fails_if_it_can_no_longer_stop_handlers(tmp_path, monkeypatch):
+    monkeypatch.setattr(HandlerStopper, "enforce_limits", AsyncMock(side_effect=RuntimeError("x")))
+    async with Jobs(f"sqlite:///{tmp_path}/shop.db").app() as app:
+        await app.store.migrate()
+        with pytest.raises(RuntimeError, match="x"):
+            await app.consumers[0].run(None, asyncio.Event())

@@ -111,13 +111,14 @@ class Runtime:
                 watching = group.create_task(self._watch_database(subscribes=broker is not None))
                 following = group.create_task(self._database.fence.run())
                 scheduling = group.create_task(self._run_scheduler())
+                # Without time limits and heartbeats, the consumer must fail too.
+                checking = group.create_task(asyncio.wait_for(asyncio.shield(supervising), None))
                 try:
                     with self._catch_up.receiving() if broker is None else nullcontext():
                         await self._stop.wait()
                 finally:
-                    cancel_until_done(watching)
-                    cancel_until_done(following)
-                    cancel_until_done(scheduling)
+                    for task in (watching, following, scheduling, checking):
+                        cancel_until_done(task)
                     # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
                     self._database.stopping = True
         except Exception as error:

@@ -217,13 +217,13 @@ class Batches:
     ) -> None:
         """Record it at once, or the next process would form the same batch."""
         _, messages = progress.started[-1]
-        if len(messages) == 1:
-            self._failures.carry_over(messages[0].id, error)
-        elif self._options.mode != "broker":  # a stored message with an error joins no batch
-            reason = f"its batch was ended ({error})"
+        if len(messages) > 1 and self._options.mode != "broker":
+            reason = f"its batch was ended ({error})"  # a row with an error joins no batch
             self._note_delay(progress, RetryAfter(0.01, reason, count_attempt=False))
-        if isinstance(error, CancelledByRequest):
+        if isinstance(error, CancelledByRequest):  # it may have interrupted the next handler
             self._failures.carry_over(error.message_id, error)
+        elif len(messages) == 1:
+            self._failures.carry_over(messages[0].id, error)
 
     async def _commit(self, batch: _Batch) -> None:
         """Raises SeenBefore if a handler must be skipped, and otherwise _BatchFailedError."""

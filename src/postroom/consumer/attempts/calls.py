@@ -92,6 +92,7 @@ class Calls:
         self._options = options = parts.options
         self._max_bytes = options.max_payload_bytes
         self._database = parts.database
+        self._cancellations = parts.cancellations
         self._versions = parts.versions
         self._deduplicator = parts.deduplicator
         self._emit = parts.observers.emit
@@ -147,6 +148,8 @@ class Calls:
             is_new = is_plain and leased is not None and await self._is_new(leased)
             if not is_new and (checked := await self._look_up_in_transaction(attempt)):
                 return checked
+            if cancellation := self._cancellations.of(message.id):
+                raise cancellation
             attempt.admission.start()
         may_be_committed = puts is not None and not registration.inbox
         result = None

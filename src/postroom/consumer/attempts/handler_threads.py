@@ -80,13 +80,13 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
     """
     _add_children_in_anyio(scope, seconds)
     programs = programs_of(scope)  # a `finally` block may start others
-    for thread in threads_of(scope) - {threading.get_ident()}:
-        with suppress(ImportError, AttributeError):  # only CPython has it
-            import ctypes  # noqa: PLC0415 - rarely needed
+    with suppress(ImportError, AttributeError):  # only CPython has it
+        import ctypes  # noqa: PLC0415 - rarely needed
 
-            error = ctypes.py_object(HandlerEnded)
+        error = ctypes.py_object(HandlerEnded)
+        for thread in threads_of(scope) - {threading.get_ident()}:
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), error)
-        cancel_django_statements(thread)
+            cancel_django_statements(thread)
     # Only now, or a thread would take the kill for the end of its program, and continue.
     kill_with_descendants(programs)
 

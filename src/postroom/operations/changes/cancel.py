@@ -142,7 +142,9 @@ class _Request:
             self._digests.add(digest_of(cancelled))
         # Before the row and the inbox: an attempt that a heartbeat no longer names has ended.
         workers = [each for each in await abilities.workers() if each.consumer == self.consumer]
-        if (recorded := await self._recorded_outcome()) is not None:
+        # It may still run as a duplicate, or in a hook after its commit.
+        is_running = any(each.message_id == self.message_id for each in running_messages(workers))
+        if (recorded := await self._recorded_outcome()) is not None and not is_running:
             return recorded
         if (reported := self._reported_outcome(workers)) is not None:
             return reported
@@ -201,7 +203,8 @@ class _Request:
         if store is None:
             return
         # No broker can deliver a call again, so its dead row is enough.
-        if outcome == "succeeded" or (row and self.is_dead and task_name(row.message.type)):
+        is_dead_call = row and self.is_dead and task_name(row.message.type)
+        if outcome == "succeeded" or (outcome == "cancelled" and is_dead_call):
             await store.clear_cancellations(self.consumer, [fingerprint(self.message_id)])
         elif outcome == "cancelled" and row and row.due_at and not is_handed_over(row):
             await store.make_due(row.seq)
