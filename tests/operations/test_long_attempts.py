@@ -13,7 +13,7 @@ from rich.console import Console
 from postroom import Message, Postroom, Settings, events
 from postroom._internal.tasks import to_its_end
 from postroom.broker import QueueStatus
-from postroom.cli.views.status import _tables
+from postroom.cli.views.status import tables
 from postroom.consumer.attempts import running, turns
 from postroom.operations import Operations
 from postroom.stores.memory import MemoryStore
@@ -93,7 +93,7 @@ async def status_with(shop, condition):
 def screen(status):
     console = Console(width=200)
     with console.capture() as capture:
-        console.print(*_tables(status))
+        console.print(*tables(status))
     return " ".join(capture.get().replace("─", "").split())
 
 

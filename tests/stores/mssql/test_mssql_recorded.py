@@ -94,7 +94,7 @@ def _check_statements(checker, monkeypatch):
     monkeypatch.setattr(_MysqlCaller, "rows_per_insert", 1)
     monkeypatch.setattr(_MysqlCaller, "claim", Caller.claim)
     shared = {name: sql for name, sql in MYSQL.items() if name not in _OPTIONAL}
-    monkeypatch.setattr("postroom.stores.mysql.store.load_queries", lambda *_, **__: shared)
+    monkeypatch.setattr("postroom.stores.polling.store.load_queries", lambda *_, **__: shared)
     yield
     for (sql, width, *_), values in shapes.items():
         assert width in {None, len(checker.check(sent(sql, values))[0])}, sql

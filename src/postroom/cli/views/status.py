@@ -133,12 +133,12 @@ def status_screen(status: Status, outbox: str | None, program: Program) -> Rende
         *_broker_lines(status),
         Text(),
         *([routes, Text()] if status.needs_broker else []),
-        *_tables(status),
+        *tables(status),
         *_problem_lines(status, [finding.sentence(outbox, program) for finding in status.findings]),
     )
 
 
-def _tables(status: Status) -> list[RenderableType]:
+def tables(status: Status) -> list[RenderableType]:
     """Render the relays, consumers, running attempts, periodic tasks and queues that exist."""
     parts: list[RenderableType] = []
     if status.relays:
@@ -321,7 +321,7 @@ def overview_screen(overview: Overview, program: Program) -> RenderableType:
             if isinstance(status, Status)
             for line in attempt_lines(status, name)
         ),
-        *_tables(overview.shared),
+        *tables(overview.shared),
         *_problem_lines(overview.shared, problems),
     )
 
