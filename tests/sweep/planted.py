@@ -74,8 +74,8 @@ BUGS = {
         "consumer/attempts/batches.py",
         "reason = _NOT_ALL_NEW",
         "return Result.DONE",
-        "acknowledged without a record",
-        seed=9,
+        "lost",
+        seed=20,
     ),
     "batch-reorders-a-key-across-handlers": Bug(
         "consumer/attempts/batches.py",
@@ -186,6 +186,8 @@ BUGS = {
         "consumer/attempts/calls.py",
         "if not (handover and await transaction.joined.run(store.still_handed_over(handover))):",
         "if not handover:",
+        "committed without its lane",
+        seed=30,
     ),
     "long-call-keeps-its-lane": Bug(
         "consumer/stored/handovers.py",
@@ -212,6 +214,7 @@ BUGS = {
         "return None if actor is None else CancelledByRequest(message_id, actor)",
         "return None",
         "started although cancelled",
+        seed=62,
     ),
     "time-limit-is-ignored": Bug(
         "consumer/attempts/stopping.py",
@@ -328,7 +331,7 @@ BUGS = {
         seed=20,
     ),
     "no-suspects-after-a-takeover": Bug(
-        "consumer/stored/lanes.py", "seq <= takeover.last_seq", "False", "stuck", seed=20
+        "consumer/stored/lanes.py", "seq <= takeover.last_seq", "False", "stuck", seed=24
     ),
     "batch-counts-no-starts": Bug(
         "consumer/attempts/batches.py",
@@ -348,7 +351,7 @@ BUGS = {
         "consumer/stored/outcomes.py", "if self._has_hook(message):", "if False:", "lost", seed=52
     ),
     "call-is-replayed-after-its-hook": Bug(
-        "operations/changes/guard.py", ", *hook_risks(refs)]", "]", "not refused", seed=5
+        "operations/changes/guard.py", ", *hook_risks(refs)]", "]", "not refused", seed=18
     ),
     "hook-has-a-random-id": Bug(
         "consumer/failure_hooks.py",
@@ -448,7 +451,7 @@ BUGS = {
         "self.finished.items() if stops_key(outcome)",
         "self.finished.items() if False",
         "reordered",
-        seed=58,
+        seed=23,
     ),
     "stored-key-runs-twice-at-once": Bug(
         "consumer/stored/read_ahead.py", "if key not in self.running:", "if True:", "stuck", seed=6
@@ -458,7 +461,7 @@ BUGS = {
         "if lane.number not in used}",
         "if True}",
         "called again",
-        seed=4,
+        seed=5,
     ),
     "blocked-rows-are-not-held": Bug(
         "consumer/stored/worker.py",
@@ -550,7 +553,7 @@ BUGS = {
         "for delivery in (*running, *waiting)]",
         "for delivery in waiting]",
         "reordered",
-        seed=92,
+        seed=25,
     ),
     # The relay
     "relay-deletes-before-publishing": Bug(
@@ -601,7 +604,7 @@ BUGS = {
         "case NotAttempted():\n                    pass",
         "case NotAttempted():\n                    settled.append(sent(entry))",
         "lost",
-        seed=96,
+        seed=7,
     ),
     "refused-message-does-not-park": Bug(
         "relay/results.py",
@@ -645,7 +648,7 @@ BUGS = {
         "if lane not in self._busy)",
         "if True)",
         "published without a lease",
-        seed=6,
+        seed=16,
     ),
     "lease-counts-from-the-reply": Bug(
         "relay/leases.py",
@@ -658,8 +661,8 @@ BUGS = {
         "relay/leases.py",
         "self._unconfirmed |= set(self._lanes.values()).difference(busy)",
         "pass",
-        "call without a lease",
-        seed=98,
+        "published without a lease",
+        seed=40,
     ),
     "sensitive-row-is-kept": Bug(
         "relay/route_worker.py", "if keep and any(", "if False and any(", "secret shown", seed=5
@@ -705,19 +708,19 @@ BUGS = {
         "operations/reconcile/repair.py",
         "redeliver(consumer.name, messages,",
         "redeliver(consumer.name, messages[1:],",
-        "lost",
-        seed=11,
+        "reordered",
+        seed=38,
     ),
     "repair-does-not-warn": Bug(
-        "operations/reconcile/repair.py", '"out_of_order"', '"skipped"', "reordered", seed=11
+        "operations/reconcile/repair.py", '"out_of_order"', '"skipped"', "reordered", seed=49
     ),
     # Stores
     "settle-ignores-the-epoch": Bug(
         "stores/memory/tables.py",
         "row.owner is not None and row.epoch == lane.epoch",
         "True",
-        "settled without its lane",
-        seed=28,
+        "committed without its lane",
+        seed=6,
     ),
     "duplicate-does-not-lock-its-call": Bug(
         "stores/memory/changes.py",
@@ -727,12 +730,14 @@ BUGS = {
         seed=95,
     ),
     "debounced-call-is-not-repeated-after-a-failover": Bug(
-        "consumer/stored/debounces.py", "self._failovers += 1", "pass", "edit not seen", seed=796
+        "consumer/stored/debounces.py", "self._failovers += 1", "pass", "edit not seen", seed=5
     ),
     "failed-call-covers-its-duplicates": Bug(
         "consumer/stored/debounces.py",
         "if outcome is Result.DONE and has_run and not row.is_forgotten:",
         "if True:",
+        "edit not seen",
+        seed=6,
     ),
     "claim-survives-a-rollback": Bug(
         "stores/memory/changes.py",

@@ -248,7 +248,7 @@ async def test_a_time_limit_spares_a_pool_that_its_attempt_has_used_first(app, m
     pids = []
     with ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
 
-        @app.task(transaction=False, time_limit=2)
+        @app.task(transaction=False, time_limit=10)  # a fork server starts slowly
         def compute(_name: str):
             pids.append(pool.submit(os.getpid))
             while True:
