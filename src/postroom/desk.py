@@ -63,9 +63,9 @@ class Desk:
         await self._refuse_running(query, states)
         cancelled = {} if dry_run else await self._maybe_cancelled(query, limit)
         count = await self._store.discard(query, limit=limit, actor=self._actor, dry_run=dry_run)
-        # Their inbox rows have taken over, unless other rows have used up the limit.
-        for consumer, ids in cancelled.items() if query.states or count < limit else ():
-            await self._abilities.clear_cancellations(consumer, ids)
+        if query.states or count < limit:  # or rows in other states may have used up the limit
+            for consumer, ids in cancelled.items():  # their inbox rows now keep them from running
+                await self._abilities.clear_cancellations(consumer, ids)
         return self._done("discard", count, dry_run=dry_run)
 
     async def _maybe_cancelled(self, query: Query, limit: int) -> dict[str, list[str]]:

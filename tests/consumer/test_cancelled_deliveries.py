@@ -10,7 +10,7 @@ from postroom import Outbox, Postroom, Settings, events
 from postroom.operations import Operations, Selection
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import SERVERS, postgresql_billing
-from tests.consumer.test_hung_handlers import FAST, Hang, running
+from tests.consumer.test_hung_handlers import FAST, Hang, busy_workers, running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize("server", SERVERS[:1])
@@ -29,12 +29,9 @@ async def shop(server, options):
 
 
 async def hang_on_first_order(billing):
-    async def is_listed():
-        return any(worker.running for worker in await billing.store.workers())
-
     await until(lambda: billing.count(events.Subscribed))
     messages = await billing.publish(OrderPlaced("ann", 0))
-    await until(is_listed)
+    await until(lambda: busy_workers(billing.store))
     return messages[0]
 
 

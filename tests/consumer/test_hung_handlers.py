@@ -1,6 +1,7 @@
 """A hung handler holds up only its own key, and a timeout or a cancellation rolls it back."""
 
 import asyncio
+import re
 import threading
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
@@ -68,6 +69,10 @@ class Hang:
             await self.release.wait()
             if self.then is not None:
                 raise self.then
+
+
+async def busy_workers(store):
+    return [worker for worker in await store.workers() if worker.running]
 
 
 def beside_ann():
@@ -177,8 +182,7 @@ async def test_a_cancelled_delivery_does_not_run_in_the_peer_that_waits_for_its_
         async with running(consumer, billing.broker):
             await until(lambda: any(billing.query("select 1 from pg_locks where not granted")))
             await until(lambda: billing.count(events.Subscribed) == 2)
-            await asyncio.sleep(0.5)  # for the old worker's heartbeat
-            (worker,) = (worker for worker in await store.workers() if worker.running)
+            (worker,) = await until(lambda: busy_workers(store))
             await store.request_cancel(worker.name, worker.running[0].message_id, actor="ann")
             await old
             assert await until(billing.effects) == [("ann", 1)]
@@ -247,11 +251,14 @@ async def test_other_keys_go_on_after_a_broker_outage_and_health_names_the_handl
 
             now[0] = 300
             (warning,) = health.report().document()["warnings"]
-            assert "handle_async began" in warning
-            assert f" s ago, on shop.order-placed {first.id}" in warning
+            started = now[0] - int(re.search(r"began (\d+) s", warning)[1])
+            now[0] = started + 5
+            (warning,) = health.report().document()["warnings"]
+            assert f"handle_async began 5 s ago, on shop.order-placed {first.id}" in warning
+            now[0] = started + 899
             assert health.report().ready
-            now[0] = 1200
-            assert any("handle_async began" in one for one in health.report().reasons)
+            now[0] = started + 901
+            assert any("handle_async began 901 s" in reason for reason in health.report().reasons)
             hang.release.set()
             await until(lambda: billing.count(events.Committed) == 3)
             now[0] = 2000

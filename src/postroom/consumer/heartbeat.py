@@ -54,7 +54,7 @@ class Heartbeat:
         self._running = parts.running
         self._stats = parts.running.stats
         self._cancellations = parts.cancellations
-        self._has_started = self._cancellations.has_heartbeat = asyncio.Event()
+        self._has_started = self._cancellations.first_heartbeat = asyncio.Event()
         self._emit = parts.observers.emit
         # On SQLite, a heartbeat that waits for a handler's lock must give way to one that lists it.
         self._timeout = _TIMEOUT if parts.database.locks.has_row_locks else _SHORT_TIMEOUT

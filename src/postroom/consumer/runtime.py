@@ -111,7 +111,7 @@ class Runtime:
                 watching = group.create_task(self._watch_database(subscribes=broker is not None))
                 following = group.create_task(self._database.fence.run())
                 scheduling = group.create_task(self._run_scheduler())
-                # Without time limits and heartbeats, the consumer must fail too.
+                # If `supervising` fails, so does the consumer: nothing would stop its handlers.
                 checking = group.create_task(asyncio.wait_for(asyncio.shield(supervising), None))
                 try:
                     with self._catch_up.receiving() if broker is None else nullcontext():

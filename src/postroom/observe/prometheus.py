@@ -82,6 +82,7 @@ class PrometheusExporter:
         registry.register(self._gauges)
         file = Path(os.environ["PROMETHEUS_MULTIPROC_DIR"], WORKER_REGISTRY)
         of_worker = file.read_bytes() if file.exists() else b""
+        # A metric must appear once, and only the worker's own registry has its right value.
         families = re.split(rb"(?m)^(?=# HELP )", generate_latest(registry))[1:]
         others = (text for text in families if b"# HELP %s " % text.split(b" ")[2] not in of_worker)
         return b"".join(others) + of_worker

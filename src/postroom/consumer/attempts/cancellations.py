@@ -37,8 +37,8 @@ class Cancellations:
         self._read_at = -math.inf
         self._reading = asyncio.Lock()
         self.digest = digest_of(()) if isinstance(options.store, KeepsCancellations) else None
-        """Of the copy; None if the store keeps no cancellations."""
-        self.has_heartbeat: asyncio.Event | None = None
+        """A hash of the copy; None if the store keeps no cancellations."""
+        self.first_heartbeat: asyncio.Event | None = None
         """Set after the first heartbeat was tried; None where there are none, as in tests."""
 
     def of(self, message_id: str) -> CancelledByRequest | None:
@@ -55,9 +55,9 @@ class Cancellations:
     async def refresh(self, max_age: float) -> Unavailable | None:
         """Read them unless the copy is this recent; no attempt may start after a failure."""
         oldest = time.monotonic() - max_age
-        if self._read_at > oldest or self.has_heartbeat is None:
+        if self._read_at > oldest or self.first_heartbeat is None:
             return None
-        await self.has_heartbeat.wait()  # an operator waits only for the workers that have one
+        await self.first_heartbeat.wait()  # an operator waits only for workers that have one
         async with self._reading:
             if self._read_at <= oldest:
                 try:

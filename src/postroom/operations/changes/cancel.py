@@ -121,11 +121,11 @@ class _Request:
     worker: Worker | None = None
     """The heartbeat that has listed it."""
     row: Entry | None = None
-    """As it was last seen."""
+    """The stored message, as it was last read."""
     process: str = ""
-    """The one for which the result last waited."""
+    """The process of the worker that has not confirmed it yet."""
     _digests: set[str] = field(default_factory=set)
-    """Those by which a heartbeat confirms the cancellation."""
+    """The values of `Worker.cancellations` that include this one."""
 
     async def send(self, actor: str) -> None:
         store = cast("RecordsWorkers", self.database.store)
@@ -167,7 +167,7 @@ class _Request:
         return "cancelled" if (row.error or "").startswith(CANCELLED_BY) else "failed"
 
     def _reported_outcome(self, workers: Sequence[Worker]) -> CancelOutcome | None:
-        """Return the end of an attempt that the cancellation does not outlast."""
+        """Return a success in the heartbeats, or any outcome at a worker of release 0.5."""
         if self.attempt is None or self.worker is None:
             return None
         # Times shift a little between heartbeats; an earlier attempt ended well before this.
