@@ -589,6 +589,8 @@ class KafkaBroker:
         return {
             "heartbeat.interval.ms": min(max(session // 10, 100), 500),
             "fetch.wait.max.ms": 500,
+            # By default, the client stops fetching for a second whenever its queue was full.
+            "fetch.queue.backoff.ms": 50,
             "queued.min.messages": max(2 * prefetch, 1000),
             "queued.max.messages.kbytes": 16_384,
             "topic.metadata.refresh.interval.ms": 10_000,

@@ -47,6 +47,8 @@ _UNRESPONSIVE_AFTER = 5.0
 The probe uses another client, which may have reconnected while this one has not.
 """
 _POLL_BATCH = 500
+_MIN_READ_AHEAD = 1000
+"""Undelivered records that each partition may have before fetching from it pauses."""
 _PAUSE_BYTES = 16_777_216
 """Unfinished bytes of a partition at which fetching from it pauses."""
 PartitionKey = tuple[str, int]
@@ -93,8 +95,10 @@ class Poller:
         are the first offsets of a group, if they could not be committed before joining.
         """
         self.lock = threading.Condition()
-        """Guards the partitions; notified when a delivery ends."""
+        """Guards the partitions; notified when a delivery of a revoked partition ends."""
         self.partitions: dict[PartitionKey, Partition] = {}
+        self.losses = 0
+        """How often partitions were taken away."""
         self.polled = time.monotonic()
         """The monotonic time of the last poll."""
         self._state = ConnectionState()
@@ -104,7 +108,6 @@ class Poller:
         self._events = events
         self._prefetch = prefetch
         self._ahead = max(2 * prefetch, 200)
-        self._pause_count = max(4 * prefetch, 1000)
         self._session_timeout = session_timeout
         self._stop = threading.Event()
         self._final_commit = True
@@ -330,6 +333,7 @@ class Poller:
 
     def _lose(self, partition_keys: Iterable[PartitionKey]) -> None:
         with self.lock:
+            self.losses += 1
             for partition_key in partition_keys:
                 partition = self.partitions.pop(partition_key, None)
                 if partition is not None:
@@ -341,16 +345,16 @@ class Poller:
     def _pause_and_resume(self, consumer: Consumer) -> None:
         pause, resume = [], []
         with self.lock:
+            # The busy partitions share the read-ahead, or batches would multiply its memory.
+            busy = sum(bool(partition.pending) for partition in self.partitions.values())
+            read_ahead = max(4 * self._prefetch // max(busy, 1), _MIN_READ_AHEAD)
             for (topic, number), partition in self.partitions.items():
-                count, size = len(partition.pending), partition.size
-                if not partition.paused and (count >= self._pause_count or size >= _PAUSE_BYTES):
+                count = len(partition.pending) - len(partition.in_flight)
+                size = partition.size
+                if not partition.paused and (count >= read_ahead or size >= _PAUSE_BYTES):
                     partition.paused = True
                     pause.append(TopicPartition(topic, number))
-                elif (
-                    partition.paused
-                    and count <= self._pause_count // 2
-                    and size <= _PAUSE_BYTES // 2
-                ):
+                elif partition.paused and count <= read_ahead // 2 and size <= _PAUSE_BYTES // 2:
                     partition.paused = False
                     resume.append(TopicPartition(topic, number))
         with suppress(KafkaException):  # the partition was revoked meanwhile

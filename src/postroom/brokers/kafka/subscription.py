@@ -52,6 +52,8 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         self._joined = asyncio.Event()
         self._stopped = asyncio.Event()
         self._in_flight: set[KafkaDelivery] = set()
+        self._losses = 0
+        """`Poller.losses` when the lost partitions' deliveries were last dropped."""
         self._closed = False
         self._failure: str | None = None
         self._probing: asyncio.Task[None] | None = None
@@ -104,7 +106,9 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         now = time.monotonic()
         due: float | None = None
         with self.poller.lock:
-            self._in_flight = {one for one in self._in_flight if not one.partition.lost}
+            if self._losses != self.poller.losses:
+                self._losses = self.poller.losses
+                self._in_flight = {held for held in self._in_flight if not held.partition.lost}
             if len(self._in_flight) >= self._prefetch:
                 return None, None
             partitions = self.poller.partitions
@@ -127,7 +131,8 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
             self._check(delivery)
             self._in_flight.discard(delivery)
             settle()
-            self.poller.lock.notify_all()
+            if delivery.partition.revoking:
+                self.poller.lock.notify_all()
         self._changed.set()
 
     def check(self, delivery: "KafkaDelivery") -> None:
@@ -194,6 +199,8 @@ class KafkaDelivery:
 
     attempt: int | None = None
     """Always None: Kafka does not count attempts."""
+    acks_locally = True
+    """`ack` never waits for the broker."""
 
     def __init__(self, subscription: Subscription, partition: Partition, record: Received) -> None:
         """Wrap a record of the partition."""
