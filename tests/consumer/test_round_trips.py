@@ -9,7 +9,15 @@ from tests.consumer.postgresql import SERVERS, postgresql_billing
 
 @pytest.mark.parametrize("server", SERVERS)
 @pytest.mark.parametrize(
-    "kind", ["async asyncpg", "psycopg", "psycopg2", "connection psycopg", "session psycopg2"]
+    "kind",
+    [
+        "async asyncpg",
+        "psycopg",
+        "psycopg2",
+        "connection psycopg",
+        "session psycopg2",
+        "async session psycopg",
+    ],
 )
 async def test_an_intact_transaction_is_not_queried(kind, server, monkeypatch):
     names = set()

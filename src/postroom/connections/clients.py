@@ -78,8 +78,8 @@ class SyncClient(NamedTuple):
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
     driver_connections: Callable[[Any], list[Any]] = _itself
     """Returns the open DB-API connections behind a connection."""
-    autoflush: Callable[[Any], None] = lambda _: None
-    """Writes a sync ORM session's pending changes, as `run` does first."""
+    flush: Callable[[Any], bool] | None = None
+    """Writes a session's pending changes; False if the transaction may have failed unnoticed."""
 
     def awaited(self) -> "AsyncClient":
         """Return this client with an async interface that never suspends."""
@@ -91,6 +91,9 @@ class SyncClient(NamedTuple):
         async def require(connection: Any) -> None:
             self.require(connection)
 
+        async def flush(connection: Any) -> bool:
+            return self.flush is None or self.flush(connection)
+
         return AsyncClient(
             run,
             require,
@@ -98,7 +101,7 @@ class SyncClient(NamedTuple):
             self.reported_setting,
             self.database,
             self.driver_connections,
-            self.autoflush,
+            flush,
         )
 
 
@@ -114,8 +117,8 @@ class AsyncClient(NamedTuple):
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
     driver_connections: Callable[[Any], list[Any]] = _itself
     """Returns the open connections of the driver behind a connection."""
-    autoflush: Callable[[Any], None] = lambda _: None
-    """Writes a sync ORM session's pending changes, as `run` does first."""
+    flush: Callable[[Any], Awaitable[bool]] | None = None
+    """Writes a session's pending changes; False if the transaction may have failed unnoticed."""
 
     def savepoint(self, connection: Any) -> AbstractAsyncContextManager[object]:
         """Return a context manager that rolls back only the block's changes if it raises."""
@@ -195,7 +198,7 @@ def _client(cls: type) -> SyncClient | AsyncClient:  # noqa: C901, PLR0911, PLR0
                 sqlalchemy.reported_setting,
                 sqlalchemy.database(cls),
                 sqlalchemy.driver_connections,
-                sqlalchemy.autoflush,
+                sqlalchemy.flush_for_check,
             )
         case "sqlalchemy.ext.asyncio":
             from postroom.connections import sqlalchemy
@@ -204,8 +207,10 @@ def _client(cls: type) -> SyncClient | AsyncClient:  # noqa: C901, PLR0911, PLR0
                 sqlalchemy.run_async,
                 sqlalchemy.require_async,
                 sqlalchemy.savepoint_async,
-                database=sqlalchemy.database(cls),
-                driver_connections=sqlalchemy.driver_connections,
+                sqlalchemy.reported_setting_async,
+                sqlalchemy.database(cls),
+                sqlalchemy.driver_connections,
+                sqlalchemy.flush_for_check_async,
             )
         case "django":
             from postroom.connections import django

@@ -138,10 +138,10 @@ class CommitGuard:
         connection, client = self.joined.connection, self.joined.client
         return client.reported_setting(connection, expected.name) == expected.value
 
-    def _autoflush(self) -> None:
+    async def _flush(self) -> bool:
         """Flush as the marker's query would: within the handler's timeout, not in the commit."""
         try:
-            self.joined.client.autoflush(self.joined.connection)
+            return await self.joined.flush()
         except Exception as error:
             explain(error, _IS_MARKED)
             raise
@@ -164,10 +164,8 @@ class CommitGuard:
 
     async def _test_marker(self) -> bool | None:
         await self.joined.require()
-        if self.expected is not None:
-            self._autoflush()
-            if self._has_setting():
-                return True
+        if self.expected is not None and await self._flush() and self._has_setting():
+            return True
         if self.marker is None or self.marker.name != _RELEASE:
             return None if self.marker is None else await self.joined.run(self.marker) != 0
         if getattr(self.joined.connection, "in_nested_transaction", bool)():

@@ -93,6 +93,24 @@ def autoflush(caller: Caller) -> None:
         caller.flush()
 
 
+def flush_for_check(caller: Caller) -> bool:
+    """Flush as a query would; return whether a failed transaction would have been noticed.
+
+    asyncpg does not show that a transaction has failed, but its next write raises.
+    """
+    caller = caller() if isinstance(caller, scoped_session) else caller
+    is_asyncpg = _connection(caller).dialect.driver == "asyncpg"
+    is_noticed = not is_asyncpg or _will_write(caller)
+    autoflush(caller)
+    return is_noticed and (not is_asyncpg or len(_opened(caller)) == 1)
+
+
+def _will_write(caller: Connection | Session) -> bool:
+    if not isinstance(caller, Session) or not caller.autoflush:
+        return False
+    return bool(caller.new or caller.deleted) or any(map(caller.is_modified, caller.dirty))
+
+
 def require(caller: Caller) -> None:
     """Raise `NoTransaction`, with a suggested fix, unless a usable transaction is open."""
     connection = _connection(caller)
@@ -134,10 +152,19 @@ async def run_async(caller: AsyncCaller, statement: Statement) -> int:
     return await _joined(caller).run_sync(run, statement)
 
 
+async def flush_for_check_async(caller: AsyncCaller) -> bool:
+    """The async form of `flush_for_check`."""
+    return await _joined(caller).run_sync(flush_for_check)
+
+
 async def require_async(caller: AsyncCaller) -> None:
     """Raise `NoTransaction`, with a suggested fix, unless a usable transaction is open."""
+    connection = _connected_to_postgresql(caller)
     try:
-        await _joined(caller).run_sync(require)
+        if connection is None:
+            await _joined(caller).run_sync(require)
+        else:
+            require(connection)  # needs no I/O, and so no greenlet
     except NoTransaction as error:
         if error.opening is None:
             raise
@@ -200,6 +227,17 @@ def reported_setting(caller: Caller, setting: str) -> str | None:
         if hasattr(driver, "get_parameter_status")
         else None
     )
+
+
+def reported_setting_async(caller: AsyncCaller, setting: str) -> str | None:
+    """Return it without I/O; with asyncpg also in a failed transaction (`flush_for_check`)."""
+    connection = joined_connection(caller)
+    if connection is None or connection.closed or connection.invalidated:
+        return None
+    if connection.dialect.driver != "asyncpg":
+        return reported_setting(connection, setting)
+    driver: Any = connection.connection.driver_connection
+    return None if driver.is_closed() else getattr(driver.get_settings(), setting, None)
 
 
 def database(cls: type[Caller | AsyncCaller]) -> Callable[[Any], str]:
@@ -364,6 +402,16 @@ def _joined(caller: AsyncCaller) -> AsyncConnection | AsyncSession:
         session: AsyncSession = caller()
         return session
     return caller
+
+
+def _connected_to_postgresql(caller: AsyncCaller) -> Connection | None:
+    """Return the caller's connection if PostgreSQL has begun its transaction."""
+    target = sessions.sync_target(caller)
+    connection = sessions.joined_before(target) if isinstance(target, Session) else target
+    if connection is None or connection.closed or connection.invalidated:
+        return None
+    has_begun = _status(connection.connection.driver_connection) == IN_TRANSACTION
+    return connection if has_begun else None
 
 
 def _require_sqlite(connection: Connection) -> None:

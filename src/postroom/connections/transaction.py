@@ -58,6 +58,13 @@ class JoinedTransaction:
                 raise
             raise NoTransaction(_NOT_BEGUN + error.opening, opening=error.opening) from None
 
+    async def flush(self) -> bool:
+        """Write a session's pending changes; False if the transaction may have failed unnoticed."""
+        client = self.client
+        if isinstance(client, SyncClient):
+            return client.flush is None or client.flush(self.connection)
+        return client.flush is None or await client.flush(self.connection)
+
     def savepoint(self) -> AbstractAsyncContextManager[object]:
         """Return a context manager that rolls back only the block's changes if it raises."""
         client = self.client.awaited() if isinstance(self.client, SyncClient) else self.client

@@ -115,6 +115,8 @@ class UsedSessions:
     def add(self, session: Session) -> None:
         """Record that the running task or thread uses the session."""
         own = self._transactional
+        if session is own and session in _used_outside:
+            return  # its transaction began before this block, and Postroom ends it
         if own is not None and own is not session and own.bind and own.bind is session.bind:
             warn_once(type_title(type_of_cause() or "a batch"), _SECOND_SESSION, _SECOND_FIX)
         self._last_users[session] = current_worker(self._handler), _thread.busy
