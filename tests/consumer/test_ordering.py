@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -78,6 +79,7 @@ async def work_off(keys: Sequence[str | None], desk: Desk, *, batch: int, capaci
             end_subscription=lambda _: None,
             batch=batch,
             batch_work=desk.together,
+            staggers=capacity > 1,
         )
         messages = [
             Message(
@@ -198,3 +200,25 @@ async def test_nothing_of_a_key_begins_after_an_error() -> None:
 
     assert begun == ["a"]
     assert reasons == ["LookupError: not foreseen"]
+
+
+async def test_simultaneous_starts_are_spread_over_eight_iterations_in_arrival_order():
+    started = []
+
+    async def work(delivery, _backlog):
+        started.append(delivery.message.id)
+        return True
+
+    scheduler = KeyScheduler(
+        work, capacity=asyncio.Semaphore(24), end_subscription=print, staggers=True
+    )
+    ids = [str(number) for number in range(24)]
+    for message_id in ids:
+        scheduler.add(SimpleNamespace(message=Message(id=message_id, type="t", payload=b"")))
+    counts = set()
+    for _ in range(12):
+        await asyncio.sleep(0)
+        counts.add(len(started))
+
+    assert started == ids
+    assert counts == set(range(0, 25, 3))

@@ -16,6 +16,8 @@ from postroom.consumer.result import BatchOutcome, Split
 from postroom.consumer.transactions.commit_check import Backlog
 from postroom.errors import BrokerUnavailable, DeliveryLost
 
+_MAX_STAGGER = 8
+
 
 def slot_of(delivery: Delivery) -> Hashable:
     """Return the value shared by deliveries that must not run concurrently: the key, or the id."""
@@ -46,13 +48,14 @@ class KeyScheduler:
         batch: int = 1,
         batch_work: BatchWork | None = None,
         active: ActiveTasks | None = None,
+        staggers: bool = False,
     ) -> None:
         """Pass each delivery to `work`, which returns whether its key may continue.
 
         If it returns a delay, the key waits for that long and the delivery is passed again.
         `capacity` limits the concurrency. `end_subscription` is called with the reason after an
         error, or a release that did not reach the broker. Up to `batch` deliveries go to
-        `batch_work` first.
+        `batch_work` first. `staggers` is for handlers that run on the event loop.
         """
         self._work = work
         self._capacity = capacity
@@ -69,6 +72,8 @@ class KeyScheduler:
         self._tasks: set[asyncio.Task[None]] = set()
         self._waiting = 0
         """How many tasks wait for `capacity`: one per batch, as other work competes for it."""
+        self._staggers = staggers
+        self._starting = 0
         self._stopping = False
         self._waits: set[asyncio.Task[None]] = set()
         """Tasks that only wait, and then free slots."""
@@ -154,6 +159,8 @@ class KeyScheduler:
         capacity = Slot(self._capacity)
         await capacity.acquire()
         try:
+            if self._staggers:
+                await self._stagger()
             self._waiting -= 1
             taken = self._take()
             keys = {slot_of(delivery) for delivery in taken}
@@ -175,6 +182,19 @@ class KeyScheduler:
                 self._free(keys)
         finally:
             capacity.free()
+
+    async def _stagger(self) -> None:
+        """Spread simultaneous starts over a few iterations of the event loop.
+
+        Handlers that start together also wait together, and leave the CPU idle meanwhile.
+        """
+        ahead = self._starting % _MAX_STAGGER
+        self._starting += 1
+        try:
+            for _ in range(ahead + 1):
+                await asyncio.sleep(0)
+        finally:
+            self._starting -= 1
 
     def _take(self) -> list[Delivery]:
         taken: list[Delivery] = []

@@ -10,6 +10,7 @@ from postroom._internal.store_clock import REFRESH_SECONDS, StoreClock
 from postroom._internal.tasks import cancel_until_done, unless_stopped, wait_at_most
 from postroom.broker import Delivery, GroupPreparer, Subscriber
 from postroom.consumer.attempts.shared import SharedParts
+from postroom.consumer.handlers import is_async
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.catch_up import CatchUp
 from postroom.consumer.receiving.checks import SubscriptionChecks
@@ -254,6 +255,7 @@ class Subscription:
             end_subscription=self._state.end,
             batch=self._options.batch,
             batch_work=self._processor.batch_work,
+            staggers=any(map(is_async, self._options.handlers)),
         )
 
     async def _watch(self, worker: KeyScheduler | StoreFirstWriter) -> None:
