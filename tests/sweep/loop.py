@@ -166,6 +166,7 @@ def _time_on(clock):
 
     return SimpleNamespace(
         monotonic=clock.elapsed,
+        process_time=lambda: 0.0,
         clock_gettime=lambda _: clock.elapsed(),
         time=lambda: time_ns() / 1e9,
         time_ns=time_ns,

@@ -12,6 +12,8 @@ from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
 
+Bottleneck = Literal["transactions", "concurrency", "connections", "key", "cpu", "write_lock"]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunningAttempt:
@@ -94,6 +96,10 @@ class Worker:
     """A hash of the cancellations that it has read; release 0.5 reads only requests to itself."""
     cancelling: Sequence[str] = ()
     """The fingerprints of those whose attempts have not ended yet."""
+    rate: float = 0
+    """Messages per second in its last seconds of continuous work; 0 if that is unknown."""
+    bottleneck: Bottleneck | None = None
+    """What was saturated in those seconds."""
 
     @property
     def is_alive(self) -> bool:

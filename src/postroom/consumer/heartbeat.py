@@ -18,6 +18,7 @@ from zlib import crc32
 from postroom._internal.redact import without_credentials
 from postroom._internal.tasks import timeout_after
 from postroom.abilities.workers import RecordsWorkers, RunningAttempt, Worker, fingerprint
+from postroom.consumer.attempts.bottleneck import UsageWindow, find_bottleneck
 from postroom.consumer.attempts.request import Attempt
 from postroom.consumer.attempts.shared import SharedParts
 from postroom.consumer.attempts.stats import moments
@@ -53,6 +54,7 @@ class Heartbeat:
         self._store = store
         self._running = parts.running
         self._stats = parts.running.stats
+        self._window = UsageWindow()
         self._cancellations = parts.cancellations
         self._has_started = self._cancellations.first_heartbeat = asyncio.Event()
         self._emit = parts.observers.emit
@@ -77,6 +79,7 @@ class Heartbeat:
         self._has_started.set()
         while True:
             await asyncio.sleep(running.tick)
+            self._window.add(running.totals())
             is_news = self._state() != self._last and running.are_recorded
             if is_news or time.monotonic() >= self._due_at or self._is_activity_unreported():
                 await self._beat("stopping" if running.is_stopping else "running", self._timeout)
@@ -167,6 +170,7 @@ class Heartbeat:
         now = options.clock.now()
         moment = moments(now)
         self._stats.has_changed = False
+        usage = self._window.usage()
         return Worker(
             name=self._name,
             consumer=options.name,
@@ -188,6 +192,8 @@ class Heartbeat:
             awaiting_turn=self._awaiting_turn(),
             cancellations=self._cancellations.digest,
             cancelling=self._cancellations.in_flight(),
+            rate=round(usage.rate, 2) if usage else 0,
+            bottleneck=find_bottleneck(usage, self._stats.recent, options) if usage else None,
         )
 
     def _awaiting_turn(self) -> tuple[str, ...]:

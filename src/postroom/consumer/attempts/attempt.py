@@ -94,6 +94,7 @@ class Attempts:
                 async with transaction.interruptible(registration):
                     self._deduplicator.note_start(progress, guard, [message], registration.name)
                     await transaction.call(handler, event, context, guard)
+                    attempt.returned = time.monotonic()
 
                     # 5. Check that the handler has left the transaction open, with the row in it.
                     await guard.require()

@@ -73,6 +73,8 @@ class Attempt:
     began: float = 0
     started: float = math.inf
     """When its handler was called, by `time.monotonic`."""
+    returned: float = math.inf
+    """When its handler returned, if that has a transaction of its own."""
     commit_wait: float = 0
     """The seconds since then that do not count towards its time limit."""
     scope: ContextScope | None = None

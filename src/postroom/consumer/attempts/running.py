@@ -9,7 +9,7 @@ from postroom._internal.long_attempts import LONG, RunningHandler
 from postroom._internal.replacement import has_standby, owns_process
 from postroom.connections.idle import IDLE_SECONDS, handler_pools
 from postroom.consumer.attempts.request import Attempt
-from postroom.consumer.attempts.stats import AttemptStats
+from postroom.consumer.attempts.stats import AttemptStats, Totals
 from postroom.consumer.attempts.turns import process_turns
 from postroom.consumer.options import ConsumerOptions
 
@@ -36,6 +36,9 @@ class RunningAttempts:
         """Seconds between two looks at the attempts."""
         self.turns = process_turns()
         """Shared by the consumers of one process."""
+        self._attempt_seconds = 0.0
+        self._handler_seconds = 0.0
+        """Both count the attempts that have ended."""
         _in_process.add(self)
 
     def begin(self, attempt: Attempt) -> None:
@@ -44,10 +47,25 @@ class RunningAttempts:
 
     def end(self, attempt: Attempt) -> None:
         """Remove the attempt, and count it if its handler was called."""
-        del self.attempts[attempt]
-        handler_pools.used_at = time.monotonic()
+        now = handler_pools.used_at = time.monotonic()
+        self._attempt_seconds += now - self.attempts.pop(attempt)
+        self._handler_seconds += _handler_seconds(attempt, now)
         if attempt.scope is not None and not attempt.batch:
             self.stats.add_attempt(attempt)
+
+    def totals(self) -> Totals:
+        """Return the work so far."""
+        now = time.monotonic()
+        in_attempts = sum(now - began for began in self.attempts.values())
+        in_handlers = sum(_handler_seconds(attempt, now) for attempt in self.attempts)
+        return Totals(
+            at=now,
+            succeeded=self.stats.succeeded,
+            failed=self.stats.failed,
+            attempt_seconds=self._attempt_seconds + in_attempts,
+            handler_seconds=self._handler_seconds + in_handlers,
+            cpu_seconds=time.process_time(),
+        )
 
     def long(self) -> list[Attempt]:
         """Return the attempts to record and to hand over; during a stop, all but the quick ones."""
@@ -109,6 +127,10 @@ class RunningAttempts:
             for running in _in_process
             if running.turns is self.turns
         )
+
+
+def _handler_seconds(attempt: Attempt, now: float) -> float:
+    return max(min(attempt.returned, now) - attempt.started, 0)
 
 
 def should_postpone_replacement(since: float) -> bool:

@@ -53,6 +53,26 @@ class _Handler:
     last_failure: _Failure = field(default=_Failure(-math.inf, "", None))
 
 
+class Success(NamedTuple):
+    """A message that was handled."""
+
+    at: float
+    seconds: float
+    key: str | None
+    has_transaction: bool
+
+
+class Totals(NamedTuple):
+    """A consumer's work from its start until `at`, including that of its running attempts."""
+
+    at: float
+    succeeded: int
+    failed: int
+    attempt_seconds: float
+    handler_seconds: float
+    cpu_seconds: float
+
+
 _Finished = tuple[float, str, str, Ending, float]
 """The time, the message's id and type, how it ended, and its seconds."""
 
@@ -70,6 +90,9 @@ class AttemptStats:
         self._long: deque[_Finished] = deque(maxlen=_KEPT)
         self._previous_since = self._current_since = time.monotonic()
         self.has_changed = False
+        self.succeeded = 0
+        self.failed = 0
+        self.recent: deque[Success] = deque(maxlen=2 * _KEPT)
 
     def add_attempt(self, attempt: Attempt) -> None:
         """Count an attempt whose handler was called."""
@@ -83,7 +106,14 @@ class AttemptStats:
             ending = "cancelled"
         elif error is None or (isinstance(error, RetryAfter) and not error.count_attempt):
             ending = "interrupted"
-        self.add(attempt.message, ending, seconds, error, is_long=attempt.is_recorded)
+        self.add(
+            attempt.message,
+            ending,
+            seconds,
+            error,
+            is_long=attempt.is_recorded,
+            has_transaction=attempt.returned < math.inf,
+        )
         if seconds >= _NOTED:
             name = self._handlers.name_of(attempt.message)
             self.note(attempt.message, f"{name} {ending} after {seconds:.1f} s in {self.worker}")
@@ -100,6 +130,7 @@ class AttemptStats:
         error: BaseException | None = None,
         *,
         is_long: bool = False,
+        has_transaction: bool = True,
     ) -> None:
         """Count one message."""
         kind = message.type
@@ -114,8 +145,11 @@ class AttemptStats:
         if ending == "succeeded":
             counts.succeeded += 1
             handler.last_success_at = now
+            self.succeeded += 1
+            self.recent.append(Success(now, seconds, message.key, has_transaction))
         elif ending == "failed":
             counts.failed += 1
+            self.failed += 1
             handler.last_failure = _Failure(now, type(error).__name__, _if_uuid(message.id))
         else:
             return

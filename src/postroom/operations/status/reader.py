@@ -46,6 +46,7 @@ from postroom.operations.selection import (
 )
 from postroom.operations.sources import Database, Sources
 from postroom.operations.status import health
+from postroom.operations.status.advice import backlog_advice
 from postroom.operations.status.attempts import oldest_waiting
 from postroom.operations.status.failover import failover_notices
 from postroom.operations.status.model import (
@@ -227,6 +228,7 @@ class StatusReader:
         warnings = (
             *status.warnings,
             *health.worker_notices(status, sources.consumers),
+            *backlog_advice(status, sources),
             *health.unjudged_notices(status, sources.postroom.name),
         )
         problems = tuple(map(Finding.sentence, findings))
