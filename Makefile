@@ -12,9 +12,6 @@ DEMO_SCENARIOS := commit-fails crash-before-publish broker-hung crash-before-set
   consumer-before-commit consumer-after-commit twice-in-parallel poison ten-relays \
   ends-connection frozen-relay frozen-with-lock slow-consumer sigterm
 
-# What `make bench` measures: sqlite; postgresql, mysql or mariadb (a server is started); or a URL.
-STORE ?= sqlite
-
 PIP   = $(BIN)/python -m pip --disable-pip-version-check --quiet
 # uv does not read pip's configuration, so pip takes over where only a mirror is reachable.
 INSTALL = $(BIN)/uv pip install --quiet --python $(BIN)/python --requirement $< || $(PIP) install --no-compile --requirement $<
@@ -224,8 +221,9 @@ workflows: $(ACTIONLINT) ## Check the GitHub workflows with actionlint
 hooks: $(HOOKS) ## Install the git hooks of .pre-commit-config.yaml
 	$(BIN)/pre-commit install
 
-bench: $(DEV) $(if $(filter --workers,$(ARGS)),$(PEERS)) ## Run the benchmarks; STORE=postgresql selects a store, ARGS=--workers the job queues
-	$(BIN)/python -m bench --store '$(STORE)' $(ARGS)
+bench: $(PEERS) ## Race a consumer against FastStream; ARGS='tasks --rounds 5' selects other suites
+	@.ci/servers bench
+	$(BIN)/python -m bench $(ARGS)
 
 clean: ## Remove .venv, caches and what runs left behind
 	rm -rf $(VENV) build dist .cache .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage*

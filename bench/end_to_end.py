@@ -1,115 +1,87 @@
-"""Latency from commit to effect when idle and at half load, and the peak throughput."""
+"""From a commit in one service to the commit of its effect in another.
 
-import random
+PostgreSQL records the time of each commit, so neither service is instrumented.
+"""
+
+import asyncio
 import time
-from collections.abc import Callable, Iterator, Mapping
-from pathlib import Path
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from statistics import quantiles
 
-from bench import fixtures, timestamps
-from bench.processes import TIMEOUT
-from bench.report import Result, quantile
-from bench.scale import Scale
+import uvloop
 
-EFFECTS = "effects"
-"""The file in which a consumer notes when each effect was committed."""
+from bench.consume import CONSUMERS, consuming
+from bench.drain import Comparison, Figures, race, wait_for
+from bench.producer import Producer, producing
+from bench.report import Result
+from bench.service import Service, postroom
+from bench.testbed import Bench
 
-_WINDOW = 1_000
-"""Messages under way at most while the highest rate is looked for."""
-_GAP = (0.02, 0.05)
-"""Seconds between two messages of an idle shop."""
-_WARM_UP = 0.5
-"""Seconds of work before the first is measured."""
+_PEERS = {"RabbitMQ": "FastStream unordered", "Kafka": "FastStream per partition"}
+_MAX_BACKLOG = 200
+"""The producer waits at this many unhandled messages, so that the highest rate is a steady one."""
+_WARM_UP_SECONDS = 1.5
+_PEAK_SECONDS = 4
+_HALF_SECONDS = 6
+_COMMITS = "select n, extract(epoch from pg_xact_commit_timestamp(xmin))::float8 from effect"
 
 
-class LoadGenerator:
-    """Commits orders, and looks up when their effects were committed elsewhere."""
+def measure(bench: Bench) -> Iterator[Result]:
+    """Yield the highest steady rate, and the latency at half of it."""
+    cases = {
+        f"{broker}, {system}": partial(run, bench, broker, system)
+        for broker, peer in _PEERS.items()
+        for system in ("Postroom", peer)
+    }
+    pairs = [Comparison(f"{name}, Postroom", f"{name}, {peer}") for name, peer in _PEERS.items()]
+    return race(bench, cases, pairs)
 
-    def __init__(self, directory: Path, commit: Callable[[fixtures.OrderPlaced], object]) -> None:
-        """Let `commit` commit an order with its message; a consumer notes the effects there."""
-        self._effects = directory / EFFECTS
-        self._commit = commit
-        self.committed: dict[int, float] = {}
-        """When each order was committed, by its number."""
-        self.alone = range(0)
-        """The numbers of the orders that an idle shop took."""
 
-    def results(self, title: str, scale: Scale) -> Iterator[Result]:
-        """Measure an idle shop, then a saturated one, then one at half of that rate."""
-        self.saturated(_WARM_UP)
-        idle = self.idle(scale.idle_messages)
-        peak = self.saturated(scale.peak_seconds)
-        half = self.paced(peak / 2, scale.half_seconds)
-        name = f"{title}commit to effect"
-        for what, millis, part, goal in (
-            ("idle, p50", idle, 0.5, 10.0),
-            ("idle, p99", idle, 0.99, 50.0),
-            ("half load, p50", half, 0.5, None),
-            ("half load, p99", half, 0.99, 250.0),
-        ):
-            value = quantile(millis, part)
-            yield Result(name=f"{name}, {what}{scale.suffix}", value=value, unit="ms", goal=goal)
-        name = f"{title}highest sustained rate{scale.suffix}"
-        yield Result(name=name, value=peak, unit="messages/s")
+def run(bench: Bench, broker: str, system: str) -> Figures:
+    """Start both services, and measure them."""
+    with (
+        consuming(bench, broker, replace(CONSUMERS[system], messages=0)) as billing,
+        Service(bench, billing.workload) as shop,
+    ):
+        if system == "Postroom":
+            shop.start(*postroom("relay", "run"))
+        rate, numbers = uvloop.run(_produce(shop, billing))
+        placed_at = dict(shop.database.execute(_COMMITS).fetchall())
+        billed_at = dict(billing.database.execute(_COMMITS).fetchall())
+    millis = [(billed_at[number] - placed_at[number]) * 1000 for number in numbers]
+    percentiles = quantiles(millis, n=100, method="inclusive")
+    return {"rate": rate, "p50": percentiles[49], "p99": percentiles[98]}
 
-    def order(self) -> None:
-        """Commit an order and its message."""
-        order = fixtures.order(len(self.committed) + 1)
-        self._commit(order)
-        self.committed[order.number] = timestamps.now()
 
-    def settled(self) -> None:
-        """Wait until everything has taken effect."""
-        until = timestamps.now() + TIMEOUT
-        while self._under_way() > 0:
-            if timestamps.now() > until:
-                raise RuntimeError(f"{self._under_way()} messages did not take effect")
-            time.sleep(0.005)
+async def _produce(shop: Service, billing: Service) -> tuple[float, range]:
+    """Return the highest rate, and the numbers of the orders that were placed at half of it."""
+    async with producing(shop.workload) as producer:
 
-    def idle(self, count: int) -> list[float]:
-        """Return milliseconds from commit to effect, one message at a time."""
-        before = len(self.committed)
-        chance = random.Random(1)  # noqa: S311 - so that no poll falls into step with it
-        for _ in range(count):
-            self.order()
-            time.sleep(chance.uniform(*_GAP))
-        self.alone = range(before + 1, before + count + 1)
-        return self._millis(before)
+        async def catch_up() -> None:
+            await asyncio.to_thread(wait_for, billing, billing.effects, producer.placed)
 
-    def saturated(self, seconds: float) -> float:
-        """Return how many effects a second came while there was always more to do."""
-        self._keep_busy(min(seconds / 4, 2.0))
-        before, began = timestamps.count(self._effects), timestamps.now()
-        self._keep_busy(seconds)
-        rate = (timestamps.count(self._effects) - before) / (timestamps.now() - began)
-        self.settled()
-        return rate
+        await producer.place_evenly(rate=100, seconds=0.5)
+        await catch_up()
+        await _saturate(producer, billing, _WARM_UP_SECONDS)
+        rate = await _saturate(producer, billing, _PEAK_SECONDS)
+        await catch_up()
+        first = producer.placed
+        await producer.place_evenly(rate / 2, _HALF_SECONDS)
+        await catch_up()
+        return rate, range(first, producer.placed)
 
-    def paced(self, rate: float, seconds: float) -> list[float]:
-        """Return milliseconds from commit to effect, at that many orders a second."""
-        before, began = len(self.committed), timestamps.now()
-        while (elapsed := timestamps.now() - began) < seconds:
-            if len(self.committed) - before < elapsed * rate:
-                self.order()
-            else:
-                time.sleep(0.2 / rate)
-        return self._millis(before)
 
-    def _keep_busy(self, seconds: float) -> None:
-        until = timestamps.now() + seconds
-        while timestamps.now() < until:
-            if self._under_way() < _WINDOW:
-                self.order()
-            else:
-                time.sleep(0.002)
-
-    def _under_way(self) -> int:
-        return len(self.committed) - timestamps.count(self._effects)
-
-    def _millis(self, before: int) -> list[float]:
-        self.settled()
-        effects: Mapping[int, float] = timestamps.read(self._effects)
-        return [
-            (effects[number] - moment) * 1000
-            for number, moment in self.committed.items()
-            if number > before
-        ]
+async def _saturate(producer: Producer, billing: Service, seconds: float) -> float:
+    """Return the rate of the slower service."""
+    began = time.monotonic()
+    placed = producer.placed
+    billed = billing.effects()
+    writing = asyncio.create_task(producer.place_continuously(seconds))
+    while not writing.done():
+        producer.limit = await asyncio.to_thread(billing.effects) + _MAX_BACKLOG
+        await asyncio.wait([writing], timeout=0.1)
+    await writing
+    count = min(producer.placed - placed, billing.effects() - billed)
+    return count / (time.monotonic() - began)

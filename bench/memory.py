@@ -1,28 +1,31 @@
-"""Peak memory of a relay with a long backlog."""
+"""The peak memory of a worker while it drains 200,000 messages."""
 
-import asyncio
-import subprocess
 from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
 
-from bench import fixtures
-from bench.database import Database, refill
-from bench.processes import child_command
+from bench.apps.workload import Workload
+from bench.consume import consuming
+from bench.drain import Figures, peak_megabytes, race, wait_for
 from bench.report import Result
-from bench.scale import Scale
+from bench.testbed import Bench
+
+_GOALS = {"memory": 150, "memory growth": 1.1}
 
 
-def measure(database: Database, scale: Scale) -> Iterator[Result]:
-    """Let a relay process send some of a long backlog, and one all of a short backlog."""
-    short = min(scale.memory_drained, fixtures.BATCH * 2)
-    least = _peak(database, short, short)
-    peak = _peak(database, scale.memory_backlog, scale.memory_drained)
-    name = f"peak memory, backlog of {scale.memory_backlog:,}{scale.suffix}"
-    yield Result(name=name, value=peak, unit="MB", baseline=least, goal=120)
+def measure(bench: Bench, *, batch: int) -> Iterator[Result]:
+    """Yield the peak after a fifth of the backlog, and at its end."""
+    workload = Workload(batch=batch, messages=200_000)
+    cases = {broker: partial(_peaks, bench, broker, workload) for broker in ("RabbitMQ", "Kafka")}
+    for result in race(bench, cases):
+        yield replace(result, at_most=_GOALS.get(result.name.rpartition(": ")[2]))
 
 
-def _peak(database: Database, backlog: int, drained: int) -> float:
-    asyncio.run(refill(database, backlog))
-    done = subprocess.run(
-        child_command(database, "drain", str(drained)), capture_output=True, text=True, check=True
-    )
-    return float(done.stdout)
+def _peaks(bench: Bench, broker: str, workload: Workload) -> Figures:
+    with consuming(bench, broker, workload) as service:
+        (worker,) = service.processes
+        wait_for(service, service.effects, workload.messages / 5)
+        early = peak_megabytes(worker.pid)
+        wait_for(service, service.effects, workload.messages)
+        final = peak_megabytes(worker.pid)
+    return {"early memory": early, "memory": final, "memory growth": final / early}

@@ -18,7 +18,6 @@ class Dialect:
     """Runs on the benchmark's connection."""
     counters: str
     """Returns the name and the value of each of the server's counters."""
-    connections: str
     load: str
     """Inserts a row for each id and lane in the JSON array `rows`."""
     unsettled: int | None
@@ -40,10 +39,6 @@ POSTGRESQL = Dialect(
         union all select 'rows', sum(seq_tup_read) from pg_stat_user_tables
         union all select 'rows', sum(idx_tup_read) from pg_stat_user_indexes
     """,
-    connections="""
-        select count(*) - 1 from pg_stat_activity
-        where datname = current_database() and backend_type = 'client backend'
-    """,
     load=f"""
         insert into postroom_outbox (id, lane, key, {_COLUMNS})
         select given ->> 0, cast(given ->> 1 as smallint), :key, {_VALUES}
@@ -61,7 +56,6 @@ MYSQL = Dialect(
         show global status
         where variable_name rlike '^(Innodb_buffer_pool_read_requests|Questions|Handler_read_.*)$'
     """,
-    connections="select count(*) - 1 from information_schema.processlist where db = database()",
     load=f"""
         insert into postroom_outbox (id, lane, `key`, {_COLUMNS})
         select id, lane, :key, {_VALUES}

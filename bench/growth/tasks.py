@@ -7,7 +7,7 @@ from typing import Any
 
 from sqlalchemy.ext.asyncio import AsyncEngine
 
-from postroom import Context, Postroom
+from postroom import Postroom
 
 ROUTE = "inbox:consumer-0"
 
@@ -40,19 +40,13 @@ def declare(
     async def quick() -> None:
         handled.add()
 
-    async def flaky(context: Context[Any]) -> None:
-        if context.attempt == 1 and context.message.id.endswith("0"):
-            raise ConnectionError("one call in ten fails once")
-        handled.add()
-
     async def slow() -> None:
         await asyncio.sleep(0.5)
 
     async def endless() -> None:
         await asyncio.Event().wait()
 
-    tasks = {work.__name__: app.task(consumer=first)(work) for work in (quick, flaky, slow)}
-    tasks["flaky-call"] = app.task(consumer=first, name="flaky-call", transaction=False)(flaky)
+    tasks = {work.__name__: app.task(consumer=first)(work) for work in (quick, slow)}
     tasks["endless"] = app.task(consumer=first, transaction=False, timeout="1h")(endless)
     for consumer in others:
         app.task(consumer=consumer, name=f"quick-{consumer.name}")(quick)

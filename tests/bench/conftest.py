@@ -1,5 +1,5 @@
-"""An empty database for the workers."""
+"""An empty database and virtual host for the workers."""
 
-from tests.cli.conftest import postgresql
+from tests.cli.conftest import postgresql, rabbitmq
 
-__all__ = ["postgresql"]
+__all__ = ["postgresql", "rabbitmq"]

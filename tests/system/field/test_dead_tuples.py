@@ -2,7 +2,7 @@
 
 Somebody's REPEATABLE READ transaction stays open while fifteen thousand messages are put, sent and
 deleted, so that vacuum can remove none of them. A read at the end must touch at most three times
-the pages of one at the start. `make bench-postgresql` does the same with half a million.
+the pages of one at the start.
 """
 
 from collections.abc import Sequence

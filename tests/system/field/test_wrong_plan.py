@@ -2,8 +2,7 @@
 
 A long life of sent rows, few to send, statistics of a moment at which everything was to be sent.
 A read must use its index and touch fewer than 500 pages: with a hundred rows ready, with none, and
-with thousands that wait. Every query has such a test in `test_postgresql_plans.py`;
-`make bench-postgresql` has two million rows, and the time.
+with thousands that wait. Every query has such a test in `test_postgresql_plans.py`.
 """
 
 from collections.abc import Sequence

@@ -1,1 +1,0 @@
-"""Measurements of the brokers: publishing, receiving, and a relay from PostgreSQL."""

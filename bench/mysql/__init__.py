@@ -1,1 +1,0 @@
-"""The MySQL and MariaDB server, database and client."""

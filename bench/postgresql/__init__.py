@@ -1,1 +1,0 @@
-"""The PostgreSQL server and database, and the measurements that only PostgreSQL has."""

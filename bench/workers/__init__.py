@@ -1,1 +1,0 @@
-"""Postroom's inbox worker against PostgreSQL job queues, without a broker."""
