@@ -104,7 +104,7 @@ async def test_partitions_are_advised_where_they_give_an_idle_process_work(
 async def test_a_running_consumer_reports_its_bottleneck(app, key, text):
     billing = app.consumer("billing", begin=app.store.begin)
 
-    @billing.on("order")
+    @billing.on("order", transaction=False)
     async def bill(_order):
         await asyncio.sleep(0.4)
 
