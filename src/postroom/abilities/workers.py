@@ -12,7 +12,16 @@ from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
 
-Bottleneck = Literal["transactions", "concurrency", "connections", "key", "cpu", "write_lock"]
+Bottleneck = Literal[
+    "transactions",
+    "concurrency",
+    "connections",
+    "key",
+    "cpu",
+    "write_lock",
+    "deadlocks",
+    "event_loop",
+]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -78,8 +78,9 @@ class Heartbeat:
         await self._beat("running", self._timeout)
         self._has_started.set()
         while True:
+            due = time.monotonic() + running.tick
             await asyncio.sleep(running.tick)
-            self._window.add(running.totals())
+            self._window.add(running.totals(), loop_lag=time.monotonic() - due)
             is_news = self._state() != self._last and running.are_recorded
             if is_news or time.monotonic() >= self._due_at or self._is_activity_unreported():
                 await self._beat("stopping" if running.is_stopping else "running", self._timeout)

@@ -17,6 +17,7 @@ from postroom._internal.frames import clear_locals
 from postroom.chain import in_sensitive_batch
 from postroom.connections import persistently_async
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
+from postroom.connections.outages import conflict
 from postroom.consumer.attempts.admission import Admission, NotAdmittedError
 from postroom.consumer.attempts.classification import FailureClassifier
 from postroom.consumer.attempts.deduplication import Progress, is_cancelled
@@ -241,6 +242,8 @@ class Batches:
             await self._deduplicator.note_rollback(progress, error)
             if isinstance(error, SeenBefore):
                 raise
+            if conflict(error):
+                self._running.stats.batch_conflicts += 1
             raise _BatchFailedError from error
         self._deduplicator.note_commit(progress)
 
@@ -268,6 +271,7 @@ class Batches:
                 guard = None if are_commits_blocked else await mark(invocation.messages)
                 if not progress.started:  # a batch that has begun finishes
                     batch.admission.start()
+                    batch.attempt.connected = time.monotonic()
                 batch.at_fault = invocation.position
                 self._refuse_cancelled(invocation.messages)
                 await self._invoke(batch, progress, transaction, invocation, guard)

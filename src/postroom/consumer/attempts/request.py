@@ -71,6 +71,8 @@ class Attempt:
     awaits_turn: bool = False
     """Whether it waits for other suspects of a crash."""
     began: float = 0
+    connected: float = math.inf
+    """When a batch had its connection and called its first handler."""
     started: float = math.inf
     """When its handler was called, by `time.monotonic`."""
     returned: float = math.inf

@@ -3,6 +3,7 @@
 import asyncio
 import math
 import time
+from dataclasses import dataclass, replace
 from weakref import WeakSet
 
 from postroom._internal.long_attempts import LONG, RunningHandler
@@ -16,6 +17,20 @@ from postroom.consumer.options import ConsumerOptions
 PATIENCE = 900.0
 """Seconds for which a replacement that would interrupt long attempts is put off."""
 _in_process: "WeakSet[RunningAttempts]" = WeakSet()
+
+
+@dataclass(slots=True)
+class _Durations:
+    """The seconds of many attempts."""
+
+    total: float = 0
+    connecting: float = 0
+    in_handlers: float = 0
+
+    def add(self, attempt: Attempt, began: float, now: float) -> None:
+        self.total += now - began
+        self.connecting += min(attempt.connected, attempt.started, now) - began
+        self.in_handlers += max(min(attempt.returned, now) - attempt.started, 0)
 
 
 class RunningAttempts:
@@ -36,9 +51,7 @@ class RunningAttempts:
         """Seconds between two looks at the attempts."""
         self.turns = process_turns()
         """Shared by the consumers of one process."""
-        self._attempt_seconds = 0.0
-        self._handler_seconds = 0.0
-        """Both count the attempts that have ended."""
+        self._ended = _Durations()
         _in_process.add(self)
 
     def begin(self, attempt: Attempt) -> None:
@@ -48,22 +61,24 @@ class RunningAttempts:
     def end(self, attempt: Attempt) -> None:
         """Remove the attempt, and count it if its handler was called."""
         now = handler_pools.used_at = time.monotonic()
-        self._attempt_seconds += now - self.attempts.pop(attempt)
-        self._handler_seconds += _handler_seconds(attempt, now)
+        self._ended.add(attempt, self.attempts.pop(attempt), now)
         if attempt.scope is not None and not attempt.batch:
             self.stats.add_attempt(attempt)
 
     def totals(self) -> Totals:
         """Return the work so far."""
         now = time.monotonic()
-        in_attempts = sum(now - began for began in self.attempts.values())
-        in_handlers = sum(_handler_seconds(attempt, now) for attempt in self.attempts)
+        durations = replace(self._ended)
+        for attempt, began in self.attempts.items():
+            durations.add(attempt, began, now)
         return Totals(
             at=now,
             succeeded=self.stats.succeeded,
             failed=self.stats.failed,
-            attempt_seconds=self._attempt_seconds + in_attempts,
-            handler_seconds=self._handler_seconds + in_handlers,
+            batch_conflicts=self.stats.batch_conflicts,
+            attempt_seconds=durations.total,
+            connecting_seconds=durations.connecting,
+            handler_seconds=durations.in_handlers,
             cpu_seconds=time.process_time(),
         )
 
@@ -127,10 +142,6 @@ class RunningAttempts:
             for running in _in_process
             if running.turns is self.turns
         )
-
-
-def _handler_seconds(attempt: Attempt, now: float) -> float:
-    return max(min(attempt.returned, now) - attempt.started, 0)
 
 
 def should_postpone_replacement(since: float) -> bool:

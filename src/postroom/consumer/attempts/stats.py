@@ -68,7 +68,9 @@ class Totals(NamedTuple):
     at: float
     succeeded: int
     failed: int
+    batch_conflicts: int
     attempt_seconds: float
+    connecting_seconds: float
     handler_seconds: float
     cpu_seconds: float
 
@@ -92,6 +94,7 @@ class AttemptStats:
         self.has_changed = False
         self.succeeded = 0
         self.failed = 0
+        self.batch_conflicts = 0
         self.recent: deque[Success] = deque(maxlen=2 * _KEPT)
 
     def add_attempt(self, attempt: Attempt) -> None:

@@ -18,15 +18,20 @@ _IDLE_AFTER = timedelta(seconds=5)
 _PARTITIONED = frozenset({"amqp", "kafka", "nats", "redis"})
 _ADVICE: Mapping[Bottleneck, str] = {
     "transactions": "Most of its time goes to one transaction per message: set `batch=100`, if its "
-    "handlers may share a transaction",
+    "handlers may share a transaction. If different keys update the same rows, also set "
+    "`concurrency=1`, or the batches deadlock",
+    "deadlocks": "Its batches deadlock or conflict, because they update the same rows: run one at "
+    "a time, with `concurrency=1` in one process, or remove `batch`",
     "concurrency": "Its handlers mostly wait, and fill all slots: raise `concurrency` from "
-    "{concurrency} to {raised}, and the pool size with it, unless they wait for a lock or an "
-    "overloaded server",
-    "connections": "Its messages mostly wait for the database before or after their handler: give "
-    "its pool at least {concurrency} connections",
+    "{concurrency} to {raised}, unless they wait for a lock or an overloaded server. Handlers with "
+    "a transaction need a pool of that size",
+    "connections": "Its messages mostly wait for a database connection: give it a pool of at least "
+    "{concurrency} open connections",
+    "event_loop": "Its event loop is often blocked: make a handler that calls a blocking client a "
+    "plain `def`, or use an async client. If none does, give the process more CPU",
     "key": "Many of its messages have the same key, and a key runs one at a time: put fewer "
     "messages on one key, with a finer key or with none",
-    "cpu": "Its process uses a whole core: add processes, as with `postroom run --workers`",
+    "cpu": "Its process uses a whole core: add processes on free cores or on another machine",
     "write_lock": "SQLite runs one transaction at a time: move slow work to a handler with "
     "`transaction=False`, or use a database server",
 }
