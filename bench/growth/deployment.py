@@ -174,4 +174,9 @@ async def deployed(server: str, directory: Path) -> AsyncIterator[Deployment]:
 
 
 def _connected(url: URL) -> AsyncConnection:
-    return create_async_engine(url, poolclass=NullPool, isolation_level="AUTOCOMMIT").connect()
+    # MySQL's first login without TLS needs the server's key; later ones use its cache.
+    options = {"allow_public_key_retrieval": True} if url.drivername == MYSQL.driver else {}
+    engine = create_async_engine(
+        url, poolclass=NullPool, isolation_level="AUTOCOMMIT", connect_args=options
+    )
+    return engine.connect()
