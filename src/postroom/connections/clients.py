@@ -73,7 +73,7 @@ class SyncClient(NamedTuple):
     require: Callable[[Any], None]
     own_savepoint: Callable[[Any], AbstractContextManager[object]] | None = None
     reported_setting: SettingReader = no_reported_setting
-    """Returns the last reported value of a setting, unless the transaction may have failed."""
+    """Returns a setting's last reported value; it or `flush` notices a failed transaction."""
     database: Callable[[Any], str] = _unknown
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
     driver_connections: Callable[[Any], list[Any]] = _itself
@@ -112,7 +112,7 @@ class AsyncClient(NamedTuple):
     require: Callable[[Any], Awaitable[None]]
     own_savepoint: Callable[[Any], AbstractAsyncContextManager[object]] | None = None
     reported_setting: SettingReader = no_reported_setting
-    """Returns the last reported value of a setting, unless the transaction may have failed."""
+    """Returns a setting's last reported value; it or `flush` notices a failed transaction."""
     database: Callable[[Any], str] = _unknown
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
     driver_connections: Callable[[Any], list[Any]] = _itself

@@ -410,6 +410,8 @@ def _connected_to_postgresql(caller: AsyncCaller) -> Connection | None:
     connection = sessions.joined_before(target) if isinstance(target, Session) else target
     if connection is None or connection.closed or connection.invalidated:
         return None
+    if connection.dialect.name != "postgresql":
+        return None
     has_begun = _status(connection.connection.driver_connection) == IN_TRANSACTION
     return connection if has_begun else None
 
