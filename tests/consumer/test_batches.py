@@ -152,7 +152,7 @@ async def _begun(billing: Billing, name: str) -> None:
         run(connection, statement)
 
 
-async def test_copies_have_one_effect(billing: Billing) -> None:
+async def test_concurrent_duplicates_take_effect_once(billing: Billing) -> None:
     """Whether they are in one batch or the first was seen before."""
     made = [replace(_message(order), key=None) for order in orders(10)]
     await billing.publish(*made, *made[3:5], *made[8:])

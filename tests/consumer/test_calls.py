@@ -136,7 +136,7 @@ async def test_a_stored_duplicate_makes_no_call(server):
 
 
 @pytest.mark.parametrize("has_duplicate", [False, True])
-async def test_a_backlog_is_looked_up_ahead_of_its_calls(server, monkeypatch, has_duplicate):
+async def test_a_shared_inbox_lookup_skips_only_the_duplicate(server, monkeypatch, has_duplicate):
     gate = Gate(server, -1)
     lookups = record_calls(monkeypatch, type(server.store), "count_marked")
     store(server, orders(12, keys=12))
@@ -219,7 +219,7 @@ async def test_a_lost_reply_to_a_commit_without_an_inbox_row_costs_no_attempt(se
     assert attempts == [1, 1]
 
 
-async def test_a_former_owner_commits_nothing(server):
+async def test_a_call_is_not_recorded_after_its_lane_has_moved(server):
     gate = Gate(server)
     store(server, orders(1, keys=1))
     async with running(server, caller(server, lease="1h")) as stop:

@@ -66,7 +66,7 @@ async def test_it_stays_cancelled_when_a_pause_has_redelivered_it(server, option
 
 @pytest.mark.soak_except("{'mode': 'direct'}")
 @MODES
-async def test_a_later_worker_does_not_run_its_duplicate(server, options):
+async def test_a_duplicate_of_a_cancelled_message_runs_only_after_a_replay(server, options):
     async with shop(server, options) as (billing, consumer, operations):
         async with running(consumer, billing.broker):
             message = await hang_on_first_order(billing)

@@ -93,7 +93,9 @@ async def test_the_rest_is_done_on_postgresql(server: Server, kind: str) -> None
 
 
 @pytest.mark.parametrize(("mode", "batch"), [("store-first", 1), ("broker", 1), ("broker", 10)])
-async def test_the_rest_is_done_in_every_mode(simple: Billing, mode: Mode, batch: int) -> None:
+async def test_a_retry_finishes_a_handler_that_committed_and_then_failed(
+    simple: Billing, mode: Mode, batch: int
+) -> None:
     simple.invoke = committing(simple)
     if batch > 1:
         await simple.publish(OrderPlaced("bob", 1))

@@ -155,7 +155,7 @@ def cluster():
 
 @pytest.mark.soak_except("begin")
 @pytest.mark.parametrize(("moves_first", "inbox"), [("begin", True), ("neither", False)])
-async def test_stored_messages_keep_their_order_although_no_connection_fails(
+async def test_stored_messages_keep_their_order_when_a_proxy_hides_a_failover(
     cluster, moves_first, inbox
 ):
     async with Service(cluster.url, inbox=inbox) as service:

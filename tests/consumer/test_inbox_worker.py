@@ -136,7 +136,7 @@ async def test_a_clean_stop_leaves_no_duplicate_and_no_suspect(billing):
 
 
 @pytest.mark.parametrize("batch", [1, 10])
-async def test_after_a_crash_only_older_rows_are_suspects(billing, batch):
+async def test_starts_are_counted_only_for_rows_stored_before_a_crash(billing, batch):
     killer, neighbour, *others = store(billing, orders(12, keys=4))
     for message_id in (killer, killer, killer, neighbour):
         write(billing, billing.store.start("billing", message_id, 1, most=3))

@@ -84,7 +84,7 @@ async def test_a_failing_handler_leaves_nothing_and_runs_again(
     assert len(billing.query("select 1 from postroom_outbox")) == 1
 
 
-async def test_copies_have_one_effect(billing: PostgresqlBilling) -> None:
+async def test_concurrent_duplicates_take_effect_once(billing: PostgresqlBilling) -> None:
     """Also when they are handled side by side: without a key nothing keeps them apart."""
     order = replace(_message(OrderPlaced("ann", 1)), key=None)
     await billing.publish(*[order] * 6)

@@ -175,7 +175,7 @@ async def test_what_follows_depends_on_what_was_raised(simple: Billing) -> None:
     assert len(simple.effects()) == 2
 
 
-async def test_a_pause_spends_nothing(simple: Billing) -> None:
+async def test_a_pause_loses_no_message_and_counts_no_attempt(simple: Billing) -> None:
     simple.invoke = pausing(times=6)
     await simple.publish(*(OrderPlaced(f"c{n}", n) for n in range(5)))
     probe = Backoff(initial=timedelta(milliseconds=5), maximum=timedelta(milliseconds=10))

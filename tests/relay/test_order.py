@@ -64,7 +64,7 @@ async def test_few_that_wait_for_their_key_go_with_the_next_round(
     assert {entry.state for entry in await stage.rows()} == {State.SENT}
 
 
-async def test_a_retry_keeps_the_order_and_delays_nobody_else(stage: Stage) -> None:
+async def test_a_refused_message_blocks_only_its_own_key(stage: Stage) -> None:
     first, *rest = notes(4, "a")
     stage.commit(first, *rest, *notes(4, "b"))
     stage.broker.refuse(first.id, times=3)
