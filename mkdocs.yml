@@ -136,8 +136,12 @@ nav:
   - For contributors:
       - explain/architecture.md
       - contributing/invariants.md
+      - contributing/conventions.md
+      - contributing/test-tiers.md
       - contributing/testing.md
+      - contributing/simulation.md
       - contributing/lab.md
       - contributing/benchmarks.md
       - contributing/private-names.md
+      - contributing/releasing.md
       - decisions/index.md
