@@ -1,83 +1,154 @@
-"""The performance tables, from bench/results/.
+"""The performance tables and the chart, from bench/results/.
 
-`python -m tests.docs.performance_tables` writes them into the page.
+`python -m tests.docs.performance_tables` writes them.
 """
 
-import tomllib
-from fnmatch import fnmatchcase
-from pathlib import Path
-from typing import NamedTuple
-
+from bench.report import recorded, rounded
 from tests.docs.generated import ROOT, filled, markdown_table
+from tests.docs.race_chart import chart
 
-RESULTS = ROOT / "bench/results"
-PAGE = ROOT / "docs/explain/performance.md"
-LAYOUT = tomllib.loads(Path(__file__).with_suffix(".toml").read_text("utf-8"))
-UNITS = {"messages/s": "/s", "us/transaction": " µs", "us/message": " µs", "messages": ""}
-UNITS |= {"/s": "/s", "per message": "", "per scrape": "", "at most": ""}
-
-
-class Result(NamedTuple):
-    """A row of a Markdown result file, which unlike the JSON has the direction of the goal."""
-
-    name: str
-    value: str
-    unit: str
-    baseline: str
-    ratio: str
-    goal: str
-    met: str
-
-    def with_unit(self, number: str) -> str:
-        unit = UNITS.get(self.unit, f" {self.unit}").replace(" %", "%").rstrip()
-        return number + unit if number else ""
-
-    @property
-    def bound(self) -> str:
-        goal = self.goal.replace("at most", "≤").replace("at least", "≥")
-        return goal if self.ratio else self.with_unit(goal)
-
-    @property
-    def verdict(self) -> str:
-        return ", **missed**" if self.met == "MISSED" else ""
-
-    @property
-    def summary(self) -> str:
-        ratio = f" ({self.ratio})" if self.ratio else ""
-        return self.with_unit(self.value) + ratio + self.verdict
+PAGES = (ROOT / "docs/explain/performance.md", ROOT / "README.md")
+CHART = ROOT / "docs/images/race.svg"
+USAGE = ("Rate", "Its CPU", "PostgreSQL's CPU", "Memory")
 
 
-def lookup(files: str, name: str) -> Result | None:
-    """Return the result that matches both patterns."""
-    results = [
-        Result(*(cell.strip() for cell in line.split("|")[1:-1]))
-        for path in RESULTS.glob(f"{files}.md")
-        for line in path.read_text("utf-8").splitlines()
-        if line.startswith("|")
+def ranged(suite, name):
+    return recorded(suite)[name].summary
+
+
+def median(suite, name):
+    result = recorded(suite)[name]
+    return rounded(result.value) + result.unit
+
+
+def usage(suite, case):
+    names = [f"{case}: {kind}" for kind in ("CPU", "database CPU", "memory")]
+    others = [median(suite, name) if name in recorded(suite) else "" for name in names]
+    return [ranged(suite, f"{case}: rate"), *others]
+
+
+def race():
+    rows = [
+        ("RabbitMQ", "RabbitMQ, Postroom", "one at a time"),
+        ("RabbitMQ", "RabbitMQ, Postroom", "unordered"),
+        ("RabbitMQ, `batch=100`", "RabbitMQ, Postroom batch=100", "unordered"),
+        ("RabbitMQ, 10 ms wait", "RabbitMQ with a wait, Postroom", "one at a time"),
+        ("RabbitMQ, 10 ms wait", "RabbitMQ with a wait, Postroom", "unordered"),
+        ("Kafka", "Kafka, Postroom", "per partition"),
+        ("Kafka, `batch=100`", "Kafka, Postroom batch=100", "batches"),
+        ("Kafka, 10 ms wait", "Kafka with a wait, Postroom", "one at a time"),
+        ("Kafka, 10 ms wait", "Kafka with a wait, Postroom", "per partition"),
     ]
-    matches = [result for result in results if fnmatchcase(result.name, name)]
-    assert len(matches) <= 1, f"{name!r} matches several results in {files}.md"
-    return matches[0] if matches else None
+    yield "Postroom on", "Against FastStream", "Ratio of the rates"
+    for label, case, peer in rows:
+        yield label, peer, ranged("consume", f"{case} / FastStream {peer}")
 
 
-def table(name: str) -> str:
-    layout = LAYOUT["tables"][name]
-    columns = layout["columns"]
-    rows = []
-    for label, pattern in layout["rows"]:
-        results = [lookup(files, pattern) for files in columns.values()]
-        assert any(results), f"no result matches {pattern!r}: edit performance_tables.toml"
-        rows.append([label, *_cells(results)])
-    return markdown_table(["Measurement", *columns, "Baseline", "Ratio", "Goal"], rows)
+def end_to_end():
+    yield "Services", "Highest steady rate", "p50", "p99"
+    for case in [name[: -len(": rate")] for name in recorded("end-to-end") if ": rate" in name]:
+        yield case, *(ranged("end-to-end", f"{case}: {kind}") for kind in ("rate", "p50", "p99"))
 
 
-def _cells(results: list[Result | None]) -> list[str]:
-    if len(results) == 1 and (result := results[0]):
-        amounts = map(result.with_unit, (result.value, result.baseline))
-        return [*amounts, result.ratio, result.bound + result.verdict]
-    goals = dict.fromkeys(result.bound for result in results if result and result.goal)
-    return [*(result.summary if result else "" for result in results), "", "", " or ".join(goals)]
+def tasks():
+    yield "Work", "Postroom", "Compared with", "Ratio"
+    for name, ratio in recorded("tasks").items():
+        work, _, peer = name.partition(", Postroom / ")
+        if peer and peer != "baseline":
+            ours = median("tasks", f"{work}, Postroom: rate")
+            theirs = median("tasks", f"{work}, {peer}: rate")
+            yield work, ours, f"{peer}: {theirs}", ratio.summary
+
+
+def debezium():
+    yield "Publisher", *USAGE
+    for system in ("Postroom", "Debezium"):
+        yield system, *usage("debezium", system)
+
+
+def sizing():
+    rows = [
+        ("Consumer on RabbitMQ, async SQLAlchemy", "consume", "RabbitMQ, Postroom"),
+        ("The same with `batch=100`", "consume", "RabbitMQ, Postroom batch=100"),
+        ("Consumer on RabbitMQ, sync SQLAlchemy", "consume", "RabbitMQ, Postroom sync"),
+        ("The same with `batch=100`", "consume", "RabbitMQ, Postroom sync batch=100"),
+        ("Consumer on RabbitMQ, Django", "consume", "RabbitMQ, Postroom Django"),
+        ("The same with `batch=100`", "consume", "RabbitMQ, Postroom Django batch=100"),
+        ("The same with `bulk_create`", "consume", "RabbitMQ, Postroom Django on_batch"),
+        ("Consumer on Kafka, async SQLAlchemy", "consume", "Kafka, Postroom"),
+        ("The same with `batch=100`", "consume", "Kafka, Postroom batch=100"),
+        ("Relay to RabbitMQ", "relay", "RabbitMQ, Postroom"),
+        ("The same with a single key", "relay", "RabbitMQ, one key"),
+        ("Relay to Kafka", "debezium", "Postroom"),
+        ("Relay to NATS", "relay", "NATS, Postroom"),
+        ("Relay to Redis", "relay", "Redis, Postroom"),
+        ("Producer that inserts a row, async SQLAlchemy", "put", "without"),
+        ("The same with a `put`", "put", "with a put"),
+        ("The README's `shop.py`, on SQLite", "embedded", "shop.py"),
+    ]
+    yield "Process", *USAGE
+    for label, suite, case in rows:
+        yield label, *usage(suite, case)
+
+
+def memory():
+    yield "Consumer", "After 40,000", "After 200,000"
+    for suite, option in (("memory-unbatched", ""), ("memory", ", `batch=100`")):
+        for broker in ("RabbitMQ", "Kafka"):
+            peaks = (median(suite, f"{broker}: {kind}") for kind in ("early memory", "memory"))
+            yield broker + option, *peaks
+
+
+def advice():
+    rows = {
+        "batch": ("One insert", "`batch=100`"),
+        "concurrency": ("A 100 ms handler", "`concurrency=32`"),
+        "partitions": ("The same in three processes", "`partitions=12`"),
+        "key": ("A 30 ms handler and one key", "1,000 keys"),
+    }
+    yield "Backlog", "Change", "Before", "After"
+    for name, labels in rows.items():
+        yield *labels, *(median("advice", f"{name}, {when}: rate") for when in ("before", "after"))
+
+
+def headlines():
+    rows = [
+        ("RabbitMQ", "RabbitMQ", "one at a time", "unordered"),
+        ("The same, and a wait of 10 ms", "RabbitMQ with a wait", "one at a time", "unordered"),
+        ("Kafka, four partitions", "Kafka", "per partition", None),
+        ("The same, and a wait of 10 ms", "Kafka with a wait", "per partition", None),
+    ]
+
+    def rate(case):
+        name = f"{case}: rate"
+        return median("consume", name) if name in recorded("consume") else ""
+
+    yield "Broker", "Postroom", "With `batch=100`", "FastStream in order", "FastStream unordered"
+    for label, scenario, *peers in rows:
+        systems = ["Postroom", "Postroom batch=100", *(f"FastStream {peer}" for peer in peers)]
+        yield label, *(rate(f"{scenario}, {system}") for system in systems)
+
+
+TABLES = {
+    "race": (race, "consume"),
+    "end to end": (end_to_end, "end-to-end"),
+    "tasks": (tasks, "tasks"),
+    "debezium": (debezium, "debezium"),
+    "sizing": (sizing, "consume relay debezium put embedded"),
+    "memory": (memory, "memory memory-unbatched"),
+    "advice": (advice, "advice"),
+    "headlines": (headlines, "consume"),
+}
+"""The headings and rows of each table, and the suites that measure it."""
+
+
+def table(name):
+    build, suites = TABLES[name]
+    headings, *rows = build()
+    return f"{markdown_table(headings, rows)}\nMeasured with `make bench ARGS='{suites}'`.\n"
 
 
 if __name__ == "__main__":
-    PAGE.write_text(filled(PAGE, table), "utf-8")
+    CHART.write_text(chart(), "utf-8")
+    for page in PAGES:
+        page.write_text(filled(page, table), "utf-8")

@@ -727,7 +727,7 @@ BUGS = {
         "self.tables.locked |= changed.keys()",
         "pass",
         "edit not seen",
-        seed=95,
+        seed=5,
     ),
     "debounced-call-is-not-repeated-after-a-failover": Bug(
         "consumer/stored/debounces.py", "self._failovers += 1", "pass", "edit not seen", seed=5

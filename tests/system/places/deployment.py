@@ -27,7 +27,7 @@ engine = sqlalchemy.create_engine(url, pool_pre_ping=True)
 def source_of(application, *, own_engine=True):
     """Return the README's code with URLs from the environment, and `submit(session, name)`."""
     readme = (HERE.parents[2] / "README.md").read_text()
-    tasks, messages = re.findall(r"```python[^\n]*\n(.*?)```", readme, re.DOTALL)
+    messages, *_, tasks = re.findall(r"```python[^\n]*\n(.*?)```", readme, re.DOTALL)
     if application == "messages":
         source = messages.partition("if __name__")[0]
         source = _replace(source, '"sqlite:///shop.db"', 'os.environ["DATABASE_URL"]')
