@@ -486,7 +486,10 @@ class Calls:
                 state.error = timeout.error()
             else:
                 seconds = min(leased_for, deadline - now, _LEASE_CHECK)
-                await asyncio.wait((task,), timeout=seconds)
+                if isinstance(task, asyncio.Task):
+                    await asyncio.sleep(0)  # a quick coroutine ends now, and needs no timer
+                if not task.done():
+                    await asyncio.wait((task,), timeout=seconds - (time.monotonic() - now))
                 if time.monotonic() - now > seconds + _LEASE_CHECK / 2:
                     await self._await_renewal(task, attempt)
 

@@ -29,8 +29,12 @@ class _Durations:
 
     def add(self, attempt: Attempt, began: float, now: float) -> None:
         self.total += now - began
-        self.connecting += min(attempt.connected, attempt.started, now) - began
-        self.in_handlers += max(min(attempt.returned, now) - attempt.started, 0)
+        if attempt.started > now:
+            self.connecting += now - began
+            return
+        self.connecting += (attempt.connected if attempt.batch else attempt.started) - began
+        has_returned = attempt.started <= attempt.returned < now
+        self.in_handlers += (attempt.returned if has_returned else now) - attempt.started
 
 
 class RunningAttempts:

@@ -53,7 +53,8 @@ class _Handler:
     last_failure: _Failure = field(default=_Failure(-math.inf, "", None))
 
 
-class Success(NamedTuple):
+@dataclass(slots=True)
+class Success:
     """A message that was handled."""
 
     at: float
