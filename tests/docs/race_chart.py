@@ -24,7 +24,7 @@ STYLE = """<style>
   @media (prefers-color-scheme: dark) { .page { fill: #161a21 } text { fill: #e8ecf2 } }
 </style>"""
 TITLE = "Messages per second of one process, with a transaction for each message"
-LEFT = 250
+LEFT = 270
 LONGEST = 440
 
 
