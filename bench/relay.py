@@ -15,9 +15,10 @@ from confluent_kafka import OFFSET_END, Consumer, TopicPartition
 from bench.apps.workload import Workload
 from bench.drain import Comparison, Figures, race, timed_drain
 from bench.report import ROOT, Result
-from bench.service import Service, new_topic, opened, postroom
+from bench.service import Service, new_topic, postroom
 from bench.testbed import Bench
 from postroom import Outbox
+from postroom.lab.async_helpers import connected
 from postroom.lab.servers.postgresql import free_port
 from postroom.stores.postgresql import PostgresqlStore
 
@@ -68,7 +69,7 @@ def publish(bench: Bench, broker: str, workload: Workload, *, by_debezium: bool 
 
 async def _put_backlog(workload: Workload) -> None:
     async with (
-        opened(PostgresqlStore(workload.database)) as store,
+        connected(PostgresqlStore(workload.database)) as store,
         asyncpg.create_pool(workload.database, min_size=3, max_size=3) as pool,
     ):
         outbox = Outbox(store)

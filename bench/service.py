@@ -5,8 +5,8 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Self
@@ -22,6 +22,7 @@ from bench.report import ROOT
 from bench.testbed import Bench
 from postroom import Settings
 from postroom.drivers import broker_of
+from postroom.lab.async_helpers import connected
 from postroom.stores.postgresql import PostgresqlStore
 
 _TABLES = (
@@ -66,7 +67,7 @@ class Service(ExitStack):
         return self
 
     async def _migrate(self) -> None:
-        async with opened(PostgresqlStore(self.workload.database)) as store:
+        async with connected(PostgresqlStore(self.workload.database)) as store:
             await store.migrate()
 
     def scalar(self, query: str) -> Any:
@@ -137,16 +138,6 @@ def _kill(process: psutil.Popen) -> None:
     process.wait()
 
 
-@asynccontextmanager
-async def opened(driver: Any) -> AsyncIterator[Any]:
-    """Yield an open store or broker."""
-    await driver.open()
-    try:
-        yield driver
-    finally:
-        await driver.close()
-
-
 @contextmanager
 def new_topic(bench: Bench, broker: str, workload: Workload) -> Iterator[Workload]:
     """Create a topic and a group of the same name; yield the workload with their address."""
@@ -164,18 +155,18 @@ def new_topic(bench: Bench, broker: str, workload: Workload) -> Iterator[Workloa
 
 
 async def _create_topic(workload: Workload) -> None:
-    async with opened(broker_of(Settings(broker=workload.broker))) as broker:
+    async with connected(broker_of(Settings(broker=workload.broker))) as broker:
         await broker.apply_topology({workload.topic: [workload.topic]})
 
 
 async def _drop_group(workload: Workload) -> None:
-    async with opened(broker_of(Settings(broker=workload.broker))) as broker:
+    async with connected(broker_of(Settings(broker=workload.broker))) as broker:
         await broker.drop_group(workload.topic)
 
 
 async def publish_backlog(workload: Workload) -> None:
     """Publish the workload's messages with the relay's driver."""
-    async with opened(broker_of(Settings(broker=workload.broker))) as broker:
+    async with connected(broker_of(Settings(broker=workload.broker))) as broker:
         for messages in workload.backlog(_PUBLISH_SIZE):
             errors = await broker.publish(messages, timeout=timedelta(minutes=1))
             if any(errors):

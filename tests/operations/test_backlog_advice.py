@@ -1,8 +1,10 @@
 """`status` and `doctor` advise a consumer that is behind, and no other."""
 
 import asyncio
+import itertools
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
 
@@ -100,20 +102,32 @@ async def test_partitions_are_advised_where_they_give_an_idle_process_work(
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize(("key", "text"), [(None, "`concurrency`"), ("hot", "the same key")])
-async def test_a_running_consumer_reports_its_bottleneck(app, key, text):
+@pytest.mark.parametrize(
+    ("key", "expected", "text"),
+    [(None, "concurrency", "`concurrency`"), ("hot", "key", "the same key")],
+)
+async def test_a_running_consumer_reports_its_bottleneck(app, key, expected, text, monkeypatch):
+    # With this clock stopped, the waiting handlers do not count as hung.
+    stopped = SimpleNamespace(monotonic=lambda: 0)
+    monkeypatch.setattr("postroom.consumer.attempts.bottleneck.time", stopped)
     billing = app.consumer("billing", begin=app.store.begin)
+    calls = itertools.count()
+    release = asyncio.Event()
 
     @billing.on("order", transaction=False)
     async def bill(_order):
-        await asyncio.sleep(0.4)
+        if next(calls) >= 5:
+            await release.wait()
 
     async def is_advised():
-        await asyncio.sleep(0.5)
-        return text in await advice(app)
+        reported = [worker.bottleneck for worker in await app.store.workers()]
+        return reported == [expected] and text in await advice(app)
 
-    await publish(app, 1_000, key)
+    await publish(app, 100, key)
     async with app.running_consumer(billing):
-        await until(is_advised, within=60)
+        try:
+            await until(is_advised, within=60)
+        finally:
+            release.set()
 
     assert await advice(app) == ""

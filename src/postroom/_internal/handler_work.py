@@ -4,9 +4,8 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
-from functools import cache
 from pathlib import Path
 from weakref import WeakKeyDictionary
 
@@ -87,28 +86,13 @@ def current_helper() -> WorkingThread | None:
 
 def children_of_thread(native_id: int | None) -> set[int]:
     """Only Linux lists them. The main thread has none of its own: all greenlets share it."""
-    if sys.platform == "linux" and native_id != os.getpid() and _may_have_children():
-        with suppress(OSError):  # the thread has ended
+    if sys.platform == "linux" and native_id != os.getpid():
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
             return _children(f"/proc/self/task/{native_id}")
+        except OSError:  # usually the process has no child, which `waitid` tells faster
+            pass
     return set()
-
-
-def _may_have_children() -> bool:
-    """Most processes have none, which `waitid` tells faster than /proc."""
-    if sys.platform == "linux" and (waitid := _waitid_with_gil()):
-        return waitid(os.P_ALL, 0, None, os.WEXITED | os.WNOHANG | os.WNOWAIT) == 0
-    return True
-
-
-@cache
-def _waitid_with_gil() -> Callable[..., int] | None:
-    """`os.waitid` releases the GIL, which costs each handler a switch of threads."""
-    try:
-        import ctypes  # noqa: PLC0415 - only handler threads need it
-
-        return ctypes.PyDLL(None).waitid
-    except (ImportError, AttributeError, OSError):
-        return None
 
 
 def _is_running_child(pid: int) -> bool:

@@ -99,10 +99,12 @@ def flush_for_check(caller: Caller) -> bool:
     asyncpg does not show that a transaction has failed, but its next write raises.
     """
     caller = caller() if isinstance(caller, scoped_session) else caller
-    is_asyncpg = _connection(caller).dialect.driver == "asyncpg"
-    is_noticed = not is_asyncpg or _will_write(caller)
+    if _connection(caller).dialect.driver != "asyncpg":
+        autoflush(caller)
+        return True
+    has_writes = _will_write(caller)
     autoflush(caller)
-    return is_noticed and (not is_asyncpg or len(_opened(caller)) == 1)
+    return has_writes and len(_opened(caller)) == 1  # or they may have used another connection
 
 
 def _will_write(caller: Connection | Session) -> bool:
@@ -230,7 +232,10 @@ def reported_setting(caller: Caller, setting: str) -> str | None:
 
 
 def reported_setting_async(caller: AsyncCaller, setting: str) -> str | None:
-    """Return it without I/O; with asyncpg also in a failed transaction (`flush_for_check`)."""
+    """Return a setting as last reported by the server, without I/O.
+
+    asyncpg also has a value in a failed transaction, which `flush_for_check` must rule out.
+    """
     connection = joined_connection(caller)
     if connection is None or connection.closed or connection.invalidated:
         return None
