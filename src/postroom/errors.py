@@ -6,6 +6,7 @@ PostroomError
 │   ├── InvalidMessage          a field would not survive a round trip unchanged
 │   └── MessageTooLarge         over the byte limit of a message or of a call
 ├── Undecodable                 a stored or received payload cannot be decoded
+├── CodecUnavailable            a codec cannot reach its schema registry
 ├── HandlerNeverEnded           the process died on every start of the handler
 ├── HandlerTimeout              the handler ran longer than its timeout
 ├── RetryAfter                  raised by a handler to delay its retry; in `postroom.retry`
