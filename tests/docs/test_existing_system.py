@@ -25,6 +25,18 @@ insert into old_outbox values
 create table old_inbox (message_id text, done boolean);
 insert into old_inbox values ('e-0', true), ('e-1', false);
 """
+README_PROGRAM = """
+import sqlalchemy
+engine = sqlalchemy.create_engine("sqlite:///shop.db")
+EXAMPLE
+@billing.on("order.created", into=dict)
+def bill(order):
+    print(order["eventId"])
+
+if __name__ == "__main__":
+    with app.begin() as session:
+        app.put(session, {"eventId": "e-1"}, {"eventId": "e-1"}, type="order.created")
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -111,3 +123,19 @@ def test_the_old_tables_the_producer_and_the_consumer(rabbitmq, tmp_path):
 
     assert moved.message_id == "1041"
     assert [line for line in printed.splitlines() if line.isdecimal()] == ["42"]
+
+
+@pytest.mark.soak
+@pytest.mark.filterwarnings("ignore:.*Connection is deprecated")
+def test_the_example_in_the_readme(rabbitmq, tmp_path):
+    (example,) = (block.text for block in blocks("README.md") if "Source(" in block.text)
+    example = example.replace("amqp://rabbit", rabbitmq)
+    (tmp_path / "shop.py").write_text(README_PROGRAM.replace("EXAMPLE", example))
+    with pika.BlockingConnection(pika.URLParameters(rabbitmq.partition("?")[0])) as connection:
+        channel = connection.channel()
+        channel.exchange_declare("shop", "fanout", durable=True)
+        channel.queue_declare("billing", durable=True)
+        channel.queue_bind("billing", "shop")
+    run("postroom --app shop:app init && python shop.py", tmp_path)
+
+    assert run("postroom --app shop:app run --until-empty", tmp_path) == "e-1\n"
