@@ -8,9 +8,11 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
+import sqlalchemy
 
 from postroom import RetryAfter, events
 from postroom.connections import aiosqlite_transactions, run, run_async, sqlite3_transactions
+from postroom.connections.sqlalchemy_sessions import sync_target
 from postroom.consumer import IgnoreStale, Mode, ParkGaps
 from postroom.errors import NoTransaction
 from postroom.inbox import Inbox
@@ -327,3 +329,32 @@ async def test_a_cancelled_handler_runs_again_on_postgresql(server, kind, mode, 
 
 async def test_a_cancelled_handler_runs_again_on_sqlite(simple):
     await cancelled_after_commit(simple, mode="direct")
+
+
+@pytest.mark.soak_except("session psycopg2-direct-1", "async scoped session asyncpg-store-first-5")
+@pytest.mark.parametrize(("mode", "batch"), [("direct", 1), ("store-first", 5), ("broker", 1)])
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if "session" in kind])
+@pytest.mark.parametrize("server", SERVERS)
+async def test_an_error_that_a_commit_listener_swallows_fails_the_attempt(
+    server, kind, mode, batch
+):
+    def audit(session):
+        with suppress(sqlalchemy.exc.DBAPIError):
+            session.execute(sqlalchemy.text(WRONG.sql))
+
+    def invoke(_order, context):
+        listener = audit if context.attempt == 1 else lambda _session: None
+        sqlalchemy.event.listen(sync_target(context.connection), "before_commit", listener)
+
+    async def invoke_async(order, context):
+        invoke(order, context)
+
+    async with postgresql_billing(kind, server) as billing:
+        billing.invoke = invoke_async if "async" in kind else invoke
+        await billing.publish(ORDER)
+        consumer = billing.consumer(**QUICK, mode=mode, batch=batch)
+
+        await billing.consume(consumer, until=lambda: billing.count(events.Committed))
+
+        assert billing.effects() == [("ann", 1)]
+        assert billing.count(events.HandlerFailed) == 1

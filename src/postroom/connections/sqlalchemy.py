@@ -5,6 +5,7 @@ import sqlite3
 import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 from typing import Any, TypeVar
 
 from sqlalchemy import Connection, Engine, QueuePool, event
@@ -16,7 +17,13 @@ from sqlalchemy.util import greenlet_spawn
 from postroom.connections import psycopg, psycopg2, sqlalchemy_steps
 from postroom.connections import sqlalchemy_sessions as sessions
 from postroom.connections.idle import PoolKind, handler_pools
-from postroom.connections.outages import FAILED, FailedTransaction, lost_savepoint
+from postroom.connections.outages import (
+    FAILED,
+    IN_FAILED_TRANSACTION,
+    FailedTransaction,
+    code_of,
+    lost_savepoint,
+)
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION
 from postroom.connections.savepoints import ENDED
@@ -349,6 +356,29 @@ def _dialect_of_session(caller: Any) -> str:
     except Exception:  # noqa: BLE001 - a router may need a mapper; joining reports that
         return ""
     return _STORES.get(name, name)
+
+
+def check_after_listeners(caller: Caller | AsyncCaller) -> list[Callable[[], None]]:
+    """Fail the commit if a `before_commit` listener has swallowed an error that prevents it.
+
+    The server would roll back without an error. Returns the functions that remove the checks.
+    """
+    session = sessions.sync_target(caller)
+    if not (isinstance(session, Session) and sessions.has_commit_listener(session)):
+        return []
+    return [
+        sessions.check_commit(connection, partial(_require_committable, connection))
+        for connection in sessions.joined_connections(session)
+    ]
+
+
+def _require_committable(connection: Connection) -> None:
+    try:
+        _require_healthy(connection)
+    except DBAPIError as error:
+        if code_of(error) == IN_FAILED_TRANSACTION:
+            raise FailedTransaction(FAILED) from error
+        raise
 
 
 def _require_healthy(caller: Caller) -> None:

@@ -157,6 +157,12 @@ def joined_before(session: Session) -> Connection | None:
     return connection if connection.engine is session.bind else None
 
 
+def joined_connections(session: Session) -> list[Connection]:
+    """Return the connections that `join` has returned in this transaction."""
+    transaction = session.get_transaction()
+    return [] if transaction is None else list(_joined.get(transaction, ()))
+
+
 def connections_of(session: Session) -> set[Connection]:
     """Return the connections that the session's transaction has opened."""
     transaction = session.get_transaction()

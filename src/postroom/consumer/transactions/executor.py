@@ -12,7 +12,13 @@ import asyncio
 import time
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    ExitStack,
+    nullcontext,
+    suppress,
+)
 from contextvars import Context as EmptyContext
 from contextvars import copy_context
 from dataclasses import dataclass, replace
@@ -25,7 +31,7 @@ from postroom._internal.observers import Observers
 from postroom._internal.tasks import timeout_after
 from postroom.codecs.unique import options_of
 from postroom.connections.at_once import Awaited
-from postroom.connections.await_check import HookAwaitCheck, running_task_or_thread
+from postroom.connections.await_check import HookAwaitCheck, is_sqlalchemy, running_task_or_thread
 from postroom.connections.commit_guard import CommitGuard
 from postroom.connections.detect import raises_commit_errors
 from postroom.connections.idle import handler_pools
@@ -178,7 +184,7 @@ class Executor:
         if isinstance(job, ThreadJob):
             in_thread = WorkingThread(work_of(scope.await_check), is_helper=False)
         try:
-            with in_thread, as_cause, span.current(), hook_check:
+            with in_thread, as_cause, span.current(), hook_check, ExitStack() as cleanup:
                 async with self._begin(job) as connection:
                     try:
                         transaction = Transaction(self, job, connection, scope)
@@ -196,6 +202,7 @@ class Executor:
                         if isinstance(error, Exception):
                             await discard_if_wrong_server(connection, error)
                         raise
+                    _check_after_listeners(connection, cleanup)
                     scope.is_committing = True
                     return result
         except Exception as error:
@@ -468,3 +475,11 @@ def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, 
         except BaseException as error:
             resume = steps.throw
             value = error
+
+
+def _check_after_listeners(connection: Any, cleanup: ExitStack) -> None:
+    if is_sqlalchemy(connection):
+        from postroom.connections import sqlalchemy  # noqa: PLC0415 - an extra
+
+        for remove_check in sqlalchemy.check_after_listeners(connection):
+            cleanup.callback(remove_check)
