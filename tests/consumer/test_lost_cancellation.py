@@ -12,7 +12,8 @@ from postroom.stores.memory import MemoryStore
 
 
 @pytest.mark.parametrize("driver", ["store", "broker"])
-async def test_it_stops_after_a_lost_cancellation(driver, monkeypatch):
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_it_stops_after_a_lost_cancellation(driver, is_cancelled, monkeypatch):
     monkeypatch.setattr("postroom._internal.tasks._CANCEL_INTERVAL", 0.05, raising=False)
     waiting, stop = asyncio.Event(), asyncio.Event()
 
@@ -42,8 +43,11 @@ async def test_it_stops_after_a_lost_cancellation(driver, monkeypatch):
     running = asyncio.create_task(consumer.run(Broker(), stop))
     await waiting.wait()
 
-    stop.set()
+    if is_cancelled:
+        running.cancel()
+    else:
+        stop.set()
     done, _ = await asyncio.wait([running], timeout=10)
 
     assert done == {running}
-    assert running.exception() is None
+    assert running.cancelled() if is_cancelled else running.exception() is None

@@ -101,14 +101,18 @@ class LaneOwner:
                     for worker in self._workers
                     for number in range(self._options.overlap)
                 ]
-                await stop.wait()
-                self._stopping.set()
-                self._wake_all()
-                store_hangs = await self._shut_down()
-                if loops:
-                    await asyncio.wait(loops)
-                for task in background:
-                    cancel_until_done(task)
+                try:
+                    await stop.wait()
+                    self._stopping.set()
+                    self._wake_all()
+                    store_hangs = await self._shut_down()
+                    if loops:
+                        await asyncio.wait(loops)
+                finally:
+                    # The group cancels only once, and a client's error can replace that.
+                    self._stopping.set()
+                    for task in background:
+                        cancel_until_done(task)
         except Exception as error:
             failure = error.reason if isinstance(error, PostroomError) else printable(repr(error))
             raise
