@@ -241,6 +241,27 @@ async def test_a_time_limit_kills_only_the_programs_of_its_attempt(app, monkeypa
 
 
 @on_linux
+async def test_a_time_limit_kills_the_program_of_a_shell_that_the_handler_has_killed(app):
+    shells = []
+
+    @app.task(transaction=False, time_limit=1)
+    async def convert(_name: str):
+        shell = await asyncio.create_subprocess_shell("sleep 40; true", stdout=subprocess.PIPE)
+        shells.append(shell)
+        try:
+            await shell.wait()
+        finally:
+            shell.kill()
+
+    async with working(app):
+        defer(app, convert, "a")
+        await drained(app)
+
+        # The pipe stays open for as long as the shell's child lives.
+        assert await asyncio.wait_for(shells[0].stdout.read(), 20) == b""
+
+
+@on_linux
 @pytest.mark.soak
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 @pytest.mark.parametrize("method", ["fork", "forkserver", "spawn"])

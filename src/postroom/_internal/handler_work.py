@@ -10,18 +10,33 @@ from pathlib import Path
 from weakref import WeakKeyDictionary
 
 _local = threading.local()
+_STATE, _START_TIME = 0, 19
+"""Their indexes among the fields of /proc/PID/stat that follow the command."""
 
 
 class HandlerWork:
     """What runs on behalf of one handler."""
 
-    __slots__ = ("children", "must_stop", "threads")
+    __slots__ = ("_descendants", "children", "must_stop", "threads")
 
     def __init__(self) -> None:
         self.threads: set[WorkingThread] = set()
         self.children: set[int] = set()
         """Process ids; `WorkingThread.children` has those of a thread that is still working."""
+        self._descendants: frozenset[tuple[int, int]] = frozenset()
+        """Process ids with their start times, which tell a reused id apart."""
         self.must_stop = False
+
+    def add_descendants(self, pids: Iterable[int]) -> None:
+        """Remember what these processes have started, because they may be killed before it."""
+        for pid in pids:
+            with suppress(OSError):  # it has ended
+                threads = Path(f"/proc/{pid}/task").iterdir()
+                children = {child for thread in threads for child in _children(thread)}
+                self._descendants |= {
+                    (child, at) for child in children if (at := start_time(child))
+                }
+                self.add_descendants(children)
 
     def add_children(self, pids: set[int]) -> None:
         """Also forget those that have exited, because their ids may be reused."""
@@ -31,7 +46,8 @@ class HandlerWork:
     def running_children(self) -> set[int]:
         """Return the handler's processes that have not exited."""
         of_threads = [thread.children() for thread in self.threads.copy()]
-        return set(filter(_is_running_child, self.children.union(*of_threads)))
+        children = set(filter(_is_running_child, self.children.union(*of_threads)))
+        return children | {pid for pid, at in self._descendants if start_time(pid) == at}
 
 
 _by_handler = WeakKeyDictionary[object, HandlerWork]()
@@ -101,6 +117,15 @@ def _is_running_child(pid: int) -> bool:
         with suppress(OSError):
             return os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None
     return False
+
+
+def start_time(pid: int) -> int:
+    """Return the clock ticks from the boot to the start of a process; 0 if it has exited."""
+    try:
+        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return 0
+    return 0 if fields[_STATE] == b"Z" else int(fields[_START_TIME])
 
 
 def is_of_multiprocessing(pid: int) -> bool:

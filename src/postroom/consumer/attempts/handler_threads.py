@@ -15,6 +15,7 @@ from postroom._internal.handler_work import (
     children_of_thread,
     is_of_multiprocessing,
     kill_with_descendants,
+    start_time,
     work_of,
 )
 from postroom.connections.interrupts import cancel_django_statements
@@ -23,8 +24,6 @@ from postroom.consumer.scope import ContextScope
 
 _FRAMES = 3
 _PLUMBING = re.compile(r"(postroom|asyncio|concurrent|contextlib|threading)\b")
-_START_TIME = 19
-"""Its index among the fields of /proc/PID/stat that follow the command."""
 
 
 class HandlerEnded(BaseException):
@@ -103,13 +102,12 @@ def _add_children_in_anyio(scope: ContextScope, seconds: float) -> None:
     in_anyio = anyio_threads(scope.await_check)
     for thread in threading.enumerate():
         if thread.ident in in_anyio:
-            with suppress(OSError):  # a child has ended
-                children = children_of_thread(thread.native_id)
+            children = children_of_thread(thread.native_id)
+            with suppress(OSError):  # a sandbox may hide /proc/uptime
                 work.add_children({pid for pid in children if _age(pid) <= seconds})
 
 
 def _age(pid: int) -> float:
     """Return the seconds since the process started, rounded down."""
-    fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    started = (int(fields[_START_TIME]) + 1) / os.sysconf("SC_CLK_TCK")
+    started = (start_time(pid) + 1) / os.sysconf("SC_CLK_TCK")
     return float(Path("/proc/uptime").read_text().split()[0]) - started

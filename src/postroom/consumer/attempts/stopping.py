@@ -168,8 +168,11 @@ class HandlerStopper:
         return TimeLimitError(f"handler {name} exceeded its time limit of {seconds:g} s")
 
     def _force(self, attempt: Attempt, error: HandlerTimeout) -> None:
+        if (scope := attempt.scope) is not None:
+            # Before the handler learns of it: a `finally` block that kills a shell orphans these.
+            work_of(scope.await_check).add_descendants(programs_of(scope))
         attempt.forced = error
-        place = "" if attempt.scope is None else location(attempt.scope)
+        place = "" if scope is None else location(scope)
         if place:  # the interruption destroys the evidence
             self._running.stats.note(attempt.message, f"{error}, while at {place}")
         self._tell(attempt)
