@@ -1,9 +1,11 @@
 """A schema registry that is down or slow makes no dead letter, and blocks no event loop."""
 
 import asyncio
-from dataclasses import replace
+from dataclasses import asdict, dataclass, replace
+from uuid import uuid4
 
 import pytest
+from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.serialization import IntegerDeserializer, StringDeserializer
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
@@ -16,12 +18,12 @@ from postroom.codecs.encoding import normalized
 from postroom.codecs.wire_fields import key_text
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.receiving.identifier import Identifier
-from postroom.errors import CodecUnavailable, Undecodable
+from postroom.errors import CodecUnavailable, InvalidMessage, Undecodable
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.store import Kept
 from tests.consumer.conftest import SHORT, OrderPlaced
 from tests.consumer.test_foreign_identity import DEAD, MODES, bare_consumer, until, warnings
-from tests.support.avro_orders import order_class
+from tests.support.avro_orders import ORDER, order_class
 
 
 def as_received(sent):
@@ -290,3 +292,31 @@ async def test_a_recorded_event_survives_the_outage_and_a_rollback(simple, engin
         await session.commit()
 
     assert await steps_in(simple.store, order) == [1]
+
+
+def test_a_timeout_that_the_caller_is_handling_is_no_outage(schema_registry):
+    order = order_class(schema_registry)
+
+    try:
+        raise TimeoutError("the payment gateway")  # noqa: TRY301
+    except TimeoutError:
+        with pytest.raises(InvalidMessage):
+            encode(order("a", "not a number"))
+        with pytest.raises(Undecodable):
+            decode(Message(type="avro-orders", topic="avro-orders", payload=b"not Avro"), order)
+
+
+def test_the_logical_type_uuid_fits_a_text_field(schema_registry):
+    schema = ORDER.replace('"string"', '{"type": "string", "logicalType": "uuid"}')
+    client = schema_registry.client()
+    serializer = AvroSerializer(client, schema, lambda order, _: asdict(order))
+
+    @message("uuid-orders", codec=Codec.from_serializers(serializer, AvroDeserializer(client)))
+    @dataclass
+    class Order:
+        order_id: str
+        step: int
+
+    order = Order(str(uuid4()), 1)
+
+    assert decode(encode(order), Order) == order

@@ -50,9 +50,16 @@ def _threads(_pid: int) -> DaemonThreads:
     return DaemonThreads("postroom-codec", idle_seconds=5)
 
 
-def outage_in(error: BaseException | None) -> CodecUnavailable | None:
-    """Return an outage if the error or one of its causes says nothing about the message."""
+def outage_in(
+    error: BaseException | None, handled: BaseException | None = None
+) -> CodecUnavailable | None:
+    """Return an outage if the error or one of its causes says nothing about the message.
+
+    `handled` is the exception that the codec's caller was handling, which is no cause.
+    """
     for _ in range(_MAX_CAUSES):
+        if error is handled:
+            return None
         if error is None or isinstance(error, CodecUnavailable):
             return error
         if _is_outage(error):

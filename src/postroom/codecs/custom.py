@@ -1,6 +1,7 @@
 """Encode and decode with the codec that a class names."""
 
 import json
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -58,7 +59,7 @@ def _encoded(codec: Codec, write: Callable[[], object], draft: Message, part: st
         raise InvalidMessage(f"the codec of {draft.type} gave {type(result).__name__}, not bytes")
     # Outside `except`, so that the error of a sensitive message has no context.
     shown = None if is_sensitive(draft) else cause
-    if codec.blocking and (outage := outage_in(cause)):
+    if codec.blocking and (outage := outage_in(cause, sys.exception())):
         raise outage from shown
     detail = type(cause).__name__ if shown is None else f"{type(cause).__name__}: {cause}"
     problem = f"the codec of {draft.type} cannot encode its {part}: {detail}"
@@ -91,12 +92,13 @@ def decode_key(codecs: Sequence[Codec], data: bytes, message: Message) -> str:
 
 
 def _decoded(codec: Codec, decode: Callable[..., object], *arguments: object) -> object:
+    handled = sys.exception()
     try:
         return decode(*arguments)
     except (Undecodable, UnknownType):
         raise
     except Exception as error:
-        if codec.blocking and (outage := outage_in(error)):
+        if codec.blocking and (outage := outage_in(error, handled)):
             raise outage from error
         raise ValueError(f"{type(error).__name__}: {error}") from error
 

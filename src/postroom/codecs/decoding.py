@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from datetime import date
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, TypeVar, cast
 from uuid import UUID
@@ -121,7 +121,14 @@ def _read_with_codec(
     if codec.is_json:
         return read(to_json(result))
     data = upcast_data(result, message, cls, since=upcasts.start, until=upcasts.stop)
-    return cast("T", from_data(data, cls))
+    try:
+        return cast("T", from_data(data, cls))
+    except JSON_ERRORS:
+        # Avro's logical type `uuid` gives a UUID, also where the class declares a `str`.
+        with suppress(*JSON_ERRORS):
+            kept = bytes, date, datetime, time, timedelta, Decimal
+            return cast("T", from_data(msgspec.to_builtins(data, builtin_types=kept), cls))
+        raise
 
 
 def _read_converted(message: Message, cls: type, max_bytes: int, read: Callable[[bytes], T]) -> T:
