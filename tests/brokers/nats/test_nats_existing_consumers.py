@@ -1,6 +1,7 @@
 """Publishing to streams that others own, and broker fields in both directions."""
 
 import pytest
+from nats.js.api import RePublish
 
 from postroom import Route, Source
 from postroom.broker import Destination
@@ -48,6 +49,20 @@ async def test_the_message_equals_that_of_the_plain_client(tmp_path, writer, the
     assert (ours.subject, ours.data) == (plain.subject, plain.data)
     assert {name: ours.headers[name] for name in ours.headers.keys() - added} == plain.headers
     assert (received.id, received.type, received.key) == ("1041", "order.paid", "o-1")
+
+
+async def test_a_stream_can_republish_to_another(writer, theirs):
+    name = f"{theirs.stream}-front"
+    republish = RePublish(src=name, dest=theirs.topic)
+    async with theirs.client() as connection:
+        jetstream = connection.jetstream()
+        await jetstream.add_stream(name=name, subjects=[name], republish=republish)
+        downstream = await jetstream.subscribe(theirs.topic)
+        try:
+            assert await send(writer, stored(id="7", topic=name), stream=name) == [None]
+            assert (await downstream.next_msg(timeout=30)).headers["Nats-Msg-Id"] == "7"
+        finally:
+            await jetstream.delete_stream(name)
 
 
 async def test_an_id_is_a_duplicate_only_on_the_same_subject(writer, theirs):

@@ -144,7 +144,8 @@ def id_scope(message: Message) -> bytes:
 
 
 def _lines(message: Message, stream: bytes, *, scoped: bool, exact: bool) -> list[bytes]:
-    found = [_common_lines(stream, message.type, message.content_type)]
+    # Another team's stream may republish its messages, with all headers, to a second stream.
+    found = [_common_lines(b"" if exact else stream, message.type, message.content_type)]
     if message.id:
         found.append(_id_lines(message, scoped=scoped))
     if message.key is not None:
@@ -208,7 +209,7 @@ def _id_lines(message: Message, *, scoped: bool) -> bytes:
 def _common_lines(stream: bytes, kind: str, content_type: str) -> bytes:
     """Return the header lines that are the same for many messages."""
     return (
-        line(EXPECTED_STREAM, stream)
+        (stream and line(EXPECTED_STREAM, stream))
         + line(TYPE, quoted(kind))
         + line(CONTENT_TYPE, quoted(content_type))
     )

@@ -167,8 +167,9 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
                     if not warned:
                         warned = True
                         _log.warning(
-                            "partition %s delivers nothing until JetStream redelivers %d earlier "
-                            "messages; if this lasts, check whether another client holds them",
+                            "the JetStream consumer %s delivers nothing until JetStream "
+                            "redelivers %d earlier messages; another client holds them, or has "
+                            "delayed their retry",
                             self._names.consumer(self._group),
                             missing - retrying,
                         )
