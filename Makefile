@@ -79,7 +79,7 @@ lint: $(DEV) ## Check style and format
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-mypy: $(DEV)
+mypy: $(DEV) ## Check the types of the source
 	$(BIN)/mypy
 
 types: mypy ## Check types: mypy on the source, and mypy and pyright on the public API

@@ -1,7 +1,9 @@
 """The reference pages name everything there is, and nothing else."""
 
+import inspect
 import re
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 
 import pytest
@@ -12,6 +14,7 @@ from postroom._internal.settings_reader import dotted_keys
 from postroom.cli.exit_codes import MEANINGS
 from postroom.cli.main import app
 from postroom.codecs import PutOptions
+from postroom.drivers import _BROKERS
 from postroom.settings import Settings, _table
 
 REFERENCE = Path(__file__).parents[2] / "docs" / "reference"
@@ -93,3 +96,18 @@ def test_every_public_name_is_in_the_reference(name: str) -> None:
 def test_every_option_of_a_put_is_in_the_reference() -> None:
     for name in PutOptions.__annotations__:
         assert f"`{name}`" in API
+
+
+# Objects, and an option that its driver reads from the URL itself.
+NOT_PARSED = {"url", "clock", "config", "credential", "session", "emulator"}
+
+
+@pytest.mark.parametrize("scheme", ["amqp", "kafka", "nats", "redis", "servicebus", "sqs"])
+def test_each_argument_of_a_broker_is_a_documented_url_option(scheme):
+    driver = _BROKERS[scheme]
+    arguments = inspect.signature(resolve_name(driver.class_path)).parameters.keys()
+    pages = (REFERENCE.parent / "drivers" / f"{name}.md" for name in ("index", driver.extra))
+    documented = re.findall(r"[`?&](\w+)", "".join(page.read_text() for page in pages))
+
+    assert arguments - NOT_PARSED == driver.options.keys(), "add it in drivers.py"
+    assert driver.options.keys() - set(documented) == set(), "add it to the driver's page"
