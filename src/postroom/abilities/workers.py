@@ -109,6 +109,8 @@ class Worker:
     """Messages per second in its last seconds of continuous work; 0 if that is unknown."""
     bottleneck: Bottleneck | None = None
     """What was saturated in those seconds."""
+    is_standing_by: bool = False
+    """Whether it waits for another consumer to leave an existing queue."""
 
     @property
     def is_alive(self) -> bool:

@@ -19,7 +19,6 @@ from postroom.connections import sqlalchemy_sessions as sessions
 from postroom.connections.idle import PoolKind, handler_pools
 from postroom.connections.outages import (
     FAILED,
-    IN_FAILED_TRANSACTION,
     FailedTransaction,
     code_of,
     lost_savepoint,
@@ -27,6 +26,7 @@ from postroom.connections.outages import (
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION
 from postroom.connections.savepoints import ENDED
+from postroom.connections.sqlstates import IN_FAILED_TRANSACTION
 from postroom.errors import NoTransaction, PutRefused
 from postroom.statement import Statement
 

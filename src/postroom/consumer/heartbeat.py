@@ -90,7 +90,8 @@ class Heartbeat:
         running = self._running
         cancellations = self._cancellations
         attempts = running.long(), self._awaiting_turn()
-        return attempts, running.is_stopping, cancellations.digest, cancellations.in_flight()
+        activity = running.is_stopping, running.is_standing_by
+        return attempts, activity, cancellations.digest, cancellations.in_flight()
 
     async def send_last(self) -> None:
         """Record the stop, unless the database is failing."""
@@ -193,6 +194,7 @@ class Heartbeat:
             awaiting_turn=self._awaiting_turn(),
             cancellations=self._cancellations.digest,
             cancelling=self._cancellations.in_flight(),
+            is_standing_by=self._running.is_standing_by,
             rate=round(usage.rate, 2) if usage else 0,
             bottleneck=find_bottleneck(usage, self._stats.recent, options) if usage else None,
         )

@@ -506,7 +506,7 @@ class Operations:
         consumers: Sequence[Consumer] = (),
         archive: Path | str | None = None,
     ) -> Change:
-        """Publish sent messages again; consumers drop those that they have already handled.
+        """Publish sent messages again; consumers with an inbox drop those that they have handled.
 
         The selection needs `ids` or `since`, and no `consumer`. Refused with DuplicateRisk if a
         message is older than `retention.inbox` or a prune's cutoff, unless `allow_duplicates` is

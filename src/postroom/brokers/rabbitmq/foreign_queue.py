@@ -39,6 +39,7 @@ _random = random.SystemRandom()
 class ForeignSubscription(Subscription):
     """Stands by while the queue has another consumer, unless `single_active` is off."""
 
+    is_standing_by = False
     _has_warned = False
 
     async def start(self, connection: Connection, prefetch: int) -> None:
@@ -72,10 +73,12 @@ class ForeignSubscription(Subscription):
             self.group,
             self.queues[0],
         )
+        self.is_standing_by = True
         idle_polls = 0
         while idle_polls < _GRACE_POLLS or not await self._take_over(connection):
             await asyncio.sleep(_POLL_SECONDS * _random.uniform(0.5, 1.5))
             idle_polls = 0 if await self._consumers(connection) else idle_polls + 1
+        self.is_standing_by = False
         _log.info("%s has taken over queue %s", self.group, self.queues[0])
 
     async def _take_over(self, connection: Connection) -> bool:

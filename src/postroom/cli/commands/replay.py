@@ -68,7 +68,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Publish sent messages again; consumers drop those that they have handled."""
+    """Publish sent messages again; consumers with an inbox drop those that they have handled."""
     selection = parse_selection(
         ids, consumer=consumer, type_name=type_name, key=key, route=route, since=since, until=until
     )

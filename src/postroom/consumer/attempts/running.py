@@ -51,12 +51,19 @@ class RunningAttempts:
         self.are_recorded = False
         """Whether the store has the tables for heartbeats."""
         self.is_stopping = False
+        self.deliveries: object = None
+        """What the current subscription iterates over."""
         self.tick = max(min(options.lease.total_seconds() / 15, 1), 0.05)
         """Seconds between two looks at the attempts."""
         self.turns = process_turns()
         """Shared by the consumers of one process."""
         self._ended = _Durations()
         _in_process.add(self)
+
+    @property
+    def is_standing_by(self) -> bool:
+        """Whether the subscription waits for another consumer to leave an existing queue."""
+        return getattr(self.deliveries, "is_standing_by", False)
 
     def begin(self, attempt: Attempt) -> None:
         """Add the attempt; `end` must follow."""

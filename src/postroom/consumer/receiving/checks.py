@@ -1,7 +1,9 @@
 """Detect setup mistakes that lose or reorder messages; used at run time and by `doctor`."""
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Iterator
+from functools import partial
 from itertools import combinations
 
 from postroom._internal.cache import BoundedCache
@@ -14,6 +16,7 @@ from postroom.message import Message
 from postroom.route import Routes, is_pattern
 from postroom.store import Query, Store
 
+_REBIND_SECONDS = 15.0
 _SAMPLE = 200
 _ONE_TOPIC_FIX = (
     "send all types of an aggregate to one topic: set `topic` in their route or in @message. If "
@@ -109,6 +112,22 @@ class SubscriptionChecks:
         for issue in issues:
             self._warn(issue)
         return tuple(f"{issue.problem} ({issue.fix})" for issue in issues)
+
+    async def keep_bound(self) -> None:
+        """Bind again until cancelled: an exchange that its owner recreates loses its bindings.
+
+        Raises BrokerUnavailable if one is missing.
+        """
+        options, broker = self._options, self._broker
+        if not (options.source.exchanges and isinstance(broker, SubscriptionChecker)):
+            return
+        check = partial(broker.check_subscription, options.group, options.topics)
+        while True:
+            await asyncio.sleep(_REBIND_SECONDS)
+            for issue in await check(repair=False):
+                if not issue.advisory:
+                    self._warn(issue)
+            await check(repair=True)
 
     def received(self, message: Message) -> None:
         """Warn if a key arrives on two topics; keys passed to `put` are only visible here."""

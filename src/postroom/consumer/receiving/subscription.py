@@ -159,6 +159,8 @@ class Subscription:
                 return
             worker = self._worker()
             watching = asyncio.create_task(self._watch(worker))
+            binding = asyncio.create_task(self._keep_bound(checks))
+            self._running.deliveries = deliveries
             pausing = asyncio.create_task(self._end_at_pause())
             try:
                 with self._catch_up.receiving(broker, worker.pending) as position:
@@ -172,7 +174,9 @@ class Subscription:
                         worker.add(identified)
             finally:
                 self._ending = True
+                self._running.deliveries = None
                 cancel_until_done(watching)
+                cancel_until_done(binding)
                 pausing.cancel()
                 if self._operator_pause.current:
                     await unless_stopped(worker.end(), self._operator_pause.resumed)
@@ -262,6 +266,13 @@ class Subscription:
         if isinstance(worker, KeyScheduler):
             with suppress(Exception), self._state.ending_on_error():  # `run` raises it
                 await self._stalls.watch(worker)
+
+    async def _keep_bound(self, checks: SubscriptionChecks) -> None:
+        with suppress(Exception), self._state.ending_on_error():  # `run` raises it
+            try:
+                await checks.keep_bound()
+            except BrokerUnavailable as error:
+                self._state.end(error.reason)
 
     async def _pause(self, error: str, failures: int, stop: asyncio.Event) -> int:
         """Wait until the database can be used again; return the number of failures so far.

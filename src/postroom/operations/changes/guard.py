@@ -5,6 +5,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
+from postroom import ids
 from postroom._internal.clock import span
 from postroom._internal.reserved_rows import CANCELLED_BY
 from postroom.connections.commit_guard import ENDED_BY_HANDLER
@@ -21,6 +22,7 @@ from postroom.operations.selection import Selection, scan_rows
 from postroom.operations.sources import Sources
 from postroom.store import Query, Store, consumer_of
 
+_GENERATED_IDS = (ids.own, ids.native, ids.position, ids.every_delivery)
 _NAMED_CAUSES = 5
 _AUDIT_RECORDS = 1000
 
@@ -173,6 +175,18 @@ def prune_risk(*, sent: timedelta, inbox: timedelta | None) -> str | None:
     )
 
 
+def discard_warnings(refs: Sequence[MessageRef], consumers: Sequence[Consumer]) -> Iterator[Notice]:
+    """Warn if the ids come from the producer's data, so that a corrected message has the same."""
+    names = {consumer_of(ref.route) for ref in refs if not isinstance(ref.source, BrokerSource)}
+    for consumer in consumers:
+        if consumer.name in names and consumer.ids not in _GENERATED_IDS:
+            message = (
+                f"{consumer.name} drops later messages with a discarded id, even corrected ones; "
+                "if the producer will send one again with the same id, keep its dead letter"
+            )
+            yield Notice(code="id_stays_used", message=message)
+
+
 def replay_warnings(
     refs: Sequence[MessageRef], other_causes: Mapping[MessageRef, str]
 ) -> Iterator[Notice]:
@@ -194,9 +208,8 @@ def replay_warnings(
     if keys := [ref.key for ref in refs if ref.key is not None and not ref.blocks]:
         others = " (and others)" if len(set(keys)) > 1 else ""
         message = (
-            f"the key {keys[0][:100]!r}{others} was released or never parked: if later messages "
-            "of that key were delivered meanwhile or are still waiting, they have overtaken the "
-            "dead one, and the replay is out of order"
+            f"the replay may be out of order for the key {keys[0][:100]!r}{others}: the key is not "
+            "parked, so its later messages run before the replayed one"
         )
         yield Notice(code="out_of_order", message=message)
     if earlier := overtaken(refs, list(other_causes)):

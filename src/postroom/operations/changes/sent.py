@@ -1,6 +1,6 @@
 """Plan to publish sent messages again, or to let a consumer reprocess handled ones."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass, field, replace
 
 from postroom._internal.clock import to_micros
@@ -79,8 +79,18 @@ class SentPlan(Plan):
         sources.warnings += unknown_order(order.doubtful_keys())
         if self.consumer is None:
             sources.warnings += await overtaking_warnings(sources, order)
+            self._warn_of_destinations({row.route for row in order.selected()})
         if home.abilities.positioned is None and any(seqs != sorted(seqs) for seqs in self.seqs):
             sources.warnings.append(_UNORDERED)
+
+    def _warn_of_destinations(self, routes: Collection[str]) -> None:
+        for route in self.sources.postroom.routes:
+            if route.destination and route.name in routes:
+                self.sources.warn(
+                    "duplicate_risk",
+                    f"route {route.name} publishes to other services; one without an inbox "
+                    "repeats the messages that it has already handled",
+                )
 
     async def risk(self) -> str | None:
         """Check the age of messages that are published again."""

@@ -10,7 +10,7 @@ from postroom.message import Message, State
 from postroom.operations.changes.change import Plan
 from postroom.operations.changes.execute import Executor
 from postroom.operations.changes.forecast import Replayed
-from postroom.operations.changes.guard import replay_risk, replay_warnings
+from postroom.operations.changes.guard import discard_warnings, replay_risk, replay_warnings
 from postroom.operations.changes.hooks import warn_of_remaining_hooks
 from postroom.operations.changes.model import Action
 from postroom.operations.changes.order import MAX_BATCH, in_action_order, in_key_order
@@ -43,6 +43,7 @@ async def plan_unsent(
     if action == "replay":
         sources.warnings += replay_warnings(refs, selected.other_causes)
     elif action == "discard":
+        sources.warnings += discard_warnings(refs, sources.consumers)
         await warn_of_remaining_hooks(sources, refs)
     elif action == "retry":
         query = query_of(with_spellings(scan.scope.selection), State.DEAD)

@@ -65,7 +65,8 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
 
     `broker` is the environment variable that holds the URL of the broker in question.
     """
-    states_own_fix = " handlers" in error.reason or CANNOT_OPEN in error.reason
+    is_foreign = "owner to create it" in error.reason or "owner create it" in error.reason
+    states_own_fix = is_foreign or " handlers" in error.reason or CANNOT_OPEN in error.reason
     match error:
         case StoreUnavailable():
             return (
@@ -73,13 +74,13 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
                 if too_many_connections(error)
                 else "nothing was changed; set POSTROOM_STORE if another database is meant"
             )
-        case TopologyMissing():
+        case TopologyMissing() if not is_foreign:
             return (
                 "messages wait in the outbox meanwhile; if it exists under another name, add that "
                 f"to the URL in {broker}, as in ?exchange=NAME for RabbitMQ or ?stream=NAME for "
                 "NATS"
             )
-        case BrokerUnavailable():
+        case BrokerUnavailable() if not is_foreign:
             return f"messages wait in the outbox meanwhile; set {broker} if another is meant"
         case SettingsError() if "`begin`" in error.reason and not states_own_fix:
             return "correct the consumer's `begin`; `postroom doctor MODULE:CONSUMER` checks it"

@@ -16,6 +16,7 @@ from postroom.broker import (
     Introduced,
     Keeper,
     QueueStatus,
+    Source,
     TopicsIntroduced,
     TopologyPruner,
 )
@@ -83,6 +84,7 @@ def find_problems(
         yield _problem(ProblemCode.DEAD_LETTERS, "", keys, "held", "list")
     for broker in status.brokers:
         yield from _queue_problems(status, broker, sources, limits)
+        yield from _unread_topics(broker, sources)
         yield from _stranded_messages(status, broker, sources.postroom.name)
 
 
@@ -187,6 +189,20 @@ def _stranded_messages(
             yield _problem(ProblemCode.NO_WORKER, about, queue.stranded, consumer=name)
 
 
+def _unread_topics(broker: BrokerStatus, sources: Sources) -> Iterator[StatusFinding]:
+    """A consumer on Kafka continues without a missing topic, and pauses only if all are missing."""
+    if sources.postroom.brokers[broker.name].name != "kafka":
+        return
+    for consumer in sources.consumers:
+        listed = {queue.topic for queue in broker.queues or () if queue.group == consumer.group}
+        unread = [topic for topic in consumer.topics if topic not in listed]
+        if 0 < len(unread) < len(consumer.topics):
+            problem = f"these topics are missing, or may not be read: {', '.join(unread)}"
+            about, name = f"group {consumer.group}", consumer.name
+            command = "doctor", CONSUMER_PATH
+            yield _problem(ProblemCode.NO_SUBSCRIPTION, about, problem, *command, consumer=name)
+
+
 def _pause_of(group: str, status: Status, outbox: str | None) -> Pause | None:
     name = consumer_of_group(outbox, group)
     return next((inbox.operator_pause for inbox in status.consumers if inbox.name == name), None)
@@ -265,8 +281,11 @@ def _unhandled_fix(name: str, sources: Sources) -> str:
     """Say how to stop a type from arriving; a command for its stored messages follows."""
     brokers = sources.postroom.brokers
     is_bound = any(isinstance(broker, TopologyPruner) for broker in brokers.values())
+    order = ""
     for consumer in sources.consumers:
         if consumer.name == name:
+            if consumer.source != Source() and not consumer.key_from:
+                order = "if it has no key, later messages pass it until you pause the consumer; "
             can_prune = isinstance(brokers.get(consumer.broker or ""), TopologyPruner)
             is_bound = can_prune and consumer.source.queue is None
     stop = 'set errors={UnknownType: "ignore"}, or'
@@ -275,10 +294,7 @@ def _unhandled_fix(name: str, sources: Sources) -> str:
             f"remove its binding with `postroom topology {CONSUMER_PATH} --prune` or, on a shared "
             'topic, set errors={UnknownType: "ignore"}; then'
         )
-    return (
-        f"deploy its handler; if the type is unwanted, {stop} delete the stored messages that "
-        "block their keys"
-    )
+    return f"{order}deploy its handler; if the type is unwanted, {stop} delete its stored messages"
 
 
 def _queue_problems(
@@ -338,6 +354,12 @@ def worker_notices(status: Status, consumers: Sequence[Consumer]) -> Iterator[No
         message = f"consumer {name} has no worker, and {reason}"
         yield StatusNotice(code=ProblemCode.NO_WORKER, message=message, consumer=name)
     for inbox in status.consumers:
+        if {worker.is_standing_by for worker in inbox.workers if worker.is_alive} == {True}:
+            message = (
+                f"consumer {inbox.name} receives nothing, because another program is reading its "
+                "queue; its workers take over when that one stops"
+            )
+            yield StatusNotice(code=ProblemCode.NO_WORKER, message=message, consumer=inbox.name)
         if count := sum(len(worker.awaiting_turn) for worker in inbox.workers if worker.is_alive):
             waiting = f"consumer {inbox.name}: {counted(count, 'message')} cannot start"
             yield Notice(code="awaiting_turn", message=f"{waiting}, because {AWAITS_TURN}")
