@@ -4,6 +4,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from postroom import Source
 from postroom.brokers.kafka.poller import Poller
 from tests.brokers.kafka.test_kafka_partition import partition, record
 
@@ -18,7 +19,7 @@ from tests.brokers.kafka.test_kafka_partition import partition, record
     ],
 )
 def test_a_partition_pauses_at_its_share(waiting, in_flight, paused):
-    poller = Poller({}, {}, Mock(), prefetch=500, session_timeout=10, starts={})
+    poller = Poller({}, {}, Mock(), prefetch=500, session_timeout=10, source=Source(), starts={})
     for number, count in enumerate(waiting):
         assigned = poller.partitions["t", number] = partition()
         for offset in range(count + in_flight):

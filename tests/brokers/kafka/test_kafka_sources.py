@@ -10,9 +10,11 @@ from confluent_kafka.admin import AdminClient, NewPartitions
 from sqlalchemy.ext.asyncio import create_async_engine
 
 import postroom
+from postroom.brokers.kafka.mapping import record_of, without_copied_identity
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.supervisor import require_shareable
 from postroom.errors import BrokerUnavailable, SettingsError
+from postroom.operations import Operations
 from postroom.testing.conformance.broker_stage import receive
 from tests.brokers.kafka.fixtures import (
     dead_letters,
@@ -121,7 +123,7 @@ async def test_a_takeover_skips_the_history_but_not_the_downtime(reader, log, to
         assert await values(deliveries, 2) == [5, 6]
 
     assert warning.advisory
-    assert "all of their 3 records" in warning.problem
+    assert "all of their records (3)" in warning.problem
 
 
 @soak
@@ -320,3 +322,73 @@ def test_two_consumers_may_not_split_a_topic(kafka_client):
     with pytest.raises(SettingsError, match="only a part of orders"):
         broker.set_source("audit", source, broker_retries=False)
     assert [part.foreign for part in broker.topology({"billing@acme": ["acme.orders"]})] == [True]
+
+
+async def test_a_takeover_skips_nothing_if_the_last_handled_record_is_gone(
+    reader, log, topic, group
+):
+    send(log, topic, {0: [1], 1: [2]})
+    with old_consumer(log, group) as consumer:
+        consumer.commit(offsets=[TopicPartition(topic, 0, 1)], asynchronous=False)
+    admin = AdminClient({"bootstrap.servers": log.servers})
+    [deletion] = admin.delete_records([TopicPartition(topic, 0, 1)]).values()
+    deletion.result(30)
+
+    assert await (await reader("latest")).lag({"billing": [topic]}) == {"billing": 1}
+
+
+@pytest.mark.parametrize(("finished", "is_reported"), [(0, False), (1, True)])
+async def test_a_stop_reports_records_that_the_old_consumer_would_repeat(
+    reader, log, topic, caplog, finished, is_reported
+):
+    send(log, topic, {0: [1, 2]})
+
+    async with subscribe(await reader(), topic) as deliveries:
+        received = [await receive(deliveries), await receive(deliveries)]
+        await received[finished].ack()
+
+    assert ("would repeat them" in caplog.text) == is_reported
+
+
+ORDERED = postroom.Message(
+    id="m-1",
+    type="ordered",
+    topic="ordered",
+    payload=b"1",
+    version=3,
+    headers={"postroom-sensitive": "true", "tenant": "acme"},
+)
+
+
+async def test_copied_headers_do_not_identify_a_record_with_another_value(reader, log, topic):
+    for value in (b"1", b"2"):
+        put(log.servers, topic, value, headers=record_of(ORDERED).headers, partition=0)
+    broker = await reader()
+
+    samples = await broker.sample([topic], group="billing", limit=2)
+    async with subscribe(broker, topic) as deliveries:
+        mirrored, derived = [(await receive(deliveries)).message for _ in range(2)]
+
+    assert (mirrored.id, mirrored.type, mirrored.version) == ("m-1", "ordered", 3)
+    assert (derived.id, derived.type, derived.version) == ("", topic, None)
+    assert derived.headers == {**ORDERED.headers, "postroom-id": "m-1", "postroom-type": "ordered"}
+    assert [sample.message for sample in samples] == [mirrored, derived]
+
+
+def test_a_digest_that_an_older_release_has_forwarded_is_ignored():
+    headers = list((dict(record_of(ORDERED).headers) | {"postroom-id": b"m-2"}).items())
+
+    assert without_copied_identity(headers, b"2") == headers
+
+
+async def test_status_reports_one_missing_topic_among_several(kafka_client, topic, tmp_path):
+    url = f"sqlite:///{tmp_path}/shop.db"
+    async with postroom.Postroom.from_url(url, broker=kafka_client()) as app:
+        await app.store.migrate()
+        source = postroom.Source(topics=[topic, f"{topic}-gone"])
+        app.consumer("billing", source=source).on("order")(lambda _: None)
+
+        [finding] = (await Operations(app).status()).findings
+
+    assert finding.code == "no_subscription"
+    assert finding.problem.endswith(f"read: {topic}-gone")

@@ -314,7 +314,8 @@ class KafkaBroker:
         if errors:
             raise BrokerUnavailable(self._explain(group, errors))
         config = self._consumer_config(group, prefetch=limit)
-        return await _in_thread(read_samples, config, readable, limit, self._timeout)
+        has_source = self._names.sources.of(group) != Source()
+        return await _in_thread(read_samples, config, readable, limit, self._timeout, has_source)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the topics that these groups need, including their dead-letter topics."""
@@ -447,7 +448,7 @@ class KafkaBroker:
         answer = (await self._admin().describe_topics([name], self._timeout))[name]
         if isinstance(answer, Topic):
             return []
-        reason = answer.reason.removesuffix(f"; {APPLY}")
+        reason = answer.reason.partition(f"; {APPLY}")[0]
         problem = f"{reason}, so a dead letter of the group {group!r} would block its partition"
         fix = APPLY if is_missing(answer) else 'grant write access, or use mode="direct"'
         return [Problem(problem=problem, fix=fix, advisory=True)]
@@ -461,7 +462,7 @@ class KafkaBroker:
             return []
         problem = (
             f"the group {self._names.group(group)!r} has no offset for {len(plan.offsets)} of its "
-            f"partitions, so all of their {plan.unread} records are handled"
+            f"partitions, so it would handle all of their records ({plan.unread})"
         )
         fix = 'check that name; if its old consumer skipped them, set Source(start="latest")'
         return [Problem(problem=problem, fix=fix, advisory=True)]
@@ -548,6 +549,7 @@ class KafkaBroker:
         subscription = Subscription(
             self._consumer_config(group, prefetch),
             readable,
+            source=self._names.sources.of(group),
             starts=starts,
             prefetch=prefetch,
             session_timeout=self._session_timeout,

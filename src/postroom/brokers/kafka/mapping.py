@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection, Mapping
 from datetime import datetime
 from functools import lru_cache
 from typing import Any, NamedTuple
+from zlib import crc32
 
 from postroom._internal.clock import nearest_moment, to_micros
 from postroom._internal.cloudevents import OURS, SPECVERSION, Binding
@@ -13,7 +14,7 @@ from postroom.brokers.mapping import decode_text, invalid_unicode, is_binary
 from postroom.codecs import received
 from postroom.codecs.validation import MAX_KEY_BYTES
 from postroom.errors import RefusedForGood
-from postroom.message import FIELDS, NO_HEADERS, Message
+from postroom.message import FIELDS, NO_HEADERS, SENSITIVE, Message
 
 PREFIX = "postroom-"
 ID, TYPE, CONTENT_TYPE = "postroom-id", "postroom-type", "postroom-content-type"
@@ -21,17 +22,21 @@ VERSION = "postroom-version"
 DELIVER_AT, EXPIRES_AT = "postroom-deliver-at", "postroom-expires-at"
 HEADERS = "postroom-headers"
 """All of a message's headers as a JSON object: Debezium cannot split that column."""
+DIGEST = "postroom-digest"
+"""Checksums of the id and the value, which show that another program has copied our headers."""
 
 # Extra headers of a dead letter: its origin and the reason.
 TOPIC, PARTITION, OFFSET = "postroom-topic", "postroom-partition", "postroom-offset"
 REASON, DIED_AT, GROUP = "postroom-reason", "postroom-died-at", "postroom-group"
 
 RESERVED = frozenset(
-    {ID, TYPE, CONTENT_TYPE, VERSION, DELIVER_AT, EXPIRES_AT, HEADERS}
+    {ID, TYPE, CONTENT_TYPE, VERSION, DELIVER_AT, EXPIRES_AT, HEADERS, DIGEST}
     | {TOPIC, PARTITION, OFFSET, REASON, DIED_AT, GROUP}
 )
 _ESCAPE = "postroom-header-"
 """Prefix for header names that the driver reserves."""
+_KEPT_IF_COPIED = (_ESCAPE, SENSITIVE, OURS)
+"""Without the last, copied CloudEvents attributes would replace a new record's id and type."""
 _EVENTS = Binding("ce_")
 _EVENT_TYPE = "content-type"
 """The content type header of the CloudEvents binding and of many other producers."""
@@ -85,7 +90,8 @@ def record_of(message: Message) -> Record:
     try:
         identity = message.id.encode()
         kind, content_type, bound = _type_headers(message.type, message.content_type)
-        headers: Headers = [(ID, identity), kind, content_type]
+        digest = b"%08x %08x" % (crc32(identity), crc32(message.payload))
+        headers: Headers = [(ID, identity), kind, content_type, (DIGEST, digest)]
         bound += len(identity) + len(message.payload)
         for name, text in message.headers.items():
             data = text.encode()
@@ -277,6 +283,25 @@ def message_of(
     if binary_key or value is None or has_typed_headers or FIELDS in message.headers:
         message = _with_received_fields(message, binary_key, value, headers)
     return received(message, typed=TYPE in reserved)
+
+
+def without_copied_identity(headers: Headers, value: bytes | None) -> Headers:
+    """Remove our headers if another program has copied them to a record with another value.
+
+    The id and the type remain as ordinary headers, for a consumer's rules.
+    """
+    by_name = dict(headers)
+    of_id, _, of_value = (by_name.get(DIGEST) or b"").partition(b" ")
+    # Release 0.5 forwards a digest like any other header, beside a new id.
+    is_for_this_id = of_id == b"%08x" % crc32(by_name.get(ID) or b"")
+    if not is_for_this_id or of_value == b"%08x" % crc32(value or b""):
+        return headers
+    escaped = ((_ESCAPE + name if name in {ID, TYPE} else name, data) for name, data in headers)
+    return [
+        (name, data)
+        for name, data in escaped
+        if not name.startswith(PREFIX) or name.startswith(_KEPT_IF_COPIED)
+    ]
 
 
 def _is_copy(name: str, headers: Mapping[str, bytes]) -> bool:

@@ -60,6 +60,8 @@ class Partition:
     """One more than the highest offset that arrived."""
     delivered: int = 0
     """One more than the highest offset that was delivered."""
+    finished: int = 0
+    """One more than the highest offset that is done."""
     reserved: int = 0
     """The reserve that Kafka has confirmed; only records below it may be delivered."""
     committed: tuple[int, int] | None = None
@@ -106,6 +108,7 @@ class Partition:
         self.in_flight.discard(record.offset)
         del self.pending[record.offset]
         self.size -= record.size
+        self.finished = max(self.finished, record.offset + 1)
 
     def release(self, record: Received) -> None:
         """Redeliver the record, ahead of all later ones."""
@@ -160,6 +163,11 @@ class Partition:
         return next(iter(self.pending)) if self.pending else self.end
 
     @property
+    def has_gap(self) -> bool:
+        """Whether this or an earlier consumer may have finished a record after the position."""
+        return bool(self.pending) and next(iter(self.pending)) < max(self.finished, self.seen)
+
+    @property
     def needs_reserve(self) -> bool:
         """Whether the next record cannot be delivered until a higher reserve is committed."""
         return bool(self._free) and self._free[0] >= self.reserved
@@ -198,7 +206,7 @@ class Partition:
             self._held,
         ):
             collection.clear()
-        self.size = self.delivered = 0
+        self.size = self.delivered = self.finished = 0
         self.reserved = self.seen = 0
 
     def _queue(self, record: Received) -> None:

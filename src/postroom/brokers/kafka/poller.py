@@ -3,6 +3,7 @@
 Only this thread uses the Kafka consumer, and it keeps polling however long handlers take.
 """
 
+import logging
 import threading
 import time
 from collections.abc import Iterable, Mapping
@@ -21,9 +22,10 @@ from confluent_kafka import Message as KafkaMessage
 # Tracing libraries replace `confluent_kafka.Consumer` with one that fails on binary trace headers.
 from confluent_kafka.cimpl import Consumer
 
+from postroom.broker import Source
 from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.errors import ConnectionState, describe, error_of
-from postroom.brokers.kafka.mapping import headers_of, message_of
+from postroom.brokers.kafka.mapping import headers_of, message_of, without_copied_identity
 from postroom.brokers.kafka.partition import (
     Partition,
     Received,
@@ -34,6 +36,7 @@ from postroom.brokers.kafka.partition import (
 )
 from postroom.brokers.kafka.start import commit_start
 
+_log = logging.getLogger("postroom.kafka")
 _TICK = 0.05
 _COMMIT_INTERVAL = 0.1
 _COMMIT_TIMEOUT = 10.0
@@ -55,6 +58,14 @@ PartitionKey = tuple[str, int]
 
 _TERMINAL = frozenset({codes.UNKNOWN_TOPIC, codes.UNKNOWN_PARTITION, codes.FATAL})
 """Client-side errors that end the subscription."""
+_STALE_OFFSET = (
+    "partition %d of %s is read from its beginning, because its offset was committed for another "
+    "topic of that name: the topic was created again, or mirrored from another cluster"
+)
+_GAP = (
+    "partition %d of %s stops at offset %d, but later records may have been handled; a consumer "
+    "without this inbox would repeat them, so run with concurrency=1 before you go back to one"
+)
 
 
 class PollerEvents(Protocol):
@@ -87,6 +98,7 @@ class Poller:
         *,
         prefetch: int,
         session_timeout: float,
+        source: Source,
         starts: Mapping[PartitionKey, int],
     ) -> None:
         """Prepare to consume `topics`, a mapping of names to topic ids.
@@ -104,6 +116,8 @@ class Poller:
         self._state = ConnectionState()
         self._config = {**config, "error_cb": self._on_error, "on_commit": self._on_commit}
         self._topics = topics
+        self._has_source = source != Source()
+        self._is_takeover = source.group is not None
         self._starts = starts
         self._events = events
         self._prefetch = prefetch
@@ -192,7 +206,7 @@ class Poller:
         for message in messages:
             error = message.error()
             if error is None:
-                records.append(_received(message))
+                records.append(_received(message, has_source=self._has_source))
             elif error.code() > 0 or error.code() in _TERMINAL or error.fatal():
                 # Positive codes come from the broker. The client reports them only if retrying
                 # cannot help, but still keeps retrying.
@@ -286,9 +300,10 @@ class Poller:
             for one in known:
                 # Kafka drops the offsets of a deleted topic, but a consumer that was stopping or
                 # had not noticed may have committed them again for the recreated topic.
-                if one.offset == OFFSET_INVALID or is_stale_commit(
-                    one.metadata, self._topics[one.topic]
-                ):
+                is_stale = is_stale_commit(one.metadata, self._topics[one.topic])
+                if is_stale:
+                    _log.warning(_STALE_OFFSET, one.partition, one.topic)
+                if one.offset == OFFSET_INVALID or is_stale:
                     one.offset = OFFSET_BEGINNING
                 start = None if one.offset == OFFSET_BEGINNING else one.offset
                 self.partitions[one.topic, one.partition] = Partition(
@@ -382,18 +397,21 @@ class Poller:
         with self.lock:
             for partition in self.partitions.values():
                 partition.lost = True
+                if self._is_takeover and partition.has_gap:
+                    _log.warning(_GAP, partition.number, partition.topic, partition.position)
             self.partitions.clear()
         with suppress(KafkaException, RuntimeError):
             consumer.close()
 
 
-def _received(message: KafkaMessage) -> tuple[PartitionKey, Received]:
+def _received(message: KafkaMessage, *, has_source: bool) -> tuple[PartitionKey, Received]:
     topic = message.topic() or ""
     key, value, headers = message.key(), message.value(), headers_of(message.headers)
     offset = message.offset()
+    trusted = without_copied_identity(headers, value) if has_source else headers
     record = Received(
         offset=-1 if offset is None else offset,
-        message=message_of(topic, key, value, headers),
+        message=message_of(topic, key, value, trusted),
         key=key,
         value=value,
         headers=headers,

@@ -15,7 +15,13 @@ from confluent_kafka import Message as KafkaRecord
 from postroom._internal.external import Published
 from postroom.broker import Sample
 from postroom.brokers.kafka.errors import describe, error_of
-from postroom.brokers.kafka.mapping import ID, headers_of, message_of, native_id_of
+from postroom.brokers.kafka.mapping import (
+    ID,
+    headers_of,
+    message_of,
+    native_id_of,
+    without_copied_identity,
+)
 from postroom.brokers.kafka.offsets import PartitionId, offsets_at, retained_offsets
 from postroom.brokers.kafka.topics import Topic
 from postroom.chain import OUTBOX
@@ -55,7 +61,11 @@ def is_truncated(config: Mapping[str, Any], topic: Topic, since_ms: int, timeout
 
 
 def read_samples(
-    config: Mapping[str, Any], topics: Mapping[str, Topic], limit: int, timeout: float
+    config: Mapping[str, Any],
+    topics: Mapping[str, Topic],
+    limit: int,
+    timeout: float,
+    has_source: bool,
 ) -> list[Sample]:
     """Return the newest records of these topics, oldest first. Raises KafkaException."""
     with closing(Consumer(dict(config))) as consumer:
@@ -69,7 +79,9 @@ def read_samples(
     for record in read_records(config, ranges):
         by_partition[_partition_of(record)].append(record)
     merged = heapq.merge(*by_partition.values(), key=lambda record: record.timestamp()[1])
-    return [_sample(record, topics) for record in deque(merged, maxlen=limit)]
+    return [
+        _sample(record, topics, has_source=has_source) for record in deque(merged, maxlen=limit)
+    ]
 
 
 def read_records(
@@ -83,10 +95,13 @@ def read_records(
             )
 
 
-def _sample(record: KafkaRecord, topics: Mapping[str, Topic]) -> Sample:
+def _sample(record: KafkaRecord, topics: Mapping[str, Topic], *, has_source: bool) -> Sample:
     topic, partition = _partition_of(record)
+    headers = headers_of(record.headers)
+    if has_source:
+        headers = without_copied_identity(headers, record.value())
     return Sample(
-        message=message_of(topic, record.key(), record.value(), headers_of(record.headers)),
+        message=message_of(topic, record.key(), record.value(), headers),
         native_id=native_id_of(topic, partition, record.offset() or 0, record.timestamp()[1]),
         is_partitioned=topics[topic].partitions > 1,
     )

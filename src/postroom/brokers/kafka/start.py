@@ -84,7 +84,9 @@ def _last_handled_ms(
         for key, offset in committed.items()
     }
     times = (record.timestamp()[1] for record in read_records(config, ranges))
-    return max(times, default=OFFSET_END)
+    # If retention has deleted what it handled last, all remaining records are newer.
+    is_deleted = any(0 < offset <= retained[key].start for key, offset in committed.items())
+    return max(times, default=0 if is_deleted else OFFSET_END)
 
 
 def commit_start(

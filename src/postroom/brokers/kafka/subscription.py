@@ -8,6 +8,7 @@ from typing import Any
 
 from postroom._internal.clock import LONGEST
 from postroom._internal.tasks import wait_at_most
+from postroom.broker import Source
 from postroom.brokers.kafka.mapping import native_id_of
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.poller import PartitionKey, Poller
@@ -33,6 +34,7 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         config: Mapping[str, Any],
         topics: Mapping[str, Topic],
         *,
+        source: Source,
         starts: Mapping[PartitionKey, int],
         prefetch: int,
         session_timeout: float,
@@ -59,7 +61,13 @@ class Subscription(AsyncIterator["KafkaDelivery"]):
         self._probing: asyncio.Task[None] | None = None
         ids = {name: topic.id for name, topic in topics.items()}
         self.poller = Poller(
-            config, ids, self, starts=starts, prefetch=prefetch, session_timeout=session_timeout
+            config,
+            ids,
+            self,
+            source=source,
+            starts=starts,
+            prefetch=prefetch,
+            session_timeout=session_timeout,
         )
 
     async def join(self) -> None:

@@ -352,4 +352,4 @@ def is_missing(answer: Topic | BrokerError) -> bool:
 def _missing(name: str, error: KafkaError) -> str:
     if error.code() in _FORBIDDEN:
         return f"no permission to use the topic {name}: {describe(error)}"
-    return f"there is no topic {name}; {APPLY}"
+    return f"there is no topic {name}; {APPLY} for your consumers, but not another team's topic"

@@ -62,7 +62,7 @@ def unreadable(names: Names, group: str, topic: str, error: BrokerError) -> Prob
         fix = "correct Source(topics=...), or ask the topic's owner to create it"
     else:
         fix = APPLY
-    reason = error.reason.removesuffix(f"; {APPLY}")
+    reason = error.reason.partition(f"; {APPLY}")[0]
     return Problem(problem=f"the group {group!r} cannot subscribe: {reason}", fix=fix)
 
 
