@@ -18,6 +18,7 @@ from postroom import (
     ParkGaps,
     Postroom,
     Query,
+    Route,
     Settings,
     Source,
     State,
@@ -34,7 +35,7 @@ from postroom.consumer.receiving.identity import identity_error
 from postroom.consumer.receiving.ordering import slot_of
 from postroom.errors import SettingsError, Undecodable, UnknownType
 from postroom.operations import Operations, Selection
-from postroom.route import matches_pattern
+from postroom.route import Routes, matches_pattern
 from postroom.testing.delivering import deliver
 from postroom.testing.handler_check import check_handler_async
 from tests.consumer.conftest import SHORT, numbers
@@ -586,3 +587,58 @@ async def test_deliver_gives_only_equal_messages_the_same_position(simple):
 
 async def test_an_empty_key_field_is_no_key(simple):
     assert identify(consumer_of(simple, **RULES), foreign("created", "", 1)).message.key is None
+
+
+@pytest.mark.parametrize("errors", [{}, {UnknownType: "ignore"}])
+async def test_the_handler_of_a_topic_keeps_its_messages_when_they_get_a_type(simple, errors):
+    typed = Message(type="shop.Created", topic="orders", payload=b"{}")
+    handled = []
+    consumer = bare_consumer(simple, errors=errors)
+    consumer.on("orders")(lambda received: handled.append(received.id))
+
+    await deliver(consumer, typed, typed)
+
+    assert handled == [typed.id]
+
+
+async def test_a_message_that_fits_the_handlers_of_a_type_and_a_topic_is_reported(simple):
+    forwarded = Message(type="ordered", topic="baked", payload=b"{}")
+    consumer = bare_consumer(simple, source=Source(topics=["ordered", "baked"]), concurrency=1)
+    consumer.on("ordered", "baked")(lambda _: None)
+    fixes = []
+
+    identified = identify(consumer, forwarded, lambda _, fix: fixes.append(fix))
+
+    assert identified.message.type == "ordered"
+    assert "type_from=ids.topic()" in fixes[0]
+
+
+@pytest.mark.parametrize(
+    ("exchange", "source", "expected"),
+    [
+        ("billing", Source(exchanges=["shop"]), "created"),
+        ("billing", Source(), "created"),
+        ("shop", Source(exchanges=["shop"]), "invoices"),
+        (None, Source(exchanges=["shop"]), "invoices"),
+    ],
+)
+async def test_the_topic_of_a_route_to_another_exchange_is_not_bound(
+    simple, exchange, source, expected
+):
+    routes = Routes([Route(exchange=exchange, topic="invoices")])
+    consumer = bare_consumer(simple, source=source, routes=routes)
+    consumer.on("created")(lambda _: None)
+
+    assert consumer.topics == (expected,)
+
+
+@pytest.mark.parametrize(("rule", "codes"), [(RULES["ids"], ["id_stays_used"]), (ids.own, [])])
+async def test_a_discard_warns_if_a_corrected_message_would_have_the_same_id(simple, rule, codes):
+    consumer = consumer_of(simple, **RULES | {"ids": rule})
+    await simple.publish(foreign("created", "a", 1, total="?"))
+    await simple.consume(consumer, until=until(simple, events.DeadLettered, 1))
+    operations = Operations(Postroom(Settings(), store=simple.store, broker=simple.broker))
+
+    change = operations.discard_dead(Selection(consumer="billing"), consumers=[consumer])
+
+    assert [warning.code for warning in (await change.preview()).warnings] == codes

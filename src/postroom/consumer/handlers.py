@@ -16,6 +16,7 @@ from postroom._internal.arguments import check_arguments, check_run
 from postroom._internal.clock import check_span
 from postroom._internal.durations import Duration, to_timedelta
 from postroom._internal.reserved_rows import NO_HANDLER
+from postroom.broker import Source
 from postroom.chain import OUTBOX
 from postroom.codecs import PutOptions, decode
 from postroom.codecs.encoding import may_block
@@ -380,17 +381,16 @@ class Handlers:
         """Yield each handled type's current name, and the topic given for it."""
         return ((names[0], topic) for topic, names in self._topics)
 
-    def topics(self, routes: Routes, given: Sequence[str] = ()) -> tuple[str, ...]:
+    def topics(self, routes: Routes, source: Source) -> tuple[str, ...]:
         """Return the topics of the handled types, in registration order.
 
         A topic given at registration takes precedence over the topic of the type's route. The
-        topics of a source, `given`, replace all but those given at registration.
+        topics of the source replace all but those given at registration.
         """
-        topics = dict.fromkeys(self._prefix + topic for topic in given)
+        topics = dict.fromkeys(self._prefix + topic for topic in source.topics)
         for topic, names in self._topics:
-            for name in names if topic or not given else ():
-                route = routes.of_type(name)
-                topics[self._prefix + (topic or (route and route.topic) or name)] = None
+            for name in names if topic or not source.topics else ():
+                topics[self._prefix + (topic or _routed_topic(name, routes, source))] = None
         return tuple(topics)
 
     def keyed(self, routes: Routes) -> Iterator[KeyedType]:
@@ -778,3 +778,15 @@ def batch_context(contexts: Sequence[Any]) -> object:
     """Return the context of a batch handler, given those of its events."""
     kind = BatchContext if isinstance(contexts[0], Context) else AsyncBatchContext
     return kind(connection=contexts[0].connection, each=contexts)
+
+
+def _routed_topic(name: str, routes: Routes, source: Source) -> str:
+    """Return a type's topic. That of a route to another exchange does not apply to this source."""
+    route = routes.of_type(name)
+    if route is None or not route.topic:
+        return name
+    destination = route.destination
+    read = {*source.exchanges, source.queue, source.stream}
+    goes_elsewhere = destination and destination.name_for(name, route.topic) not in read
+    # A named queue may be bound to the route's exchange.
+    return name if goes_elsewhere and (source.exchanges or not source.queue) else route.topic

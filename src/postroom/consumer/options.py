@@ -375,7 +375,7 @@ class ConsumerOptions:
     @property
     def topics(self) -> tuple[str, ...]:
         """The topics that it subscribes to."""
-        return self.handlers.topics(self.routes or Routes(), self.source.topics)
+        return self.handlers.topics(self.routes or Routes(), self.source)
 
     def subscribes_to(self, topic: str) -> bool:
         """Return whether one of its topics is this one, or a pattern that matches it."""

@@ -12,7 +12,7 @@ from typing import Any
 from uuid import UUID
 
 from postroom._internal.cache import BoundedCache
-from postroom.broker import Delivery
+from postroom.broker import Delivery, Source
 from postroom.codecs import flaw
 from postroom.codecs.custom import decode_key
 from postroom.codecs.decoding import TEXT_FIELDS, Body
@@ -59,6 +59,8 @@ class Rules:
         self._options = options
         self._handlers = options.handlers
         self._max_bytes = options.max_payload_bytes
+        self._topic_handlers = self._handlers.names() if options.source != Source() else {}
+        """The handled types; with a source, any of them may be the name of a topic."""
         self._warn = warn
         self._warnings = BoundedCache[str, None]()
         """The reported problems; an evicted one is reported again."""
@@ -81,8 +83,8 @@ class Rules:
             raise _error(f"it has no id that could be read: {why}")
         tried = "" if rule in (own, native, every_delivery) else f" by {_title(rule)}"
         raise _error(
-            f"it has no id{tried}, so duplicates cannot be detected; set `ids` on the consumer to "
-            "take the id from elsewhere"
+            f"it has no id{tried}, so duplicates cannot be detected; unless the message is "
+            "malformed, set `ids` on the consumer to take the id from elsewhere"
         )
 
     def type_of(self, delivery: Delivery, body: Body) -> str:
@@ -95,13 +97,27 @@ class Rules:
                     "it has no type, so `errors` would ignore all messages of its source; set "
                     "`type_from` on the consumer"
                 )
-            return message.type
+            return self._type_or_topic(message)
         name = _read_text("type_from", rule, delivery, body)
         is_untyped = message.type in {"", message.topic}
         if name is None and is_untyped and message.type not in self._handlers.names():
             # Otherwise a misspelled rule would give every type to the topic's only handler.
             raise _error(f"it has no type by {_title(rule)}; correct `type_from` on the consumer")
         return name or message.type
+
+    def _type_or_topic(self, message: Message) -> str:
+        """A handler for a source's topic keeps its messages when a producer starts to type them."""
+        if message.type == message.topic or message.topic not in self._topic_handlers:
+            return message.type
+        if self._handlers.find(message) is None:
+            return message.topic
+        self.warn(
+            f"a message on the topic {message.topic} has the type {message.type}, so the handler "
+            "of that type gets it, and not the topic's",
+            "if another service forwards it with its headers, set `type_from=ids.topic()`, and "
+            "add the topic to `ids` with `ids.joined`",
+        )
+        return message.type
 
     def _has_name_of_source(self, message: Message) -> bool:
         source = self._options.source
@@ -273,8 +289,8 @@ def _read(option: str, rule: Rule, delivery: Delivery, body: Body) -> object:
         raise
     except Exception as error:
         raise _error(
-            f"its {_FIELDS[option]} could not be found by {_title(rule)}; correct `{option}` on "
-            "the consumer"
+            f"its {_FIELDS[option]} could not be found by {_title(rule)}; unless the message is "
+            f"malformed, correct `{option}` on the consumer"
         ) from error
 
 
