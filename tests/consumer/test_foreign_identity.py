@@ -18,6 +18,7 @@ from postroom import (
     ParkGaps,
     Postroom,
     Query,
+    RetryAfter,
     Route,
     Settings,
     Source,
@@ -642,3 +643,24 @@ async def test_a_discard_warns_if_a_corrected_message_would_have_the_same_id(sim
     change = operations.discard_dead(Selection(consumer="billing"), consumers=[consumer])
 
     assert [warning.code for warning in (await change.preview()).warnings] == codes
+
+
+async def test_a_new_subscription_does_not_shorten_the_backoff_of_an_open_delivery(simple):
+    attempts = []
+
+    def invoke(event, _context):
+        attempts.append(event.order_number)
+        if event.order_number == "a":
+            raise RetryAfter("1h")
+        if attempts == ["a", "b"]:
+            raise LookupError
+
+    simple.invoke = invoke
+    options = {"mode": "broker", "concurrency": 1, "probe": SHORT.backoff, **RULES}
+    consumer = consumer_of(simple, errors={LookupError: "pause"}, **options)
+    await simple.publish(foreign("created", "a", 1), foreign("created", "b", 1))
+
+    await simple.consume(consumer, until=until(simple, events.Committed, 1))
+
+    assert simple.count(events.Subscribed) == 2
+    assert attempts == ["a", "b", "b"]

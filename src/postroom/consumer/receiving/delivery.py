@@ -62,6 +62,7 @@ from postroom.relay.plan import EXPIRED
 from postroom.retry import RetryAfter
 from postroom.store import Kept
 
+_TIMER_PRECISION = 0.02
 _MAX_STORED = 500
 """The maximum number of messages that `store-first` stores in one transaction."""
 
@@ -87,6 +88,8 @@ class DeliveryProcessor:
         self._emit = acks.observers.emit
         self._failed_attempts = BoundedCache[str, int]()
         """By id: the attempts that the broker has not counted; an eviction restarts the count."""
+        self._retry_at = BoundedCache[str, float]()
+        """By id: when an open delivery is due, because a new subscription redelivers it at once."""
 
     async def work(self, delivery: Delivery, backlog: Backlog) -> bool | timedelta:
         """Process a delivery of the current subscription; return whether its key may continue.
@@ -97,10 +100,19 @@ class DeliveryProcessor:
             if is_revoked(delivery):
                 await self._drop_revoked(delivery)
                 return False
+            if self._retry_at and (delay := self._remaining_delay(delivery)):
+                return delay
             result = await self._process(delivery, backlog, may_wait=self._broker_retries)
         if isinstance(result, Locked):
             return result.delay
         return result not in (Result.FAILED, Result.RETURNED)
+
+    def _remaining_delay(self, delivery: Delivery) -> timedelta | None:
+        seconds = self._retry_at.get(delivery.message.id, 0) - asyncio.get_running_loop().time()
+        if seconds > _TIMER_PRECISION:
+            return timedelta(seconds=seconds)
+        self._retry_at.pop(delivery.message.id, None)
+        return None
 
     async def batch_work(self, deliveries: Sequence[Delivery]) -> BatchOutcome:
         """Handle the deliveries in one transaction, and acknowledge them."""
@@ -303,6 +315,8 @@ class DeliveryProcessor:
                 if retry.attempted:
                     self._failed_attempts[delivery.message.id] = attempt
                 self._emit(retry_event(self._consumer, delivery.message, attempt, retry, error))
+                now = asyncio.get_running_loop().time()
+                self._retry_at[delivery.message.id] = now + retry.delay.total_seconds()
                 return Locked(retry.delay)
         return await self._failed(delivery, error, attempt)
 
