@@ -137,7 +137,8 @@ def _read_converted(message: Message, cls: type, max_bytes: int, read: Callable[
     first, *others = candidates(document, message.content_type, cls)
     if not first:
         raise ValueError(
-            "the payload is empty, as in a Kafka tombstone; handle it as bytes or as a Message"
+            "the payload is empty, as in a Kafka tombstone; handle it with into=bytes, or by its "
+            "type name without `into`"
         )
     try:
         return read(first)

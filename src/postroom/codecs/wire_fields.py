@@ -29,6 +29,8 @@ def with_stored_fields(
         record_key = None
     headers, typed_headers = _split_headers(given.headers or {})
     earlier = BrokerFields.from_header(headers.pop(FIELDS, "{}"))
+    for name in earlier.headers.keys() & headers.keys():
+        headers[name] = headers[name].replace("\0", "\\x00")  # a driver leaves NUL in the text
     message = replace(message, key=key, payload=b"" if given.payload is None else given.payload)
     earlier = _unchanged_part(earlier, message.with_headers(headers))
     fields = BrokerFields(

@@ -7,7 +7,7 @@ import pytest
 from postroom.broker_fields import BrokerFields
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.mapping import message_of, record_of
-from postroom.codecs.encoding import normalized
+from postroom.codecs.encoding import encode, normalized
 from postroom.errors import NotAttempted, RefusedForGood, RefusedForNow
 from postroom.message import FIELDS
 from postroom.testing.conformance.broker_stage import receive
@@ -143,3 +143,13 @@ def test_other_fields_are_refused_by_name(options, name):
     for check in (KafkaBroker().check_fields, record_of):
         with pytest.raises(RefusedForGood, match=name):
             check(stored(**options))
+
+
+def test_a_header_with_nul_can_be_forwarded():
+    header = ("hop", b"\0\0\0\1")
+    received = message_of("orders", b"k", b"{}", [("postroom-id", b"m-1"), header])
+
+    assert header in record_of(encode(received)).headers
+    assert (
+        header in record_of(encode({}, type="next", topic="next", headers=received.headers)).headers
+    )
