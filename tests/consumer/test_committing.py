@@ -331,7 +331,7 @@ async def test_a_cancelled_handler_runs_again_on_sqlite(simple):
     await cancelled_after_commit(simple, mode="direct")
 
 
-@pytest.mark.soak_except("session psycopg2-direct-1", "async scoped session asyncpg-store-first-5")
+@pytest.mark.soak_except("session psycopg2-direct-1", "async session psycopg-broker-1")
 @pytest.mark.parametrize(("mode", "batch"), [("direct", 1), ("store-first", 5), ("broker", 1)])
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if "session" in kind])
 @pytest.mark.parametrize("server", SERVERS)

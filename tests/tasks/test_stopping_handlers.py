@@ -241,7 +241,10 @@ async def test_a_time_limit_kills_only_the_programs_of_its_attempt(app, monkeypa
 
 
 @on_linux
-async def test_a_time_limit_kills_the_program_of_a_shell_that_the_handler_has_killed(app):
+async def test_a_time_limit_kills_the_program_of_a_shell_that_the_handler_has_killed(
+    app, monkeypatch
+):
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 2)  # the handler must end first
     shells = []
 
     @app.task(transaction=False, time_limit=1)
