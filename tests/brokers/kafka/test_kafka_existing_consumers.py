@@ -73,7 +73,11 @@ class Service:
         assert producer.flush(30) == 0
         ours, theirs = [], []
         for record in await self.published():
-            headers = [pair for pair in record.headers() if not pair[0].startswith("postroom-")]
+            headers = [
+                pair
+                for pair in record.headers()
+                if not pair[0].startswith(("postroom-", "x-postroom-"))
+            ]
             sender = theirs if headers == record.headers() else ours
             sender.append((record.key(), record.value(), record.partition(), headers))
         assert len(theirs) == len(pairs)

@@ -31,7 +31,9 @@ def stored(topic="orders", properties=None, **fields):
 
 
 def user_headers(headers):
-    own = [(name, data) for name, data in headers if not name.startswith("postroom-")]
+    own = [
+        (name, data) for name, data in headers if not name.startswith(("postroom-", "x-postroom-"))
+    ]
     return sorted(own, key=lambda header: header[0])
 
 

@@ -365,7 +365,7 @@ async def test_key_and_headers_are_used(broker: KafkaBroker, log: Sandbox, topic
         "postroom-id": b"0192",
         "postroom-type": KIND.encode(),
         "postroom-content-type": b"application/json",
-        "postroom-digest": b"32957420 a3a6bf43",
+        "x-postroom-digest": b"32957420 a3a6bf43",
         "traceparent": b"00-1",
         "postroom-header-postroom-id": b"theirs",
         "postroom-version": b"3",
@@ -390,7 +390,7 @@ def _size(topic: str, payload: int) -> int:
         "postroom-id": b"x",
         "postroom-type": KIND.encode(),
         "postroom-content-type": b"application/json",
-        "postroom-digest": b"00000000 00000000",
+        "x-postroom-digest": b"00000000 00000000",
     }
     del topic
     # Attributes, two deltas, key, length and value, number of headers; each length one byte.

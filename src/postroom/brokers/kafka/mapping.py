@@ -22,8 +22,11 @@ VERSION = "postroom-version"
 DELIVER_AT, EXPIRES_AT = "postroom-deliver-at", "postroom-expires-at"
 HEADERS = "postroom-headers"
 """All of a message's headers as a JSON object: Debezium cannot split that column."""
-DIGEST = "postroom-digest"
-"""Checksums of the id and the value, which show that another program has copied our headers."""
+DIGEST = "x-postroom-digest"
+"""Checksums of the id and the value, which show that another program has copied our headers.
+
+Releases up to 0.5 would refuse to forward a message with a new header that starts with `PREFIX`.
+"""
 
 # Extra headers of a dead letter: its origin and the reason.
 TOPIC, PARTITION, OFFSET = "postroom-topic", "postroom-partition", "postroom-offset"
