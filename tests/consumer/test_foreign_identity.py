@@ -664,3 +664,25 @@ async def test_a_new_subscription_does_not_shorten_the_backoff_of_an_open_delive
 
     assert simple.count(events.Subscribed) == 2
     assert attempts == ["a", "b", "b"]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"source": Source(), "prefetch": 2}, {"lease": 1.5}],
+    ids=["only a class has the key", "the window grows"],
+)
+async def test_failed_messages_do_not_block_other_keys_in_broker_mode(simple, options):
+    def invoke(event, _context):
+        if event.order_number != "good":
+            raise RetryAfter("1h")
+
+    simple.invoke = invoke
+    options = {"mode": "broker", "concurrency": 1, "probe": SHORT.backoff, **options}
+    consumer = consumer_of(simple, ids=RULES["ids"], **options)
+    orders = [foreign("created", key, 1) for key in (*"abcdefghij", "good")]
+    topic = consumer.topics[0]
+    await simple.publish(*(replace(order, type="created", topic=topic) for order in orders))
+
+    await simple.consume(consumer, until=until(simple, events.Committed, 1))
+
+    assert simple.effects() == [("good", 1)]

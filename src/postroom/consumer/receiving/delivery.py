@@ -10,7 +10,7 @@ from typing import assert_never
 
 from postroom import events
 from postroom._internal.cache import BoundedCache
-from postroom.broker import Delivery
+from postroom.broker import Delivery, Source
 from postroom.connections import outage
 from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.attempts.admission import NOT_ADMITTED, Admission
@@ -75,6 +75,8 @@ class DeliveryProcessor:
         self._consumer = parts.options.name
         self._failures = parts.options.failures
         self._broker_retries = parts.options.mode == "broker"
+        # Held deliveries can fill the prefetch window, so a class's key alone does not enable it.
+        self._holds_local_keys = parts.options.source != Source() or bool(parts.options.key_from)
         self._is_head = parts.options.deliveries_pass_stored
         self._is_copy = parts.options.broker_copy_check()
         self._database = parts.database
@@ -308,7 +310,8 @@ class DeliveryProcessor:
     ) -> Result | Locked:
         """Keep the delivery open for a retry that the broker would count, or let its key pass."""
         is_uncounted = isinstance(error, RetryAfter) and not error.count_attempt
-        holds_key = isinstance(delivery, IdentifiedDelivery) and not delivery.has_broker_key
+        is_key_local = isinstance(delivery, IdentifiedDelivery) and not delivery.has_broker_key
+        holds_key = is_key_local and self._holds_local_keys
         if is_uncounted or (holds_key and not isinstance(error, AmbiguousError)):
             retry = self._failures.decide(error, attempt, reason_of(error))
             if isinstance(retry, Retry):

@@ -81,7 +81,8 @@ class StallMonitor:
             return False
         for job in stalled - self._reported:
             self._report(job)
-        if driver_of(self._options.store) == "sqlite":
+        has_running_handler = not all(job.postponed for job in stalled)
+        if has_running_handler and driver_of(self._options.store) == "sqlite":
             return False  # the handler holds the only write lock
         if self._options.mode == "broker":
             self._widen(waiting)
