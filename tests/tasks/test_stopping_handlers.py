@@ -19,6 +19,7 @@ from sqlalchemy import event, text
 
 from postroom import Backoff, Postroom, RetryPolicy, State
 from postroom._internal import replacement
+from postroom._internal.handler_work import work_of
 from postroom.consumer.attempts import calls, stopping
 from tests.support.waiting import until
 from tests.tasks.conftest import engine_url
@@ -236,6 +237,34 @@ async def test_a_time_limit_kills_only_the_programs_of_its_attempt(app, monkeypa
         assert (programs.own.poll(), programs.daemon.poll()) == (-signal.SIGKILL, None)
     finally:
         for program in vars(programs).values():
+            program.kill()
+            program.wait()
+
+
+@on_linux
+@pytest.mark.soak
+async def test_a_call_that_succeeds_after_its_limit_keeps_its_program(app, monkeypatch):
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 3)
+    programs = {}
+
+    @app.task(transaction=False, time_limit=0.5)
+    def launch(context, name: str):
+        programs[name] = subprocess.Popen(["/bin/sleep", "600"])
+        while not work_of(context._scope.await_check).must_stop:
+            time.sleep(0.01)
+        if name == "failed":
+            context.raise_if_cancelled()
+
+    try:
+        async with working(app):
+            defer(app, launch, "succeeded", key="k")
+            defer(app, launch, "failed", key="k")
+            await drained(app)
+            await until(programs["failed"].poll, within=20)
+
+        assert programs["succeeded"].poll() is None
+    finally:
+        for program in programs.values():
             program.kill()
             program.wait()
 

@@ -39,6 +39,7 @@ from postroom.consumer.attempts.running import PATIENCE, RunningAttempts
 from postroom.consumer.failures import CancelledByRequest, TimeLimitError
 from postroom.consumer.handlers import is_async
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import Result
 from postroom.consumer.scope import ContextScope
 from postroom.errors import HandlerTimeout, printable
 
@@ -256,6 +257,7 @@ def _waits_for_database(attempt: Attempt) -> bool:
 def _has_children(attempt: Attempt) -> bool:
     """Return whether the handler has left a process running that must end with it."""
     scope = attempt.scope
-    if scope is None or (scope.has_returned and attempt.forced is None):
+    has_succeeded = isinstance(attempt.outcome, Result)
+    if scope is None or has_succeeded or (scope.has_returned and attempt.forced is None):
         return False
     return bool(work_of(scope.await_check).running_children())
