@@ -377,7 +377,10 @@ def _require_committable(connection: Connection) -> None:
         _require_healthy(connection)
     except DBAPIError as error:
         if code_of(error) == IN_FAILED_TRANSACTION:
-            raise FailedTransaction(FAILED) from error
+            raise FailedTransaction(
+                "a before_commit listener continued after a failed statement, so nothing can be "
+                "committed; let it raise the error, or run that statement in a savepoint"
+            ) from error
         raise
 
 
