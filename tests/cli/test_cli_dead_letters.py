@@ -66,14 +66,14 @@ def test_the_broker_position_is_shown(shop):
 def test_replay_warns_that_a_released_head_was_overtaken(shop):
     shop.dead(1)
     shop.parcels("parcel-7")
-    assert "overtaken" not in shop.cli("dead", "replay", "--dry-run").err
+    assert "out of order" not in shop.cli("dead", "replay", "--dry-run").err
     shop.cli("held", "release", "--yes")
     shop.cli("relay", "--until-empty")
 
     ended = shop.cli("dead", "replay", "--yes")
 
     assert ended.code == 0
-    assert "overtaken" in ended.err
+    assert "out of order" in ended.err
     assert "parcel-7" in ended.err
 
 
@@ -83,7 +83,7 @@ def test_replay_does_not_claim_that_later_messages_were_delivered(shop):
 
     ended = shop.cli("dead", "replay", "--dry-run")
 
-    assert "if later messages of that key were delivered" in " ".join(ended.err.split())
+    assert "the replay may be out of order" in " ".join(ended.err.split())
 
 
 @pytest.mark.parametrize("command", [["list"], ["show", "1"], ["replay", "--yes"]])
