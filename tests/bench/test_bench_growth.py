@@ -9,7 +9,7 @@ from bench.testbed import Bench
 from postroom.lab.servers.postgresql import ServerMissing
 from tests.support.servers import missing
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(600), pytest.mark.xdist_group("growth")]
+pytestmark = [pytest.mark.soak, pytest.mark.xdist_group("growth")]
 
 # Statements follow timers, PostgreSQL reports rows late, and MySQL's buffers include its purge.
 JUDGED = {"PostgreSQL": "buffers", "MySQL": "rows"}

@@ -102,10 +102,7 @@ class Deployment:
     async def stop(self, name):
         process = self.running.pop(name)
         await asyncio.to_thread(process.communicate, timeout=60)
-        lines = (self.folder / f"{name}.log").read_text().splitlines()
-        # On a busy machine, a stopping relay leaves its last messages to the other processes.
-        problems = [line for line in lines if "stops before it could confirm" not in line]
-        assert (process.returncode, problems) == (0, [])
+        assert (process.returncode, (self.folder / f"{name}.log").read_text()) == (0, "")
 
     async def flows(self, name):
         """Return once messages that this instance writes from now on have taken effect."""

@@ -136,6 +136,15 @@ def test_every_event_has_a_docstring_for_the_generated_page() -> None:
     assert [node.name for node in classes if not ast.get_docstring(node)] == []
 
 
+@pytest.mark.parametrize("page", PAGES, ids=name)
+def test_no_page_promises_delivery_exactly_once(page: Path) -> None:
+    """What is promised: at least once on the wire, one effect in the database."""
+    words = " ".join(page.read_text().split()).lower()
+
+    for match in re.finditer(r"exactly[ -]once", words):
+        assert re.search(r"\b(never|not|no|nobody)\b", words[: match.start()][-60:])
+
+
 def test_the_package_imports_without_any_extra() -> None:
     """`import postroom` is quick and needs no client library of a database, broker or screen."""
     extras = (
