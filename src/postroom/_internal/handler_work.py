@@ -28,14 +28,14 @@ class HandlerWork:
         self.must_stop = False
 
     def add_descendants(self, pids: Iterable[int]) -> None:
-        """Remember what these processes have started, because they may be killed before it."""
+        """Remember the descendants, which cannot be found once their parent has been killed."""
         for pid in pids:
             with suppress(OSError):  # it has ended
                 threads = Path(f"/proc/{pid}/task").iterdir()
                 children = {child for thread in threads for child in _children(thread)}
-                self._descendants |= {
-                    (child, at) for child in children if (at := start_time(child))
-                }
+                for child in children:
+                    if started := start_time(child):
+                        self._descendants |= {(child, started)}
                 self.add_descendants(children)
 
     def add_children(self, pids: set[int]) -> None:
@@ -47,7 +47,7 @@ class HandlerWork:
         """Return the handler's processes that have not exited."""
         of_threads = [thread.children() for thread in self.threads.copy()]
         children = set(filter(_is_running_child, self.children.union(*of_threads)))
-        return children | {pid for pid, at in self._descendants if start_time(pid) == at}
+        return children | {pid for pid, started in self._descendants if start_time(pid) == started}
 
 
 _by_handler = WeakKeyDictionary[object, HandlerWork]()

@@ -781,12 +781,13 @@ def batch_context(contexts: Sequence[Any]) -> object:
 
 
 def _routed_topic(name: str, routes: Routes, source: Source) -> str:
-    """Return a type's topic. That of a route to another exchange does not apply to this source."""
+    """Return the topic of the type's route if the source reads that route, or else its name."""
     route = routes.of_type(name)
     if route is None or not route.topic:
         return name
-    destination = route.destination
-    read = {*source.exchanges, source.queue, source.stream}
-    goes_elsewhere = destination and destination.name_for(name, route.topic) not in read
-    # A named queue may be bound to the route's exchange.
-    return name if goes_elsewhere and (source.exchanges or not source.queue) else route.topic
+    has_unknown_bindings = source.queue and not source.exchanges
+    if not route.destination or has_unknown_bindings:
+        return route.topic
+    destination = route.destination.name_for(name, route.topic)
+    is_read = destination in {*source.exchanges, source.queue, source.stream}
+    return route.topic if is_read else name

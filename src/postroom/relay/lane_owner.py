@@ -109,7 +109,7 @@ class LaneOwner:
                     if loops:
                         await asyncio.wait(loops)
                 finally:
-                    # The group cancels only once, and a client's error can replace that.
+                    # The group cancels once, and a database client can swallow that cancellation.
                     self._stopping.set()
                     for task in background:
                         cancel_until_done(task)

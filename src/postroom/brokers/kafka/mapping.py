@@ -39,7 +39,7 @@ RESERVED = frozenset(
 _ESCAPE = "postroom-header-"
 """Prefix for header names that the driver reserves."""
 _KEPT_IF_COPIED = (_ESCAPE, SENSITIVE, OURS)
-"""Without the last, copied CloudEvents attributes would replace a new record's id and type."""
+"""Without `OURS`, copied CloudEvents attributes would replace a new record's id and type."""
 _EVENTS = Binding("ce_")
 _EVENT_TYPE = "content-type"
 """The content type header of the CloudEvents binding and of many other producers."""
@@ -294,10 +294,10 @@ def without_copied_identity(headers: Headers, value: bytes | None) -> Headers:
     The id and the type remain as ordinary headers, for a consumer's rules.
     """
     by_name = dict(headers)
-    of_id, _, of_value = (by_name.get(DIGEST) or b"").partition(b" ")
+    id_checksum, _, value_checksum = (by_name.get(DIGEST) or b"").partition(b" ")
     # Release 0.5 forwards a digest like any other header, beside a new id.
-    is_for_this_id = of_id == b"%08x" % crc32(by_name.get(ID) or b"")
-    if not is_for_this_id or of_value == b"%08x" % crc32(value or b""):
+    is_for_this_id = id_checksum == b"%08x" % crc32(by_name.get(ID) or b"")
+    if not is_for_this_id or value_checksum == b"%08x" % crc32(value or b""):
         return headers
     escaped = ((_ESCAPE + name if name in {ID, TYPE} else name, data) for name, data in headers)
     return [

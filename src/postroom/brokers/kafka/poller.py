@@ -63,8 +63,8 @@ _STALE_OFFSET = (
     "topic of that name: the topic was created again, or mirrored from another cluster"
 )
 _GAP = (
-    "partition %d of %s stops at offset %d, but later records may have been handled; a consumer "
-    "without this inbox would repeat them, so run with concurrency=1 before you go back to one"
+    "partition %d of %s stops at offset %d, but later records may have been handled; the old "
+    "consumer would repeat them, so run with concurrency=1 before you switch back to it"
 )
 
 

@@ -144,7 +144,7 @@ def id_scope(message: Message) -> bytes:
 
 
 def _lines(message: Message, stream: bytes, *, scoped: bool, exact: bool) -> list[bytes]:
-    # Another team's stream may republish its messages, with all headers, to a second stream.
+    # Another team's stream may republish to a second one, which would refuse an expected stream.
     found = [_common_lines(b"" if exact else stream, message.type, message.content_type)]
     if message.id:
         found.append(_id_lines(message, scoped=scoped))
@@ -208,11 +208,8 @@ def _id_lines(message: Message, *, scoped: bool) -> bytes:
 @lru_cache(maxsize=4096)
 def _common_lines(stream: bytes, kind: str, content_type: str) -> bytes:
     """Return the header lines that are the same for many messages."""
-    return (
-        (stream and line(EXPECTED_STREAM, stream))
-        + line(TYPE, quoted(kind))
-        + line(CONTENT_TYPE, quoted(content_type))
-    )
+    expected_stream = line(EXPECTED_STREAM, stream) if stream else b""
+    return expected_stream + line(TYPE, quoted(kind)) + line(CONTENT_TYPE, quoted(content_type))
 
 
 class ParsedMessage:

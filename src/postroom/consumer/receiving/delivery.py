@@ -63,6 +63,7 @@ from postroom.retry import RetryAfter
 from postroom.store import Kept
 
 _TIMER_PRECISION = 0.02
+"""Seconds by which a timer may fire early."""
 _MAX_STORED = 500
 """The maximum number of messages that `store-first` stores in one transaction."""
 
@@ -75,8 +76,11 @@ class DeliveryProcessor:
         self._consumer = parts.options.name
         self._failures = parts.options.failures
         self._broker_retries = parts.options.mode == "broker"
-        # Held deliveries can fill the prefetch window, so a class's key alone does not enable it.
         self._holds_local_keys = parts.options.source != Source() or bool(parts.options.key_from)
+        """Whether a failed delivery stays open if the broker does not know its key.
+
+        Open deliveries can fill the prefetch window, so only these two options enable it.
+        """
         self._is_head = parts.options.deliveries_pass_stored
         self._is_copy = parts.options.broker_copy_check()
         self._database = parts.database
