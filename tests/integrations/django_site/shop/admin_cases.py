@@ -345,7 +345,7 @@ class FurtherTests(AdminCase):
     def test_an_action_takes_a_limited_number(self):
         fail(message("1"), message("2"), message("3"))
 
-        with patch("postroom.integrations.django.admin.model_admin.MAX_PREVIEWED", 2):
+        with patch.dict(Operations.preview.__kwdefaults__, limit=2):
             page = self.preview("replay", across=True)
 
         assert "3 dead letters match, and one action takes at most 2" in text(page)
