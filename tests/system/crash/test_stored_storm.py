@@ -21,7 +21,8 @@ from tests.support.waiting import until
 
 __all__ = ["old_source"]
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(400)]
+# Several storms at once leave other tests too little CPU time to meet their timeouts.
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(400), pytest.mark.xdist_group("workers")]
 
 SERVERS = [
     pytest.param(None, id="sqlite"),
