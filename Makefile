@@ -48,9 +48,7 @@ SOAK_PARTS   := static sweep tests lab
 PYTHONS      := python3.12 python3.13 python3.14
 SQLITES      := sqlite-oldest sqlite-newest
 MATRIX_PARTS := $(PYTHONS) $(SQLITES) lowest rabbitmq4 windows fuzz
-SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),$(SOAK_PARTS))
-# The sweep runs on virtual time, so it can use the CPU time that the lab leaves.
-SOAK_BESIDE := $(if $(ONLY),,soak-sweep)
+SOAK   := $(if $(ONLY),$(or $(filter $(SOAK_PARTS),$(ONLY)),matching),static lab-sweep tests)
 MATRIX := $(or $(patsubst sqlite,$(SQLITES),$(patsubst python,$(PYTHONS),$(ONLY))),$(MATRIX_PARTS))
 
 # What has passed in the last run with this ONLY; RESUME=1 does not run it again.
@@ -135,20 +133,23 @@ rest: ## Run the tests of `make check` that the last `make test` has not passed
 soak: $(DEV) servers $(BUILT) $(PARSER) $(PLACES) ## Run the long and random tests; ONLY=kafka selects, RESUME=1 continues
 	@if [ -n "$(filter python $(MATRIX_PARTS),$(ONLY))" ]; then echo "Run: make matrix ONLY=$(ONLY)" >&2; exit 2; fi
 	@$(RESTART)
-	@$(RERUN) BESIDE=$(SOAK_BESIDE) $(SERVERS) .ci/steps $(filter-out $(SOAK_BESIDE),$(addprefix soak-,$(SOAK)))
+	@$(RERUN) $(SERVERS) .ci/steps $(addprefix soak-,$(SOAK))
 
 soak-static: types site
 
-# The lab checks recovery times, so only the low-priority sweep may run beside it.
-SOAK_EXCLUSIVE = $(BIN)/pytest $(RECORD) -m "soak and exclusive" tests/system
-SOAK_LAB       = $(BIN)/pytest $(RECORD) -m "soak and lab and not exclusive" -n 2 --dist loadgroup tests/system
-SOAK_TESTS     = $(BIN)/pytest $(RECORD) -n $(WORKERS) --dist loadgroup
+# The lab checks recovery times, so its tests run one at a time.
+SOAK_LAB   = $(BIN)/pytest $(RECORD) -m "soak and lab" tests/system
+SOAK_TESTS = $(BIN)/pytest $(RECORD) -n $(WORKERS) --dist loadgroup
 
 soak-sweep:
 	@$(BIN)/pytest $(RECORD) -m background -n 2 tests/sweep
 
 soak-lab:
-	@$(SOAK_LAB); shared=$$?; $(SOAK_EXCLUSIVE) && exit $$shared
+	@$(SOAK_LAB)
+
+# The low-priority sweep uses the CPU time that the lab leaves; `soak-tests` would leave it none.
+soak-lab-sweep:
+	@BESIDE=soak-sweep .ci/steps soak-lab
 
 soak-tests:
 	@.ci/apicurio
@@ -164,11 +165,10 @@ soak-matching:
 	@.ci/spring-amqp
 	@.ci/nestjs
 	@$(SOAK_LAB) -k "$(ONLY)"; codes=$$?; \
-	$(SOAK_EXCLUSIVE) -k "$(ONLY)"; codes=$$codes$$?; \
 	$(SOAK_TESTS) -m "soak and not lab" -k "$(ONLY)"; \
 	case $$codes$$? in \
-	  555) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(SOAK_PARTS)."; false;; \
-	  [05][05][05]) ;; \
+	  55) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(SOAK_PARTS)."; false;; \
+	  [05][05]) ;; \
 	  *) false;; \
 	esac
 

@@ -14,7 +14,7 @@ STORES = needed(
 
 def lab_run(brokers):
     def decorate(test):
-        for mark in (pytest.mark.soak, pytest.mark.lab, pytest.mark.exclusive, pytest.mark.crash):
+        for mark in (pytest.mark.soak, pytest.mark.lab, pytest.mark.crash):
             test = mark(test)
         return pytest.mark.timeout(LONGEST)(pytest.mark.parametrize("broker", brokers)(test))
 

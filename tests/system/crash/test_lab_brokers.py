@@ -42,13 +42,7 @@ OWN = [
 ]
 
 
-def exclusive_on_kafka(case):
-    """Its scenarios start up to four Java servers at once."""
-    marks = [pytest.mark.exclusive] if case.id == "kafka" else []
-    return pytest.param(*case.values, id=case.id, marks=[*case.marks, *marks])
-
-
-@pytest.mark.parametrize("server", [exclusive_on_kafka(case) for case in OWN])
+@pytest.mark.parametrize("server", OWN)
 def test_its_scenarios_pass(server: Server, tmp_path: Path) -> None:
     names = scenarios_for_broker(server.name)
 

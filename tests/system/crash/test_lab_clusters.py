@@ -13,7 +13,6 @@ from tests.system.crash.running import LONGEST, run_lab
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.lab,
-    pytest.mark.exclusive,  # beside another cluster, a killed node does not restart in time
     pytest.mark.crash,
     pytest.mark.timeout(LONGEST),
 ]

@@ -25,18 +25,10 @@ PAIRS = [
     *(("mysql", broker) for broker in ("rabbitmq", "nats", "servicebus")),
     *(("mariadb", broker) for broker in ("kafka", "redis", "sqs")),
 ]
-HOSTED = {"servicebus", "sqs"}
-"""An SDK and a stand-in keep two cores busy."""
 
 
 @pytest.mark.server
-@pytest.mark.parametrize(
-    ("store", "broker"),
-    [
-        pytest.param(store, broker, marks=pytest.mark.exclusive if broker in HOSTED else ())
-        for store, broker in PAIRS
-    ],
-)
+@pytest.mark.parametrize(("store", "broker"), PAIRS)
 def test_the_storm_passes(store, broker, tmp_path):
     if not SERVERS[broker].installed():
         missing(broker)

@@ -52,7 +52,7 @@ RECOVERIES = {
 
 @pytest.fixture(scope="module", params=OWN)
 def run(request, tmp_path_factory):
-    """Run the scenarios once. Mark each test `exclusive`: a second lab slows the recovery."""
+    """Run the scenarios once."""
     only = [argument for name in NAMES for argument in ("--only", name)]
     store = request.param.url
     done = run_lab(tmp_path_factory.mktemp("lab"), "--store", store, "--seed", "7", *only)
@@ -61,7 +61,6 @@ def run(request, tmp_path_factory):
 
 
 @pytest.mark.parametrize("name", NAMES)
-@pytest.mark.exclusive
 def test_scenario_passes(run, name):
     assert run.wrong(name) == []
     assert run.scenario(name)["messages"] > 0
@@ -77,13 +76,11 @@ def test_a_galera_cluster_survives_the_loss_of_its_writer(tmp_path):
     assert run.scenario("galera")["killed"] == {"server": 1}
 
 
-@pytest.mark.exclusive
 def test_server_is_killed(run):
     assert run.scenario("server-killed")["killed"] == {"server": 3}
 
 
 @pytest.mark.parametrize("name", RECOVERIES)
-@pytest.mark.exclusive
 def test_recovery_time_is_checked_after_each_outage(run, name):
     checks = run.scenario(name)["checks"]
 

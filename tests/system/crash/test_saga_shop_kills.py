@@ -19,7 +19,6 @@ from tests.system.matrix.site import pairs
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.lab,
-    pytest.mark.exclusive,
     pytest.mark.crash,
     pytest.mark.timeout(600),
 ]
