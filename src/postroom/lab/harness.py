@@ -80,6 +80,8 @@ class Harness:
         """Ids exempt from the order check: dead under `continue`, then replayed."""
         self.check_consumer_order = False
         """Whether the effects must be in order even if the driver does not promise it."""
+        self.samples_backlog = True
+        """Whether the timeline reads the tables; turn it off while they do not exist."""
         self.restarts = False
         """Whether processes that exit are restarted at once."""
         self.customers = customers
@@ -409,7 +411,7 @@ class Harness:
                 process.poll()
                 if self.restarts and not process.running and process.config.role != "locker":
                     process.start(point=None)
-            if time.monotonic() - sampled > pause:
+            if self.samples_backlog and time.monotonic() - sampled > pause:
                 began = time.monotonic()
                 with suppress(Unavailable):
                     self.timeline.sample(*inspection.backlog(self.env))

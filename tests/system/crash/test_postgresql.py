@@ -10,7 +10,7 @@ from typing import Any
 import asyncpg
 import pytest
 
-from postroom.lab import runner
+from postroom.lab import harness, runner
 from postroom.lab.faults.planted_bugs import PLANTS
 from postroom.lab.report import FIGURES
 from postroom.lab.scenarios import SCENARIOS
@@ -109,6 +109,17 @@ def test_a_planted_mistake_is_caught_by_its_figure(
     assert run.code == 1
     assert wrong
     assert wrong <= set(catching.figures)
+
+
+@pytest.mark.parametrize("server", OWN)
+async def test_the_timeline_does_not_read_tables_during_a_restore(server, tmp_path, monkeypatch):
+    monkeypatch.setattr(harness, "_SAMPLE_INTERVAL", 0)
+    monkeypatch.setattr(harness, "_SAMPLE_PAUSE_FACTOR", 0)
+    plan = runner.Plan(seed=7, store=server.url, only=["consumer-restored"])
+
+    report = await runner.run(plan, tmp_path, lambda _: None)
+
+    assert [scenario.passed for scenario in report.scenarios] == [True]
 
 
 def test_every_mistake_is_planted_somewhere() -> None:

@@ -66,8 +66,10 @@ async def consumer_restored(harness: Harness) -> None:
     await _handle_orders(harness)
     await run("pg_dump", f"--schema={schema}", "--format=custom", f"--file={dump}")
     lost = await _handle_orders(harness)
+    harness.samples_backlog = False
     harness.env.effects("billing").remove()
     await run("pg_restore", dump)
+    harness.samples_backlog = True
     await _repair(harness, lost, ["billing"])
 
 
