@@ -22,6 +22,7 @@ from confluent_kafka.admin import (
 
 from postroom.broker import Destination
 from postroom.brokers.kafka import KafkaBroker
+from postroom.brokers.kafka.poller import Poller
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
 from postroom.lab.servers.kafka import KafkaServer, any_server
 from postroom.testing.conformance._deadline import answered_within
@@ -153,10 +154,13 @@ async def test_a_consumer_does_not_wait_for_a_server_that_is_gone(
             await asyncio.to_thread(own_kafka.server.start)
 
 
-async def test_a_consumer_does_not_believe_what_another_client_says(
-    own_kafka: OwnKafka, broker: KafkaBroker, topic: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Kafka may be there again for whoever asks after it, and not for the consumer."""
+@pytest.mark.parametrize("reports_errors", [True, False])
+async def test_a_consumer_checks_its_own_connection(
+    own_kafka, broker, topic, monkeypatch, reports_errors
+):
+    """The probe's client may reconnect, while the consumer's has forgotten all brokers."""
+    if not reports_errors:
+        monkeypatch.setattr(Poller, "_on_error", lambda *_: None)
 
     async def believe() -> None:
         return

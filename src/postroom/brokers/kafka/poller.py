@@ -189,15 +189,19 @@ class Poller:
             # The client itself takes about 15 s to detect a dead connection.
             self._last_read_at = self.polled
             self._events.suspect_outage()
+            if not self.partitions:
+                # The client can forget all brokers without an error (librdkafka issue 5301).
+                # It then loses its partitions, and never joins again.
+                self._check_connection(consumer, min(self._session_timeout / 2, _COMMIT_TIMEOUT))
         if self._down_at is not None and self.polled - self._down_at > _UNRESPONSIVE_AFTER:
-            self._check_connection(consumer)
+            self._check_connection(consumer, timeout=1)
         self._commit(consumer)
         self._pause_and_resume(consumer)
 
-    def _check_connection(self, consumer: Consumer) -> None:
+    def _check_connection(self, consumer: Consumer, timeout: float) -> None:
         self._down_at = None
         try:
-            consumer.list_topics(next(iter(self._topics)), timeout=1)
+            consumer.list_topics(next(iter(self._topics)), timeout=timeout)
         except KafkaException as error:
             self._events.failed(f"the consumer could not reconnect ({describe(error_of(error))})")
 
