@@ -149,7 +149,7 @@ soak-lab:
 
 # The low-priority sweep uses the CPU time that the lab leaves; `soak-tests` would leave it none.
 soak-lab-sweep:
-	@BESIDE=soak-sweep .ci/steps soak-lab
+	@$(RERUN) BESIDE=soak-sweep .ci/steps soak-lab
 
 soak-tests:
 	@.ci/apicurio
