@@ -10,6 +10,8 @@ from tests.support.servers import needed, postgresql_servers, rabbitmq_servers
 
 soak = pytest.mark.soak
 pytestmark = pytest.mark.slow
+# On a busy machine, one process with all cases can exceed its timeout.
+in_two_parts = pytest.mark.parametrize("option", ["--exclude-tag", "--tag"])
 
 
 def run_cases(folder, default=None, *options, **settings):
@@ -26,16 +28,18 @@ def test_on_sqlite(tmp_path, option):
 
 @soak
 @pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
-def test_on_postgresql(tmp_path, server):
+@in_two_parts
+def test_on_postgresql(tmp_path, server, option):
     with database(server.url) as url:
-        run_cases(tmp_path, on_server(url))
+        run_cases(tmp_path, on_server(url), option, "soak")
 
 
 @soak
 @pytest.mark.parametrize("case", on_servers(["mysqlclient"]))
-def test_on_mysql(tmp_path, case):
+@in_two_parts
+def test_on_mysql(tmp_path, case, option):
     with mysql.database(case[1].url) as url:
-        run_cases(tmp_path, on_mysql(url))
+        run_cases(tmp_path, on_mysql(url), option, "soak")
 
 
 @soak
