@@ -249,7 +249,7 @@ BUGS = {
         "consumer/attempts/admission.py",
         "if not self.is_open():",
         "if False:",
-        "started after its expiry",
+        "started in a pause",
         seed=51,
     ),
     "batch-starts-in-a-pause": Bug(
