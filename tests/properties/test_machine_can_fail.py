@@ -36,7 +36,7 @@ from tests.properties.test_machine import MemoryMachine, OutboxMachine, SqliteMa
 from tests.properties.test_machine_postgresql import machine_on, run
 from tests.support.servers import Server, needed, postgresql_servers
 
-pytestmark = [pytest.mark.soak, pytest.mark.timeout(600)]
+pytestmark = pytest.mark.soak
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -200,6 +200,7 @@ SEEDS = 12
 """Searches of a few steps each: one that begins badly hardly ever finds anything."""
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("server", needed(postgresql_servers()[-1:], "PostgreSQL"))
 @pytest.mark.parametrize("plant", ON_POSTGRESQL, ids=lambda plant: plant.__name__)
 def test_what_is_planted_on_postgresql_is_found(

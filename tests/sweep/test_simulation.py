@@ -121,7 +121,7 @@ def test_a_seed_repeats_whatever_ran_before_it():
 
 
 @pytest.mark.soak
-@pytest.mark.timeout(7200)
+@pytest.mark.timeout(3600)
 def test_the_histories_find_the_planted_bugs():
     print(run("count_planted"))
 
