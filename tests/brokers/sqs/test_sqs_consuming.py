@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import threading
 import time
 
 import pytest
@@ -49,6 +50,25 @@ async def test_an_expired_key_starts_again_in_order(sqs, caplog):
         with pytest.raises(DeliveryLost):
             await slow.ack()
         assert await drain(deliveries, 3) == list("abc")
+
+
+@pytest.mark.soak
+async def test_a_late_renewal_does_not_keep_a_lost_message_invisible(sqs):
+    broker = await sqs.broker("billing", visibility_timeout=3 * SECOND)
+    await publish(broker, message("a", "k"), message("b", "k"))
+    may_answer = threading.Event()
+    sqs.after[RENEW] = lambda _: may_answer.wait(60)
+    async with subscribe(broker) as deliveries:
+        slow = await receive(deliveries)
+        await until(lambda: sqs.requests[RENEW])
+        for held in slow._group.messages:
+            held.receipt.expires_at = 0
+        with pytest.raises(DeliveryLost):
+            await slow.ack()
+
+        may_answer.set()
+
+        assert await drain(deliveries, 2) == ["a", "b"]
 
 
 async def test_a_message_that_arrives_again_replaces_its_group(sqs):

@@ -167,7 +167,11 @@ class Receiver:
             return
         for receipt, error in zip(receipts, results, strict=True):
             if error is None:
-                receipt.expires_at = began + self._visibility
+                # An expired message may have been given up, and would then be renewed forever.
+                if self.holds(receipt):
+                    receipt.expires_at = began + self._visibility
+                elif receipt in self._held:
+                    self._renewal_error = "a renewal was answered too late"
             elif receipt in self._held and receipt not in self._deleting:
                 self._renewal_error = error.reason
                 if isinstance(error, errors.InvalidRequest):
