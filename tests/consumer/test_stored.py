@@ -4,7 +4,9 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -14,11 +16,12 @@ from postroom.consumer.attempts.active import ActiveTasks
 from postroom.consumer.receiving.ack import Acknowledger
 from postroom.consumer.receiving.delivery import StoreFirstWriter
 from postroom.consumer.transactions.database import ConsumerDatabase
-from postroom.errors import StoreUnavailable
+from postroom.errors import DeliveryLost, StoreUnavailable
 from postroom.message import Entry, State
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Query
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
+from tests.support.waiting import until
 
 QUICK: dict[str, Any] = {"lease": timedelta(seconds=5), "poll": timedelta(milliseconds=20)}
 
@@ -229,3 +232,25 @@ async def test_nothing_is_stored_past_what_could_not_be(simple: Billing) -> None
     database.executor.close()
 
     assert simple.stored() == 0
+
+
+async def test_store_first_releases_a_revoked_delivery_and_stores_the_others(simple):
+    revoked = SimpleNamespace(
+        message=_message(OrderPlaced("ann", 1)),
+        is_revoked=True,
+        release=AsyncMock(side_effect=DeliveryLost("its lock expired")),
+    )
+    owned = SimpleNamespace(message=_message(OrderPlaced("bob", 1)), ack=AsyncMock())
+    consumer = simple.consumer(mode="store-first")
+    database = ConsumerDatabase(consumer)
+    acks = Acknowledger(consumer.name, Observers(()))
+    writer = StoreFirstWriter(consumer, database, acks, ActiveTasks())
+
+    writer.add(revoked)
+    writer.add(owned)
+    await until(lambda: not writer.pending())
+    database.executor.close()
+
+    revoked.release.assert_awaited_once()
+    owned.ack.assert_awaited_once()
+    assert simple.stored() == 1

@@ -104,7 +104,7 @@ class DeliveryProcessor:
         """
         with self._acks.subscription.ending_on_error():
             if is_revoked(delivery):
-                await self._drop_revoked(delivery)
+                await _drop_revoked(delivery)
                 return False
             if self._retry_at and (delay := self._remaining_delay(delivery)):
                 return delay
@@ -220,7 +220,7 @@ class DeliveryProcessor:
         if is_late and outcome is NOT_ADMITTED and self._admission.is_open():
             return await self._expire(delivery, attempt)
         if outcome is NOT_ADMITTED and is_revoked(delivery):
-            return await self._drop_revoked(delivery)
+            return await _drop_revoked(delivery)
         result = await self._answer(delivery, outcome, attempt, may_wait=may_wait)
         if not self._is_stepping:  # a test raises the error, and may inspect its frames
             request.free_error()
@@ -298,12 +298,6 @@ class DeliveryProcessor:
         self._emit(event(consumer=self._consumer, message=delivery.message))
         await self._acks.ack(delivery)
         return Result.STORED if stored else Result.DUPLICATE
-
-    async def _drop_revoked(self, delivery: Delivery) -> Result:
-        """Leave it to the partition's new owner; the other partitions continue."""
-        with suppress(DeliveryLost, BrokerUnavailable):
-            await delivery.release()
-        return Result.RETURNED
 
     async def _requeue(self, delivery: Delivery, reason: str) -> Result:
         await self._acks.requeue(delivery, reason)
@@ -461,7 +455,13 @@ class StoreFirstWriter:
         try:
             while self._arrived and not self._stopping:
                 deliveries = list(islice(self._arrived, _MAX_STORED))
-                if owned := [delivery for delivery in deliveries if not is_revoked(delivery)]:
+                owned = []
+                for delivery in deliveries:
+                    if not is_revoked(delivery):
+                        owned.append(delivery)
+                    elif not self._stopping:  # in an outage, each release could take a timeout
+                        await _drop_revoked(delivery)
+                if owned:
                     await self._store(owned)
                 for _ in deliveries:
                     self._arrived.popleft()
@@ -502,6 +502,13 @@ class StoreFirstWriter:
         # Afterwards, so that a slow ack does not delay the events of rows that are committed.
         for delivery in deliveries:
             await acks.ack(delivery)
+
+
+async def _drop_revoked(delivery: Delivery) -> Result:
+    """Leave it to the partition's new owner, and free its place in the prefetch window."""
+    with suppress(DeliveryLost, BrokerUnavailable):
+        await delivery.release()
+    return Result.RETURNED
 
 
 def stored_row(options: ConsumerOptions, delivery: Delivery) -> Kept:
