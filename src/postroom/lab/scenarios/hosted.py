@@ -83,6 +83,11 @@ async def throttled(harness: Harness) -> None:
     The broker refuses every request, and then allows less than the shop needs.
     """
     services = await open_shop(harness)
+    # A relay that has never listed an SNS topic's subscribers postpones messages without a pause.
+    relays = harness.with_role("relay")
+    await harness.wait_until(
+        "both relays send", lambda: all(relay.logged("Sent") for relay in relays)
+    )
     reports = OutageReports(harness, BROKER_OUTAGE, "relay")
     with hosted.throttled(harness, 0):
         await reports.wait_for_all()
