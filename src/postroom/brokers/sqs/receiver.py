@@ -167,7 +167,8 @@ class Receiver:
             return
         for receipt, error in zip(receipts, results, strict=True):
             if error is None:
-                # An expired message may have been given up, and would then be renewed forever.
+                # An expired receipt must stay expired: its delivery may be gone, and then nothing
+                # would end the renewals.
                 if self.holds(receipt):
                     receipt.expires_at = began + self._visibility
                 elif receipt in self._held:

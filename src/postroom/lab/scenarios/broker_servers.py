@@ -26,6 +26,7 @@ from postroom.lab.scenarios.helpers import (
     check_no_attempts,
     open_shop,
     wait_for_event,
+    wait_until_relays_send,
 )
 
 SCENARIOS = Scenarios()
@@ -187,7 +188,6 @@ async def broker_blocked(harness: Harness) -> None:
 
 @SCENARIOS.add(
     "broker-unbound",
-    # With fewer keys, one relay sometimes owns the lanes of all of them.
     customers=40,
     needs_broker=ROUTING,
     plants=(NO_CONFIRM,),
@@ -199,9 +199,7 @@ async def broker_unbound(harness: Harness) -> None:
     harness.start_consumers()
     services = [harness.start("orders", per_second=40) for _ in range(2)]
     # A relay that got its lanes later would find only messages already waiting for a retry.
-    await harness.wait_until(
-        "both relays send", lambda: all(relay.logged("Sent") for relay in relays)
-    )
+    await wait_until_relays_send(harness)
     await harness.wait_for_effects(10)
     async with broker_outages.unbound(harness):
         for relay in () if harness.plant else relays:

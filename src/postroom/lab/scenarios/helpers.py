@@ -53,6 +53,17 @@ async def wait_for_event(
     await harness.wait_until(what, lambda: len(process.logged(event)) > before, seconds)
 
 
+async def wait_until_relays_send(harness: Harness) -> None:
+    """Wait until each relay has sent a message.
+
+    Give the scenario `customers=40`: with fewer keys, one relay sometimes owns all their lanes.
+    """
+    relays = harness.with_role("relay")
+    await harness.wait_until(
+        "all relays send", lambda: all(relay.logged("Sent") for relay in relays)
+    )
+
+
 class OutageReports:
     """Tracks which processes report an outage."""
 

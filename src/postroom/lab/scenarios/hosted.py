@@ -19,6 +19,7 @@ from postroom.lab.scenarios.helpers import (
     check_no_attempts,
     open_shop,
     wait_for_event,
+    wait_until_relays_send,
 )
 from postroom.message import State
 from postroom.store import Query
@@ -76,18 +77,15 @@ async def lock_renewal(harness: Harness) -> None:
     harness.check("nothing was delivered twice", not _ids("Duplicate", *consumers))
 
 
-@SCENARIOS.add("throttled", needs_broker=STAND_IN, timed=True)
+@SCENARIOS.add("throttled", needs_broker=STAND_IN, customers=40, timed=True)
 async def throttled(harness: Harness) -> None:
     """The broker throttles relays and consumers; no attempt is counted.
 
     The broker refuses every request, and then allows less than the shop needs.
     """
     services = await open_shop(harness)
-    # A relay that has never listed an SNS topic's subscribers postpones messages without a pause.
-    relays = harness.with_role("relay")
-    await harness.wait_until(
-        "both relays send", lambda: all(relay.logged("Sent") for relay in relays)
-    )
+    # On SNS, a relay that is throttled before its first publish retries without logging Paused.
+    await wait_until_relays_send(harness)
     reports = OutageReports(harness, BROKER_OUTAGE, "relay")
     with hosted.throttled(harness, 0):
         await reports.wait_for_all()
