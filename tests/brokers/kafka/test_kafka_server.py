@@ -20,7 +20,7 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from postroom.broker import Destination
+from postroom.broker import Destination, Source
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.poller import Poller
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
@@ -367,6 +367,45 @@ async def test_a_user_who_may_only_write_publishes_without_a_comparison(
         await waiting.until(lambda: "no permission to read" in caplog.text)
     finally:
         await broker.close()
+
+
+async def test_a_dead_letter_waits_for_the_permission_to_create_its_topic(
+    own_kafka: OwnKafka, topic: str
+) -> None:
+    admin = AdminClient({"bootstrap.servers": own_kafka.servers})
+    group = f"billing-{uuid4().hex[:8]}"
+
+    def grant(kind: ResourceType, name: str, operation: AclOperation) -> None:
+        rule = ("User:clerk", "*", operation, AclPermissionType.ALLOW)
+        binding = AclBinding(kind, name, ResourcePatternType.LITERAL, *rule)
+        admin.create_acls([binding])[binding].result(20)
+
+    async def is_rejected() -> bool:
+        with suppress(BrokerUnavailable):
+            await delivery.reject("poison")
+            return True
+        return False
+
+    # A resource without any rule is open to everyone.
+    grant(ResourceType.BROKER, "kafka-cluster", AclOperation.DESCRIBE)
+    grant(ResourceType.TOPIC, f"{group}.dead", AclOperation.WRITE)
+    broker = KafkaBroker(f"kafka://clerk:clerk-secret@127.0.0.1:{own_kafka.server.sasl_port}")
+    broker.set_source(group, Source(), broker_retries=True)
+    await broker.open()
+    try:
+        await outcome(broker, message("a", topic=topic))
+        async with broker.subscribe([topic], group=group, prefetch=1) as deliveries:
+            delivery = await anext(deliveries)
+            with pytest.raises(BrokerUnavailable, match=r"\.dead was not created.*administrator"):
+                await delivery.reject("poison")
+            assert committed(own_kafka.servers, group, topic) in {None, 0}
+
+            grant(ResourceType.TOPIC, f"{group}.dead", AclOperation.CREATE)
+            await waiting.until(is_rejected)
+    finally:
+        await broker.close()
+
+    assert ids(own_kafka.servers, f"{group}.dead") == ["a"]
 
 
 async def test_tls_is_used_and_a_stranger_is_not_believed(own_kafka: OwnKafka, topic: str) -> None:

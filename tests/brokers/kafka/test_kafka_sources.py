@@ -214,7 +214,7 @@ async def test_foreign_topics_are_never_created_or_compared(reader, log, topic):
     assert states == [(topic, "found", True), (absent, "missing", True)]
 
 
-async def test_broker_mode_needs_its_dead_letter_topic(reader, log, topic):
+async def test_broker_mode_warns_of_a_missing_dead_letter_topic(reader, log, topic):
     broker = await reader(broker_retries=True)
 
     [problem] = await broker.check_subscription("billing", [topic], repair=True)
@@ -304,11 +304,14 @@ async def test_the_old_owner_starts_no_record_of_a_moved_partition(
     assert set(started["old"]) & set(started["new"]) == {started["new"][0]}
 
 
-async def test_other_modes_create_the_dead_letter_topic_when_they_need_it(reader, log, topic):
+@pytest.mark.parametrize("broker_retries", [False, pytest.param(True, marks=soak)])
+async def test_the_dead_letter_topic_is_created_when_it_is_needed(
+    reader, log, topic, broker_retries
+):
     send(log, topic, {0: [1]})
 
-    async with subscribe(await reader(), topic) as deliveries:
-        await (await receive(deliveries)).reject("the database refuses it")
+    async with subscribe(await reader(broker_retries=broker_retries), topic) as deliveries:
+        await (await receive(deliveries)).reject("it cannot be handled")
 
     [(letter, _)] = dead_letters(log.servers, f"{log.prefix}billing.dead")
     assert letter.payload == b"1"

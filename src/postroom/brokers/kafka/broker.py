@@ -78,7 +78,7 @@ class KafkaBroker:
     """Kafka broker: groups are consumer groups, and a key's messages go to one partition.
 
     Topics are created only on request: by `postroom topology --apply`, `apply_topology` or the
-    option `declare`.
+    option `declare`. A consumer also creates its dead-letter topic when it first needs it.
 
     Example:
         broker = KafkaBroker("kafka://one:9092,two:9092")
@@ -450,7 +450,9 @@ class KafkaBroker:
             return []
         reason = answer.reason.partition(f"; {APPLY}")[0]
         problem = f"{reason}, so a dead letter of the group {group!r} would block its partition"
-        fix = APPLY if is_missing(answer) else 'grant write access, or use mode="direct"'
+        fix = 'grant write access, or use mode="direct"'
+        if is_missing(answer):
+            problem, fix = f"{problem} unless the consumer may create that topic", APPLY
         return [Problem(problem=problem, fix=fix, advisory=True)]
 
     async def _check_takeover(self, group: str, topics: Mapping[str, Topic]) -> list[Problem]:
@@ -553,7 +555,7 @@ class KafkaBroker:
             starts=starts,
             prefetch=prefetch,
             session_timeout=self._session_timeout,
-            write_dead_letter=partial(self._write_dead_letter, group),
+            write_dead_letter=partial(self._write_dead_letter, group, topics),
             probe=self.ping,
         )
         self._subscriptions.add(subscription)
@@ -609,12 +611,12 @@ class KafkaBroker:
         }
 
     async def _write_dead_letter(
-        self, group: str, partition: Partition, record: Received, reason: str
+        self, group: str, topics: Sequence[str], partition: Partition, record: Received, reason: str
     ) -> None:
         """Write a dead letter. Raises BrokerUnavailable if it was not confirmed."""
         writer = opened(self._dead_letters)
-        if not self._names.writes_dead_letters.get(group, True):
-            await self._create_dead_letter_topic(group)
+        if group in self._names.writes_dead_letters:
+            await self._create_dead_letter_topic(group, topics)
         copy = dead_letter(
             Record(partition.topic, record.key, record.value, record.headers),
             topic=self._names.dead(group),
@@ -628,14 +630,14 @@ class KafkaBroker:
         if result is not None:
             raise BrokerUnavailable(f"the dead letter was not stored: {result.reason}")
 
-    async def _create_dead_letter_topic(self, group: str) -> None:
-        """Create it late: `store-first` needs it only for a row that the database refuses."""
+    async def _create_dead_letter_topic(self, group: str, topics: Sequence[str]) -> None:
+        """Create it late: the topology of a consumer has it only while its mode is `broker`."""
         name = self._names.dead(group)
         if is_missing((await self._admin().describe_topics([name], self._timeout))[name]):
             await topology.create(
                 self._admin(),
-                {name: topology.DEAD_LETTER_SETTINGS},
-                foreign=(),
+                {**{topic: {} for topic in topics}, name: topology.DEAD_LETTER_SETTINGS},
+                foreign=topics,  # they only set the size limit
                 partitions=None,
                 replication=self._replication,
                 timeout=self._timeout,

@@ -170,7 +170,7 @@ async def _wait_until_visible(topics: TopicAdmin, names: Iterable[str], timeout:
     left = list(names)
     while left:
         answers = await topics.describe_topics(left, timeout, to_read=True)
-        left = [name for name in left if isinstance(answers[name], BrokerError)]
+        left = [name for name in left if is_missing(answers[name])]
         if left and time.monotonic() > until:
             raise BrokerUnavailable(f"the topic {left[0]} was created, but is not visible yet")
         if left:

@@ -120,9 +120,9 @@ def topology(
 ) -> None:
     """Show or create broker resources: exchanges, queues, bindings, streams and consumers.
 
-    A consumer adds missing topics to its existing group if it is permitted to. Nothing else is
-    created automatically, unless the broker's URL has declare=true. The destinations of routes
-    are checked, and never changed.
+    A consumer adds missing topics to its existing group, and creates its Kafka dead-letter topic,
+    if it is permitted to. Nothing else is created automatically, unless the broker's URL has
+    declare=true. The destinations of routes are checked, and never changed.
     """
     settings = global_options(context).settings()
     require_broker(broker, settings.by_broker, "--broker names")
