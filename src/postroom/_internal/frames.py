@@ -1,11 +1,42 @@
-"""Free what a failed call held, without waiting for the cyclic garbage collector."""
+"""Read the stacks of threads and tasks, and free what a failed call held."""
 
+import asyncio
 import gc
+import sys
 from contextlib import suppress
-from traceback import walk_tb
+from traceback import walk_stack, walk_tb
 from types import FrameType
 
 from postroom._internal.sensitive_errors import linked_errors
+
+
+def coroutine_frames(task: object) -> list[FrameType]:
+    """Return the frames of a task, the innermost first."""
+    frames: list[FrameType] = []
+    awaited = task.get_coro() if isinstance(task, asyncio.Task) else None
+    while awaited is not None:
+        if type(awaited).__name__ == "async_generator_asend":
+            awaited = gc.get_referents(awaited)[0]  # its generator
+        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None)
+        if frame is not None:
+            frames.insert(0, frame)
+        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
+    return frames
+
+
+def thread_frames(thread: int) -> list[FrameType]:
+    """Return the frames of a thread, the innermost first."""
+    return frames_from(sys._current_frames().get(thread))  # noqa: SLF001 - documented
+
+
+def frames_from(innermost: FrameType | None) -> list[FrameType]:
+    """Return the frame and its callers."""
+    return [frame for frame, _ in walk_stack(innermost)] if innermost else []
+
+
+def module_of(frame: FrameType) -> str:
+    """Return the name of the module whose code the frame runs."""
+    return str(frame.f_globals.get("__name__", ""))
 
 
 def clear_locals(error: BaseException) -> None:

@@ -27,11 +27,13 @@ _LIBRARIES = {
 A class belongs to the first that matches.
 """
 SUPPRESSED = "the commit failed, and `begin` suppressed the error; let `begin` raise it"
-_TRUSTED_PACKAGES = {
-    *("postroom", "sqlalchemy", "django", "sqlite3", "aiosqlite"),
+CLIENT_PACKAGES = {
+    *("sqlalchemy", "sqlite3", "aiosqlite"),
     *("psycopg", "psycopg2", "psycopg_pool", "asyncpg"),
     *("pymysql", "MySQLdb", "aiomysql", "asyncmy", "pyodbc", "pymssql", "aioodbc"),
 }
+"""The packages that only talk to a database."""
+_TRUSTED_PACKAGES = {"postroom", "django", *CLIENT_PACKAGES}
 
 
 def unwrapped(connection: T) -> T:

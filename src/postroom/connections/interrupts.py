@@ -98,10 +98,15 @@ def roll_back_own_transactions(thread: int) -> None:
     for connection in _opened_by(thread):
         # A closed connection of SQLAlchemy has no driver any more.
         if getattr(connection, "in_atomic_block", True) and opened_by.pop(connection, None):
-            interruption = Interruption(connection, on_mysql=True)
-            interruption.roll_back()
-            interruption.restore()
-            interruption.close()
+            roll_back_from_outside(connection)
+
+
+def roll_back_from_outside(connection: Any) -> None:
+    """Roll back the transaction of a thread that will raise at its next step; it may block."""
+    interruption = Interruption(connection, on_mysql=True)
+    interruption.roll_back()
+    interruption.restore()
+    interruption.close()
 
 
 class Interruption:

@@ -1,16 +1,12 @@
 """See where a handler's threads are, interrupt them, and kill its child processes."""
 
-import asyncio
-import gc
 import os
 import re
-import sys
 import threading
-import traceback
 from contextlib import suppress
 from pathlib import Path
-from types import FrameType
 
+from postroom._internal.frames import coroutine_frames, module_of, thread_frames
 from postroom._internal.handler_work import (
     children_of_thread,
     is_of_multiprocessing,
@@ -37,32 +33,12 @@ def threads_of(scope: ContextScope) -> set[int]:
     return threads - {scope.runner} if is_rolling_back else threads
 
 
-def _coroutine_frames(task: object) -> list[FrameType]:
-    """Return the frames of a task, the innermost first."""
-    frames: list[FrameType] = []
-    awaited = task.get_coro() if isinstance(task, asyncio.Task) else None
-    while awaited is not None:
-        if type(awaited).__name__ == "async_generator_asend":
-            awaited = gc.get_referents(awaited)[0]  # its generator
-        frame = getattr(awaited, "cr_frame", None) or getattr(awaited, "ag_frame", None)
-        if frame is not None:
-            frames.insert(0, frame)
-        awaited = getattr(awaited, "cr_await", None) or getattr(awaited, "ag_await", None)
-    return frames
-
-
-def _thread_frames(thread: int) -> list[FrameType]:
-    """Return the frames of a thread, the innermost first."""
-    innermost = sys._current_frames().get(thread)  # noqa: SLF001 - documented
-    return [frame for frame, _ in traceback.walk_stack(innermost)] if innermost else []
-
-
 def location(scope: ContextScope) -> str:
     """Return the innermost lines at which the handler stands, without source code or values."""
-    frames = _coroutine_frames(scope.runner)
+    frames = coroutine_frames(scope.runner)
     for thread in sorted(threads_of(scope))[:1]:
-        frames[:0] = _thread_frames(thread)
-    frames = [frame for frame in frames if not _PLUMBING.match(frame.f_globals.get("__name__", ""))]
+        frames[:0] = thread_frames(thread)
+    frames = [frame for frame in frames if not _PLUMBING.match(module_of(frame))]
     # A library's frames can be many, so the outermost ones, which are the handler's, are kept too.
     shown = frames if len(frames) <= 2 * _FRAMES else frames[:_FRAMES] + frames[-_FRAMES:]
     return ", called from ".join(

@@ -25,8 +25,9 @@ from postroom._internal.replacement import (
     request_replacement,
 )
 from postroom.abilities.workers import fingerprint
-from postroom.connections.interrupts import is_in_commit_hook, roll_back_own_transactions
+from postroom.connections.interrupts import roll_back_own_transactions
 from postroom.connections.tracked_threads import bypass_blocked_threads, track_running_loop
+from postroom.consumer.attempts.commit_hooks import is_in_application, roll_back_if_in_listener
 from postroom.consumer.attempts.deduplication import is_cancelled
 from postroom.consumer.attempts.handler_threads import (
     location,
@@ -199,10 +200,19 @@ class HandlerStopper:
         if not is_running:
             kill_with_descendants(programs_of(scope))
         elif not attempt.is_abandoned:
-            self._interrupt(attempt, scope)
+            if not self._commits_after_limit(attempt):
+                self._interrupt(attempt, scope)
         elif _is_call(attempt):  # its threads have had time to roll back
             for thread in threads_of(scope):
                 Thread(target=roll_back_own_transactions, args=(thread,), daemon=True).start()
+        elif scope.is_committing:
+            roll_back_if_in_listener(scope)
+
+    def _commits_after_limit(self, attempt: Attempt) -> bool:
+        """Return whether a hook has passed the time limit, and then let the commit begin."""
+        is_late = isinstance(attempt.forced, TimeLimitError) and attempt in self._running.attempts
+        has_returned = attempt.scope is not None and attempt.scope.has_returned
+        return is_late and has_returned and _waits_for_database(attempt)
 
     def _interrupt(self, attempt: Attempt, scope: ContextScope) -> None:
         problem = attempt.forced or self._limit_error(attempt)
@@ -250,7 +260,7 @@ def _waits_for_database(attempt: Attempt) -> bool:
     if scope is None:
         return False
     if scope.has_returned:
-        return scope.joined is None or not is_in_commit_hook(scope.joined)
+        return not is_in_application(scope)
     return not _is_in_handler(attempt)
 
 

@@ -309,7 +309,7 @@ class Transaction:
             if store_driver in ("mysql", "sqlite"):  # a cancellation does not stop their statements
                 job.drivers = driver_connections(self.joined)
             task = cast("asyncio.Task[Any]", self.scope.runner)
-            block = TaskBlock(job.drivers, job.parent, task, timeout)
+            block = job.block = TaskBlock(job.drivers, job.parent, task, timeout)
         self.scope.block = block
         joined = self.scope.joined = self.joined
         if callable(joined.connection):  # only this task or thread finds its scoped session
@@ -383,13 +383,14 @@ class TaskJob:
     Python 3.13, a failed `asyncio.TaskGroup` can leave the task that it ran in marked as cancelled.
     """
 
-    __slots__ = ("_work", "drivers", "error", "parent", "value")
+    __slots__ = ("_work", "block", "drivers", "error", "parent", "value")
 
     def __init__(self, work: "Callable[[TaskJob], Awaitable[Any]]") -> None:
         self._work = work
         self.parent = asyncio.current_task()
         self.value: Any = None
         self.error: BaseException | None = None
+        self.block: TaskBlock | None = None
         self.drivers: list[Any] = []
         """The running handler's connections, collected before a cancellation closes them."""
 
@@ -397,6 +398,10 @@ class TaskJob:
         """Do the work, and keep its result or error."""
         try:
             self.value = await self._work(self)
+        except asyncio.CancelledError as error:
+            is_stopping = self.parent is not None and self.parent.cancelling()
+            reason = None if is_stopping or self.block is None else self.block.error
+            self.error = reason or error  # an abandoned commit fails with its reason
         except BaseException as error:  # a task that raises SystemExit would stop the loop
             self.error = error
 
@@ -446,8 +451,9 @@ class TaskBlock:
             self.task.cancel()
             interrupt_aiosqlite(self.drivers)  # now, because SQLAlchemy's cleanup waits for it
 
-    def abandon_commit(self, _error: BaseException) -> None:
+    def abandon_commit(self, error: BaseException) -> None:
         """Cancel the task; the inbox row tells whether it has committed."""
+        self.error = self.error or error
         self.task.cancel()
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:

@@ -1,0 +1,308 @@
+"""At the commit, the application's code counts towards `time_limit`, and the database does not."""
+
+import asyncio
+import sqlite3
+import subprocess
+import threading
+import time
+from contextlib import asynccontextmanager, closing, contextmanager, nullcontext
+
+import aiosqlite
+import psycopg
+import psycopg2
+import pytest
+from sqlalchemy import event, text
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+from sqlalchemy.util import await_only
+
+from postroom import Postroom, State
+from postroom._internal.handler_work import work_of
+from postroom.consumer.attempts import stopping
+from tests.tasks.conftest import engine_url
+from tests.tasks.test_hung_processes import COMMAND
+from tests.tasks.test_running import drained, rows
+from tests.tasks.test_stopping_handlers import ONCE, application, working
+
+pytestmark = pytest.mark.soak
+
+LIMIT = 1
+SLOW = 3 * LIMIT
+ASYNC_CLIENTS = {"sqlite:": "sqlite+aiosqlite:", "+psycopg": "+asyncpg", "+pymysql": "+aiomysql"}
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Invoice(Base):
+    __tablename__ = "invoice"
+
+    number: Mapped[int] = mapped_column(primary_key=True)
+
+
+@pytest.fixture(autouse=True)
+def interrupted(monkeypatch):
+    """Has the reason for each replacement that was requested; the consumer keeps working."""
+    reasons = []
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", 0.1)
+    monkeypatch.setattr(stopping, "request_replacement", lambda why, **_: reasons.append(why))
+    return reasons
+
+
+@pytest.fixture
+def release():
+    released = threading.Event()
+    yield released
+    released.set()
+
+
+def async_application(store_url):
+    url = engine_url(store_url)
+    for sync_client, async_client in ASYNC_CLIENTS.items():
+        url = url.replace(sync_client, async_client)
+    app = Postroom.from_url(url, broker="memory:")
+    app.consumer("tasks", broker=None, poll=0.05, retry=ONCE)
+    return app
+
+
+def prepare(url):
+    """Create the table, and defer two calls of `bill` with one key."""
+    producer = application(url)
+
+    @producer.task
+    def bill(number: int): ...
+
+    with producer.begin() as session:
+        Base.metadata.create_all(session.connection())
+    with producer.begin() as session:
+        for number in (1, 2):
+            bill.using(key="k").defer(session, number)
+    return producer
+
+
+def invoices(producer):
+    with producer.begin() as session:
+        return session.scalars(text("select number from invoice order by 1")).all()
+
+
+async def handle_both(app, url):
+    """Return the invoices and the errors of the dead letters."""
+    async with working(app), await asyncio.to_thread(prepare, url) as producer:
+        await drained(app)
+        return invoices(producer), [row.error for row in await rows(app, State.DEAD)]
+
+
+@pytest.mark.parametrize("name", ["before_commit", "before_flush", "after_flush"])
+async def test_a_listener_that_hangs_is_ended(store_url, name, release):
+    app = application(store_url)
+
+    @app.task(time_limit=LIMIT)
+    def bill(context, number: int):
+        context.connection.add(Invoice(number=number))
+        if number == 1:
+            event.listen(context.connection, name, lambda *_: release.wait(120))
+
+    numbers, (error,) = await handle_both(app, store_url)
+
+    assert numbers == [2]
+    assert "exceeded its time limit" in error
+
+
+@pytest.mark.parametrize("name", ["before_commit", "before_flush"])
+async def test_a_listener_of_an_async_session_that_hangs_is_ended(store_url, name):
+    app = async_application(store_url)
+
+    @app.task(time_limit=LIMIT)
+    async def bill(context, number: int):
+        context.connection.add(Invoice(number=number))
+        if number == 1:
+            session = context.connection.sync_session
+            event.listen(session, name, lambda *_: await_only(asyncio.sleep(120)))
+
+    numbers, (error,) = await handle_both(app, store_url)
+
+    assert numbers == [2]
+    assert "exceeded its time limit" in error
+
+
+@pytest.mark.parametrize("place", ["before", "after"])
+@pytest.mark.parametrize("client", ["sqlite3", "sqlalchemy", "aiosqlite"])
+async def test_a_begin_that_hangs_after_its_yield_is_ended(tmp_path, client, place):  # noqa: C901
+    url = f"sqlite:///{tmp_path}/shop.db"
+    app = Postroom.from_url(url, broker="memory:")
+    hanging = []
+
+    def hangs_at(here, connection):
+        return here == place and connection in hanging
+
+    def notify(here, connection):
+        while hangs_at(here, connection):
+            time.sleep(0.01)
+
+    @contextmanager
+    def begin_sqlite3():
+        with closing(sqlite3.connect(tmp_path / "shop.db", check_same_thread=False)) as connection:
+            connection.execute("begin immediate")
+            yield connection
+            notify("before", connection)
+            connection.commit()
+            notify("after", connection)
+
+    @contextmanager
+    def begin_sqlalchemy():
+        with app.begin() as session:
+            yield session
+            notify("before", session)
+        notify("after", session)
+
+    @asynccontextmanager
+    async def begin_aiosqlite():
+        async with aiosqlite.connect(tmp_path / "shop.db") as connection:
+            await connection.execute("begin immediate")
+            yield connection
+            await asyncio.sleep(120 * hangs_at("before", connection))
+            await connection.commit()
+            await asyncio.sleep(120 * hangs_at("after", connection))
+
+    def bill(context, number: int):
+        if number == 1:
+            hanging.append(context.connection)
+        insert = f"insert into invoice values ({number})"  # noqa: S608
+        return context.connection.execute(text(insert) if client == "sqlalchemy" else insert)
+
+    def bill_sync(context, number: int):
+        bill(context, number)
+
+    async def bill_async(context, number: int):
+        await bill(context, number)
+
+    begin = {"sqlite3": begin_sqlite3, "sqlalchemy": begin_sqlalchemy, "aiosqlite": begin_aiosqlite}
+    app.consumer("tasks", broker=None, begin=begin[client], poll=0.05, retry=ONCE)
+    app.task(name="bill", time_limit=LIMIT)(bill_async if client == "aiosqlite" else bill_sync)
+
+    numbers, errors = await handle_both(app, url)
+
+    assert numbers == ([2] if place == "before" else [1, 2])
+    assert ["exceeded its time limit" in error for error in errors] == [True] * (place == "before")
+
+
+@pytest.fixture
+def slow_commits(store_url):
+    """The URL of a PostgreSQL database in which the commit of invoice 1 is slow."""
+    if not store_url.startswith("postgresql"):
+        pytest.skip("it needs a deferred trigger")
+    with psycopg.connect(store_url) as connection:
+        connection.execute(
+            "create table invoice (number integer primary key);"
+            "create function stall() returns trigger language plpgsql as "
+            f"'begin perform pg_sleep({SLOW}); return null; end';"
+            "create constraint trigger stall after insert on invoice initially deferred "
+            "for each row when (new.number = 1) execute function stall()"
+        )
+    return store_url
+
+
+@pytest.mark.parametrize("form", ["method", "with", "statement"])
+async def test_a_slow_commit_of_a_client_in_c_does_not_count(slow_commits, form, interrupted):
+    app = Postroom.from_url(engine_url(slow_commits), broker="memory:")
+
+    @contextmanager
+    def begin():
+        with closing(psycopg2.connect(slow_commits)) as connection:
+            cursor = connection.cursor()
+            cursor.execute("select 1")
+            with connection if form == "with" else nullcontext():
+                yield connection
+            if form == "statement":
+                cursor.execute("COMMIT")
+            connection.commit()
+
+    app.consumer("tasks", broker=None, begin=begin, poll=0.05, retry=ONCE)
+
+    @app.task(time_limit=LIMIT)
+    def bill(context, number: int):
+        context.connection.cursor().execute("insert into invoice values (%s)", [number])
+
+    assert await handle_both(app, slow_commits) == ([1, 2], [])
+    assert interrupted == []
+
+
+async def test_a_slow_commit_of_an_async_session_does_not_count(slow_commits, interrupted):
+    app = async_application(slow_commits)
+
+    @app.task(time_limit=LIMIT)
+    async def bill(context, number: int):
+        context.connection.add(Invoice(number=number))
+        event.listen(context.connection.sync_session, "before_commit", lambda _: None)
+
+    assert await handle_both(app, slow_commits) == ([1, 2], [])
+    assert interrupted == []
+
+
+async def test_a_commit_is_awaited_after_a_listener_has_passed_the_limit(
+    slow_commits, monkeypatch, interrupted
+):
+    monkeypatch.setattr(stopping, "_RETURN_WITHIN", SLOW / 2)
+    app = application(slow_commits)
+
+    @app.task(time_limit=LIMIT)
+    def bill(context, number: int):
+        def wait_for_limit(_session):
+            while number == 1 and not work_of(context._scope.await_check).must_stop:
+                time.sleep(0.01)
+
+        context.connection.add(Invoice(number=number))
+        event.listen(context.connection, "before_commit", wait_for_limit)
+
+    assert await handle_both(app, slow_commits) == ([1, 2], [])
+    assert interrupted == []
+
+
+DJANGO_PROGRAM = """
+import time
+from contextlib import contextmanager
+import django
+from django.conf import settings
+from django.db import connection, transaction
+from postroom import Postroom, RetryPolicy
+
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.db"}
+settings.configure(DATABASES={"default": database})
+django.setup()
+app = Postroom.from_url("sqlite:///shop.db")
+hanging = []
+
+def notify():
+    while hanging:
+        time.sleep(0.01)
+
+@contextmanager
+def begin():
+    with transaction.atomic():
+        yield transaction.get_connection()
+        try:
+            notify()
+        finally:
+            hanging.clear()
+
+app.consumer("tasks", broker=None, begin=begin, retry=RetryPolicy(max_attempts=1))
+
+@app.task(time_limit=0.5)
+def bill(number: int):
+    connection.cursor().execute("insert into invoice values (%s)", [number])
+    if number == 1:
+        hanging.append(number)
+"""
+
+
+async def test_a_begin_that_hangs_in_djangos_atomic_block_is_ended(tmp_path):
+    (tmp_path / "shop.py").write_text(DJANGO_PROGRAM)
+    url = f"sqlite:///{tmp_path}/shop.db"
+    async with application(url) as app:
+        await app.store.migrate()
+    producer = prepare(url)
+
+    command = [*COMMAND, "run", "--until-empty"]
+    await asyncio.to_thread(subprocess.run, command, cwd=tmp_path, check=False, timeout=120)
+
+    assert invoices(producer) == [2]
