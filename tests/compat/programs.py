@@ -26,7 +26,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -58,6 +58,10 @@ SERVERS = {
     "postgresql": ("PostgreSQL", servers.postgresql_servers, postgresql.database),
     "rabbitmq": ("RabbitMQ", servers.rabbitmq_servers, _rabbitmq_vhost),
     "kafka": ("Kafka", servers.kafka_servers, _kafka_server),
+    # On these too, a program chooses unique names and removes what it has created.
+    "nats": ("NATS", servers.nats_servers, nullcontext),
+    "redis": ("Redis", servers.redis_servers, nullcontext),
+    "sqs": ("ElasticMQ", servers.sqs_servers, nullcontext),
 }
 
 

@@ -1,0 +1,2 @@
+def cleanup(case: str):
+    print(f"{case}: ran in web_jobs")
