@@ -4,9 +4,10 @@ import os
 import signal
 import sys
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 _local = threading.local()
@@ -14,10 +15,19 @@ _STATE, _START_TIME = 0, 19
 """Their indexes among the fields of /proc/PID/stat that follow the command."""
 
 
+class Starter(NamedTuple):
+    """Where a program was started."""
+
+    thread: int | None
+    """None if it may work for another handler later."""
+    task: Callable[[], object] | None
+    """A weak reference, because a task's context leads back to its handler."""
+
+
 class HandlerWork:
     """What runs on behalf of one handler."""
 
-    __slots__ = ("_descendants", "children", "must_stop", "threads")
+    __slots__ = ("_descendants", "_started", "children", "must_stop", "threads")
 
     def __init__(self) -> None:
         self.threads: set[WorkingThread] = set()
@@ -25,7 +35,23 @@ class HandlerWork:
         """Process ids; `WorkingThread.children` has those of a thread that is still working."""
         self._descendants: frozenset[tuple[int, int]] = frozenset()
         """Process ids with their start times, which tell a reused id apart."""
+        self._started: dict[int, Starter] = {}
+        """By process id: what the handler's context has started outside its `threads`."""
         self.must_stop = False
+
+    def note_start(self, pid: int, starter: Starter) -> None:
+        """Remember where a program was started, and forget those that have exited."""
+        if any(thread.ident == starter.thread for thread in self.threads.copy()):
+            return
+        for earlier in self._started.copy():
+            if not _is_running_child(earlier):
+                self._started.pop(earlier, None)
+        self._started[pid] = starter
+
+    def untracked_children(self) -> dict[int, Starter]:
+        """Return the running programs that `note_start` was given."""
+        started = self._started.copy()
+        return {pid: started[pid] for pid in started if _is_running_child(pid)}
 
     def add_descendants(self, pids: Iterable[int]) -> None:
         """Remember the descendants, which cannot be found once their parent has been killed."""

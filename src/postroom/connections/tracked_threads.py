@@ -4,20 +4,28 @@ import asyncio
 import sys
 import threading
 import traceback
+import weakref
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, copy_context
-from functools import partial
+from functools import cache, partial, wraps
+from subprocess import Popen
 from types import NoneType
 from typing import Any, ParamSpec, TypeVar
 
-from postroom._internal.handler_work import HandlerWork, WorkingThread, work_of
-from postroom.connections.await_check import AwaitCheck, check_of_context, current_check
+from postroom._internal.handler_work import HandlerWork, Starter, WorkingThread, work_of
+from postroom.connections.await_check import (
+    AwaitCheck,
+    check_of_context,
+    current_check,
+    running_task_or_thread,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_ANYIO_THREAD = "AnyIO worker thread"
 _SESSION_VARIABLES = ("postroom_own_sessions", "postroom_used_sessions")
 """The context variables of `postroom.sessions`, a higher layer that needs SQLAlchemy."""
 
@@ -31,7 +39,7 @@ def anyio_threads(check: AwaitCheck) -> set[int]:
     """Return the handler's threads in AnyIO's pool, which has no hook; none if AnyIO changes."""
     threads: set[int] = set()
     for thread in threading.enumerate():
-        if thread.name != "AnyIO worker thread" or thread.ident is None:
+        if thread.name != _ANYIO_THREAD or thread.ident is None:
             continue
         innermost = sys._current_frames().get(thread.ident)  # noqa: SLF001 - documented
         # In older versions, an idle worker keeps the context of its last function.
@@ -53,6 +61,27 @@ def track_running_loop() -> None:
             loop.run_in_executor = _RunInExecutor(loop.run_in_executor)
             loop.subprocess_exec = partial(_start_program, loop.subprocess_exec)
             loop.subprocess_shell = partial(_start_program, loop.subprocess_shell)
+
+
+@cache  # once in a process
+def track_popen() -> None:
+    """Wrap `Popen`, because the children of an event loop's thread belong to many handlers."""
+    if sys.platform != "linux":
+        return
+    popen_class: Any = Popen
+    start = popen_class.__init__
+
+    @wraps(start)
+    def start_and_note(program: Any, /, *args: Any, **kwargs: Any) -> None:
+        start(program, *args, **kwargs)
+        if (check := current_check()) is not None:
+            caller = running_task_or_thread()
+            task = None if isinstance(caller, int) else weakref.ref(caller)
+            is_shared = threading.current_thread().name == _ANYIO_THREAD
+            thread = None if is_shared else threading.get_ident()
+            work_of(check).note_start(program.pid, Starter(thread, task))
+
+    popen_class.__init__ = start_and_note
 
 
 def bypass_blocked_threads(check: AwaitCheck) -> None:

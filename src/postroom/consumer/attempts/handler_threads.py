@@ -3,6 +3,7 @@
 import os
 import re
 import threading
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,6 +17,7 @@ from postroom._internal.handler_work import (
 )
 from postroom.connections.interrupts import cancel_django_statements
 from postroom.connections.tracked_threads import anyio_threads, threads_working_for
+from postroom.consumer.attempts.untracked_programs import held_programs, programs_of_own_pools
 from postroom.consumer.scope import ContextScope
 
 _FRAMES = 3
@@ -54,12 +56,25 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
     The handler has run for `seconds`.
     """
     _add_children_in_anyio(scope, seconds)
+    threads = threads_of(scope)
+    waiting = held_programs(scope, threads).values()
     programs = programs_of(scope)  # a `finally` block may start others
+    stop_own_pools(scope)
+    _interrupt_and_kill({*threads, *waiting}, programs)
+
+
+def stop_own_pools(scope: ContextScope) -> None:
+    """Kill the programs of the handler's own thread pools; arm the exit of the process first."""
+    programs = programs_of_own_pools(threads_of(scope))
+    _interrupt_and_kill(set(programs.values()), programs)
+
+
+def _interrupt_and_kill(threads: set[int | None], programs: Iterable[int]) -> None:
     with suppress(ImportError, AttributeError):  # only CPython has it
         import ctypes  # noqa: PLC0415 - rarely needed
 
         error = ctypes.py_object(HandlerEnded)
-        for thread in threads_of(scope) - {threading.get_ident()}:
+        for thread in filter(None, threads - {threading.get_ident()}):
             ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), error)
             cancel_django_statements(thread)
     # Only now, or a thread would take the kill for the end of its program, and continue.
@@ -68,8 +83,10 @@ def stop_threads(scope: ContextScope, seconds: float) -> None:
 
 def programs_of(scope: ContextScope) -> list[int]:
     """Return the handler's children, except those of `multiprocessing`, which others may use."""
-    children = work_of(scope.await_check).running_children()
-    return [pid for pid in children if not is_of_multiprocessing(pid)]
+    work = work_of(scope.await_check)
+    # Remembered, because a cancelled coroutine loses its variables.
+    work.add_children(set(held_programs(scope, threads_of(scope))))
+    return [pid for pid in work.running_children() if not is_of_multiprocessing(pid)]
 
 
 def _add_children_in_anyio(scope: ContextScope, seconds: float) -> None:

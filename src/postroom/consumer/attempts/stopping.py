@@ -26,12 +26,17 @@ from postroom._internal.replacement import (
 )
 from postroom.abilities.workers import fingerprint
 from postroom.connections.interrupts import roll_back_own_transactions
-from postroom.connections.tracked_threads import bypass_blocked_threads, track_running_loop
+from postroom.connections.tracked_threads import (
+    bypass_blocked_threads,
+    track_popen,
+    track_running_loop,
+)
 from postroom.consumer.attempts.commit_hooks import is_in_application, roll_back_if_in_listener
 from postroom.consumer.attempts.deduplication import is_cancelled
 from postroom.consumer.attempts.handler_threads import (
     location,
     programs_of,
+    stop_own_pools,
     stop_threads,
     threads_of,
 )
@@ -97,6 +102,7 @@ class HandlerStopper:
     async def enforce_limits(self) -> None:
         """End the handlers that must end, until cancelled."""
         interval = min([self._running.tick, *(max(limit / 4, 0.01) for limit in self.limits)])
+        track_popen()
         if any(map(is_async, self._options.handlers)):
             track_running_loop()
         try:
@@ -124,7 +130,8 @@ class HandlerStopper:
                 continue
             if attempt.is_abandoned:
                 cleanup_ends = told_at + 2 * _RETURN_WITHIN + self._running.tick
-                while _is_in_handler(attempt) and time.monotonic() < cleanup_ends:  # noqa: ASYNC110
+                while _is_in_handler(attempt) and time.monotonic() < cleanup_ends:
+                    stop_own_pools(attempt.scope)
                     await asyncio.sleep(0.05)
             else:
                 stop_threads(attempt.scope, time.monotonic() - attempt.started)
@@ -202,7 +209,13 @@ class HandlerStopper:
         elif not attempt.is_abandoned:
             if not self._commits_after_limit(attempt):
                 self._interrupt(attempt, scope)
-        elif _is_call(attempt):  # its threads have had time to roll back
+        else:
+            self._release(attempt, scope)
+
+    def _release(self, attempt: Attempt, scope: ContextScope) -> None:
+        """End what an interrupted handler still waits for, and the transactions that it holds."""
+        stop_own_pools(scope)  # the exception may have led it to the end of a `with` block
+        if _is_call(attempt):  # its threads have had time to roll back
             for thread in threads_of(scope):
                 Thread(target=roll_back_own_transactions, args=(thread,), daemon=True).start()
         elif scope.is_committing:
