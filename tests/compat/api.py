@@ -18,7 +18,7 @@ MODULES = """
     brokers.servicebus brokers.sqs stores.mssql stores.mysql diagnostics outboxes web
     integrations.alembic integrations.asgi integrations.django integrations.django.admin
     integrations.django.operations integrations.django.testing
-    abilities integrations.celery integrations.flask webhooks
+    abilities broker_fields integrations.celery integrations.flask webhooks
     testing.clock testing.delivering testing.fixtures testing.recording testing.scripted
 """
 # Public too: what the docs import or generate a reference for, and these names, which the docs or
@@ -33,7 +33,12 @@ NAMES = """
     integrations.django.celery:OutboxTask integrations.django.tasks:PostroomBackend
 """
 # Defined in a public module, but not documented.
-INTERNAL = {"postroom.testing.delivering:ImmediateConsumer", "postroom.testing.delivering:runnable"}
+INTERNAL = {
+    "postroom.broker:check_broker_fields",
+    "postroom.ids:FieldRule",
+    "postroom.testing.delivering:ImmediateConsumer",
+    "postroom.testing.delivering:runnable",
+}
 # Of the conformance suites, only the methods that a driver overrides are public.
 HOOKS = {
     "StoreSuite": {"make_store", "transaction"},

@@ -23,6 +23,8 @@ URLS = [
     "broker sqs://us-east-1",
     *(f"broker {scheme}+sentinel://localhost/main" for scheme in ("redis", "rediss")),
     # `has_option` cannot see the options that a driver parses itself, but a refused URL raises.
+    "broker kafka://localhost?partitioner=consistent_random",
+    "broker redis://localhost?missing_stream=create",
     (
         "broker redis+sentinel://me:key@localhost:26379,127.0.0.1:26380/main/1"
         "?sentinel_username=me&sentinel_password=key"
@@ -78,10 +80,15 @@ def settings_file(tree):
         elif rows := re.findall(r"^\| `([\w.]+)` \| (?:`(.+?)`)?", section, re.MULTILINE):
             lines += ["", headings.get(title, f"[{title}]")]
             lines += [
-                f"{key} = {value or no_default[key]}" for key, value in rows if key != "consumers"
+                f"{key} = {value or no_default[key]}"
+                for key, value in rows
+                if key not in {"consumers", "payload_field"}
             ]
     # A route with `consumers` has no broker, so it cannot share a table with the other keys.
     lines += ["", "[[routes]]", 'name = "local"', 'types = ["local.*"]', 'consumers = ["billing"]']
+    for name in ("exchange", "queue", "stream"):  # a route has at most one of them
+        lines += ["", "[[routes]]", f'name = "{name}"', f'types = ["{name}.*"]', f'{name} = "shop"']
+    lines += ['payload_field = "data"']
     lines += ["", "[brokers]", 'audit = "memory:"', "", "[outboxes]", 'acme = "memory:"']
     return "\n".join([*lines, ""])
 

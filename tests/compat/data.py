@@ -87,6 +87,15 @@ def message(name, **changes):
     return replace(made, **changes)
 
 
+def described(message):
+    """Return JSON values. Headers that hold JSON are parsed, so that a release can add members."""
+    headers = {
+        name: json.loads(text) if name in {"postroom-fields", "postroom-unidentified"} else text
+        for name, text in message.headers.items()
+    }
+    return plain(message) | {"headers": headers}
+
+
 def name_of(message):
     return message.headers["name"]
 

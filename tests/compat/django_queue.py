@@ -13,6 +13,7 @@ import sys
 from contextlib import redirect_stdout
 from decimal import Decimal
 from pathlib import Path
+from unittest.mock import patch
 
 import django
 from django.core.management import call_command
@@ -69,6 +70,7 @@ def _main(database):
 
 
 if __name__ == "__main__":
-    with redirect_stdout(sys.stderr):
+    # Heartbeats store the host name.
+    with redirect_stdout(sys.stderr), patch("socket.gethostname", return_value="host"):
         report = _main(sys.argv[1])
     json.dump(report, sys.stdout)

@@ -96,7 +96,9 @@ def worker_pages(folder):
                 response = await visitor.client.post(form.action, data=form.fields)
                 actions = [f"audited={record.action}" for record in await postroom.desk.audit()]
                 responses[f"POST {url}"] = " ".join([facts(response), *sorted(actions)])
-            # A running attempt would make the request wait for its worker's answer.
+            # The request would wait for the busy worker's answer until its timeout.
+            busy, stopped = running.workers(await postroom.store.now())
+            await postroom.store.record_worker(stopped, forget=[busy.name])
             url = f"/cancel?id={data.message('same-key').id}&consumer=billing"
             response = await visitor.client.post(url, data={"csrf": form.fields["csrf"]})
             responses[f"POST {url}"] = facts(response)

@@ -21,15 +21,29 @@ from urllib.parse import urlsplit
 
 import typer
 
-from postroom import Consumer, Entry, Postroom, Query, Settings, State, SyncOutbox, events
+from postroom import (
+    Consumer,
+    Entry,
+    Postroom,
+    Query,
+    Settings,
+    Source,
+    State,
+    SyncOutbox,
+    events,
+)
+from postroom.broker import Sample, TopologyPart
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.cli.main import app
+from postroom.codecs import encode
 from postroom.connections import sqlite3_transactions
 from postroom.lane import Lane
 from postroom.observe.logs import LogObserver, handler
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
-from tests.compat import data, running
+from postroom.testing.delivering import deliver
+from tests.compat import data, durable_cancellations, running
+from tests.compat.payload_codecs import Declared
 from tests.support.waiting import until
 
 # Run in this order, on one database. `@name` is the id of that message.
@@ -96,6 +110,17 @@ trigger close_day
 pause --task close_day --reason Inventur
 status
 resume --task close_day"""
+# Run in this order, with a consumer that has a source and a codec.
+SOURCE_COMMANDS = """\
+topology
+topology --prune
+rehearse --yes
+status
+doctor
+show 1041
+show broken
+dead show broken --from billing
+cancel 1041 --from billing"""
 MANY_OUTBOXES_COMMANDS = (
     "pause --route default",
     "resume --route default",
@@ -278,6 +303,57 @@ def worker_commands(folder):
         return {line: run(line) for line in WORKER_COMMANDS.splitlines()}
 
 
+class _InspectedBroker(EmbeddedBroker):
+    """Adds what only the drivers of servers have: a topology and samples."""
+
+    def topology(self, _groups):
+        return [TopologyPart(kind="queue", name=data.TOPIC, detail="", foreign=True)]
+
+    async def inspect_topology(self, groups, **_):
+        unused = TopologyPart(kind="binding", name="old", detail="", state="unused")
+        return [*self.topology(groups), unused]
+
+    async def apply_topology(self, _groups):
+        pass
+
+    async def remove_unused(self, _groups, **_):
+        pass
+
+    def sampling_risk(self, _group):
+        return "it receives the messages"
+
+    async def sample(self, _topics, **_):
+        return [Sample(message=_DECLARED), Sample(message=_BROKEN)]
+
+
+_DECLARED = encode(Declared(order_id="Köln", step=2), id="1041")
+_BROKEN = dataclasses.replace(_DECLARED, id="broken", payload=b"\xff")
+
+
+async def _fill_with_codec_messages(shop, billing, begin):
+    """Store a waiting and a dead message, and a heartbeat that names a bottleneck."""
+    async with shop:
+        await shop.store.migrate()
+        await deliver(billing, _BROKEN)
+        data.keep(shop.store, begin, "billing", _DECLARED)
+        await shop.store.record_worker(durable_cancellations.worker(datetime.now(UTC)), forget=())
+
+
+def source_commands(folder):
+    with (
+        chdir(folder),
+        patch.dict(os.environ, environment(), clear=True),
+        closing(sqlite3_transactions("postroom.db")) as begin,
+    ):
+        shop = Postroom(Settings.load(), broker=_InspectedBroker("broker.db"), observers=[])
+        billing = shop.consumer("billing", begin=begin, source=Source(topics=[data.TOPIC]))
+        billing.on(Declared)(lambda _declared: None)
+        asyncio.run(_fill_with_codec_messages(shop, billing, begin))
+        with importable(app=shop):
+            lines = SOURCE_COMMANDS.splitlines()
+            return {line: run(f"--app compat_shop:app {line}") for line in lines}
+
+
 SHOP = """
 from postroom import Consumer, Postroom
 from postroom.connections import sqlite3_transactions
@@ -367,6 +443,7 @@ SOURCES = {
         application_commands,
         task_commands,
         worker_commands,
+        source_commands,
         process_commands,
         logs,
         health,

@@ -11,6 +11,7 @@ import json
 import os
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 from unittest.mock import patch
@@ -22,6 +23,7 @@ from postroom.testing.clock import ManualClock
 from tests.compat import (
     api,
     archive,
+    broker_fields,
     cancellations,
     celery_tasks,
     claims,
@@ -32,13 +34,17 @@ from tests.compat import (
     derived_ids,
     django_app,
     django_queue,
+    durable_cancellations,
     erasure,
     flask_app,
     http_routes,
+    identities,
     metrics,
     outputs,
     partitions,
+    payload_codecs,
     positions,
+    relay_names,
     reserved_rows,
     running,
     sensitive,
@@ -49,8 +55,10 @@ from tests.compat import (
     typed_calls,
     webhooks,
     wire,
+    wire_fields,
 )
 from tests.compat.databases import SQLITE, dump_sqlite, flavor_of
+from tests.compat.programs import record as record_programs
 from tests.compat.recordings import RELEASES
 from tests.support.servers import Server, mysql_servers
 
@@ -133,7 +141,16 @@ async def tasks(_tree):
 
 async def attempts(_tree):
     files = await _fill_each("running", running.fill, database_servers())
-    return files | await _fill_each("cancellations", cancellations.fill, [SQLITE])
+    files |= await _fill_each("cancellations", cancellations.fill, [SQLITE])
+    fill = durable_cancellations.fill
+    return files | await _fill_each("durable-cancellations", fill, database_servers())
+
+
+async def formats(_tree):
+    files = await _fill_each("fields", broker_fields.fill, database_servers())
+    files |= await _fill_each("identities", identities.fill, [SQLITE])
+    files["codecs.json"] = await payload_codecs.record()
+    return files | {"relay-names.json": await relay_names.record()}
 
 
 async def puts(_tree):
@@ -195,6 +212,19 @@ async def brokers(_tree):
     }
 
 
+async def neighbours(_tree):
+    """Sources, destinations and broker fields, which other applications' clients see."""
+    sites = wire_fields.SITES
+    return {
+        "sources.json": wire_fields.topology(),
+        "wire-fields.json": {kind: await wire_fields.record(kind, server(kind)) for kind in sites},
+    }
+
+
+def programs(tree, release_folder):
+    return {"programs.json": record_programs(release_folder, tree)}
+
+
 PARTS = {
     part.__name__: part
     for part in (
@@ -204,6 +234,7 @@ PARTS = {
         tasks,
         attempts,
         puts,
+        formats,
         recovery,
         archives,
         erased,
@@ -211,6 +242,8 @@ PARTS = {
         mssql,
         embedded,
         brokers,
+        neighbours,
+        programs,
     )
 }
 
@@ -248,11 +281,12 @@ def main():
             sys.exit(subprocess.call(again, env=os.environ | {"PYTHONPATH": f"{tree}/src"}))
     assert Path(postroom.__file__).is_relative_to(args.tree), "not running the released code"
     files = {"COMMIT": output_of("git", "rev-parse", f"{args.commit}^{{commit}}").decode()}
+    folder = RELEASES / args.name
+    parts = PARTS | {"programs": partial(programs, release_folder=folder)}
     with patch("socket.gethostname", return_value="host"):  # heartbeats store it
         for part in args.parts:
-            result = PARTS[part](args.tree)
+            result = parts[part](args.tree)
             files |= asyncio.run(result) if asyncio.iscoroutine(result) else result
-    folder = RELEASES / args.name
     folder.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
         text = content if isinstance(content, str) else to_json(content, 4) + "\n"

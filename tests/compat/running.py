@@ -99,7 +99,7 @@ def _worker_folder(database):
     return Path(f"{database.store.path}-postroom_workers")
 
 
-def _read_files(database):
+def read_files(database):
     files = {}
     for path in sorted(_worker_folder(database).iterdir()):
         content = json.loads(path.read_text("utf-8"))
@@ -136,5 +136,5 @@ async def fill(database):
     reports = database.execute("select report from {}postroom_worker order by name")
     rows["reports"] = [json.loads(row["report"]) for row in reports]
     if database.flavor == "sqlite":
-        return rows | {"files": _read_files(database)}
+        return rows | {"files": read_files(database)}
     return rows | database.read_rows({"requests": "select * from {}postroom_cancel"})

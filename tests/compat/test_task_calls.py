@@ -8,12 +8,16 @@ from postroom.operations import Operations, Selection
 from tests.compat import data, databases, task_calls
 from tests.compat.cases import assert_written_as_released, each_database
 from tests.compat.data import START
-from tests.compat.recordings import each_release
+from tests.compat.recordings import each_release_with_older_in_soak
 from tests.compat.task_calls import DELIVER_AT, ERROR, INVOICE, RETRY_AT, SECRET, Shop
 from tests.support.waiting import until
 
 # Calls are ordinary rows of the outbox, whose columns test_data.py checks on each database.
-pytestmark = [each_release("sqlite-calls.sql"), each_database, pytest.mark.soak_except("sqlite")]
+pytestmark = [
+    each_release_with_older_in_soak("sqlite-calls.sql"),
+    each_database,
+    pytest.mark.soak_except("sqlite"),
+]
 
 
 async def run_all_but(shop, *, left):

@@ -4,10 +4,10 @@ from tests.compat import data, databases, typed_calls
 from tests.compat.cases import assert_written_as_released
 from tests.compat.data import START
 from tests.compat.databases import SQLITE
-from tests.compat.recordings import each_release
+from tests.compat.recordings import each_release_with_older_in_soak
 from tests.compat.typed_calls import FILES, LOCAL_TIME, MANY_PATCHES, PAYMENT, UNTYPED, Shop
 
-pytestmark = each_release("sqlite-typed-calls.sql")
+pytestmark = each_release_with_older_in_soak("sqlite-typed-calls.sql")
 
 
 async def test_released_calls_reach_their_functions_with_their_types(release):

@@ -1,11 +1,12 @@
 """Old and new processes can share a broker: the names and the message format stay."""
 
+import json
 import re
 from datetime import timedelta
 
 import pytest
 
-from tests.compat import data, partitions, wire
+from tests.compat import data, partitions, wire, wire_fields
 from tests.compat.recordings import (
     assert_compatible,
     differences,
@@ -114,6 +115,40 @@ async def test_released_messages_and_dead_letters_are_read_whole(kind, server, r
 async def test_messages_and_dead_letters_are_written_as_released(kind, server, recorded):
     current = await wire.record(kind, server.url)
     assert_compatible(differences(comparable(recorded, recorded), comparable(current, recorded)))
+
+
+@each_release_with_older_in_soak("sources.json")
+def test_topology_names_of_sources(release):
+    assert_compatible(differences(load(release / "sources.json"), wire_fields.topology()))
+
+
+def without_publish_times(value):
+    """Keep only the unit of each timestamp that no `put` has given."""
+
+    def masked(entry):
+        timestamp = str(entry.get("timestamp", ""))
+        is_given = timestamp.startswith(f"{wire_fields.MOMENT.timestamp():.0f}")
+        return entry if is_given or not timestamp else entry | {"timestamp": len(timestamp)}
+
+    return json.loads(json.dumps(value), object_hook=masked)
+
+
+@pytest.mark.soak  # the next test reads today's messages, and shows that they have this form
+@each_recorded_broker("wire-fields.json")
+async def test_released_broker_fields_and_digests_are_read(kind, server, recorded):
+    async with wire_fields.connected(kind, server.url) as (site, broker):
+        for raw in wire_fields.from_json(site.local(recorded["raw"])):
+            await site.write(raw)
+        received = await wire_fields.receive(site, broker, len(recorded["raw"]))
+    assert_compatible(differences(recorded["received"], received))
+
+
+# One layout of each broker.
+@pytest.mark.soak_except("kafka", "exchange", "stream", "elasticmq-queue", "servicebus-queue")
+@each_recorded_broker("wire-fields.json")
+async def test_broker_fields_and_digests_are_written_as_released(kind, server, recorded):
+    current = await wire_fields.record(kind, server.url)
+    assert_compatible(differences(without_publish_times(recorded), without_publish_times(current)))
 
 
 @each_recorded_broker("partitions.json")
