@@ -2,6 +2,7 @@
 
 import _thread
 import asyncio
+import atexit
 import logging
 import os
 import sys
@@ -50,6 +51,8 @@ class _State:
     is_signalled: bool = False
     is_armed: bool = False
     is_blocked: Callable[[], bool] | None = None
+    restart: Callable[[], object] | None = None
+    """Takes the place of the exit with `EXIT_CODE`."""
     silent_seconds: int = 0
     """Counted, because the time also passes while the whole process is suspended."""
 
@@ -99,6 +102,11 @@ def ends_by_itself() -> bool:
     return _state.owner is not None and _state.owner.ends_by_itself
 
 
+def restarts_itself() -> bool:
+    """Return whether the process executes its command again when it must be replaced."""
+    return _state.restart is not None
+
+
 def replacement_reason() -> str | None:
     """Return why this process must be replaced; None if that was not requested."""
     return _state.reason
@@ -117,6 +125,22 @@ def effective_grace(grace: timedelta | None) -> timedelta | None:
 def note_stop_signal() -> None:
     """Apply `grace` from now on, also if the process was already stopping without a limit."""
     _state.is_signalled = _state.owner is not None
+    _state.restart = None
+
+
+@contextmanager
+def restarting(restart: Callable[[], object]) -> Iterator[None]:
+    """Call `restart` in place of the exit for a replacement, unless a stop signal has arrived."""
+    _state.restart = restart
+    try:
+        yield
+    except SystemExit as end:
+        if end.code == EXIT_CODE and restarts_itself():
+            getattr(atexit, "_run_exitfuncs", bool)()  # `exec` skips them
+            _exit(EXIT_CODE)
+        raise
+    finally:
+        _state.restart = None
 
 
 @contextmanager
@@ -245,6 +269,9 @@ def _exit(code: int, last_line: str = "") -> None:
     with suppress(RuntimeError):  # Python 3.12 starts no thread during its shutdown
         _thread.start_new_thread(_flush, (last_line,))
         time.sleep(_FLUSH_TIMEOUT)
+    if code == EXIT_CODE and (restart := _state.restart) is not None:
+        with suppress(Exception):  # then a process manager may start it
+            restart()
     os._exit(code)
 
 

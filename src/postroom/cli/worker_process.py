@@ -61,15 +61,15 @@ class Launcher:
         """Whether the user has asked for one process, and so expects the metrics of one."""
         self._directory = Path.cwd()
 
-    def restart(self) -> None:
-        """Run the command again in this process, without a supervisor; not on Windows."""
+    def restart(self, *, may_supervise: bool = False) -> None:
+        """Run the command again in this process; not on Windows."""
         os.chdir(self._directory)
-        environ = {**self.environ, _RESTARTED: str(os.getpid())}
+        environ = {**self.environ, _RESTARTED: "" if may_supervise else str(os.getpid())}
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environ)  # noqa: S606
 
     @property
     def has_restarted(self) -> bool:
-        """Whether this process comes from `restart`."""
+        """Whether this process comes from a `restart` that rules out a supervisor."""
         return self.environ.get(_RESTARTED) == str(os.getpid())
 
     @asynccontextmanager

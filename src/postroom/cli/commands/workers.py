@@ -11,7 +11,7 @@ import typer
 
 from postroom import events
 from postroom._internal.loops import LoopFactory, for_databases
-from postroom._internal.replacement import replaceable
+from postroom._internal.replacement import replaceable, restarting
 from postroom._internal.tasks import in_background
 from postroom._internal.watchdog import watching_loop
 from postroom.app import Postroom, require_unique_names
@@ -19,6 +19,7 @@ from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import InvalidUsage
 from postroom.cli.gc_tuning import raised_gc_threshold
+from postroom.cli.import_effects import ImportEffects
 from postroom.cli.loader import IMPORT_CONSUMERS
 from postroom.cli.outbox_runs import (
     consume_outbox,
@@ -82,6 +83,14 @@ _NOTHING_TO_SEND = (
 _ONLY_RELAY = (
     "note: there are no consumers, so only the relay runs: name them as MODULE:CONSUMER, "
     f"or {IMPORT_CONSUMERS}"
+)
+_NO_SUPERVISOR = (
+    "note: the application's import has left {}, so this process runs the handlers itself: "
+    "start that in a `worker_lifespan` to get a supervisor, which also restarts it after a crash"
+)
+_STARTED_TWICE = (
+    "warning: the application's import has left {}, and the worker for `time_limit` imports it "
+    "again: start that in a `worker_lifespan`, or run `postroom consume` beside `postroom relay`"
 )
 
 _NO_LIMITS = WorkerLimits()
@@ -169,7 +178,7 @@ def run_command(  # noqa: PLR0913 - one parameter per option
         factory = _handlers_loop(context, loop)
         done, results = run(_run_until_empty(context, consumers, until, health), factory)
     elif own_launcher and not own_launcher.has_restarted and _needs_supervisor(context, consumers):
-        done = _supervise_if_possible(context, consumers, own_launcher, health)
+        done = _supervise_if_possible(context, consumers, own_launcher, health, loop)
     else:
         done = serve(context, consumers, loop=loop, health=health, limits=limits)
     names = [consumer.name for consumer in consumers]
@@ -308,9 +317,26 @@ def _needs_supervisor(context: typer.Context, consumers: Sequence[AnyConsumer]) 
 
 
 def _supervise_if_possible(
-    context: typer.Context, consumers: Sequence[AnyConsumer], launcher: Launcher, health: str | None
+    context: typer.Context,
+    consumers: Sequence[AnyConsumer],
+    launcher: Launcher,
+    health: str | None,
+    loop: Loop,
 ) -> Summary:
-    """Fall back on one process: an application that binds a port cannot be imported twice."""
+    """Stay one process if a second import would repeat what the first has started, or fails."""
+    effects = ImportEffects()
+
+    def restart() -> None:
+        effects.end_before_exec()
+        launcher.restart(may_supervise=True)
+
+    if effects.descriptions:
+        started = ", ".join(effects.descriptions)
+        if sys.platform != "win32":
+            eprint(_NO_SUPERVISOR.format(started))
+            with restarting(restart):
+                return serve(context, consumers, loop=loop, health=health)
+        eprint(_STARTED_TWICE.format(started))
     launcher.is_implicit = True
     try:
         return run(_supervise(context, consumers, launcher, workers=1, health=health))

@@ -23,6 +23,7 @@ from postroom._internal.replacement import (
     has_standby,
     owns_process,
     request_replacement,
+    restarts_itself,
 )
 from postroom.abilities.workers import fingerprint
 from postroom.connections.interrupts import roll_back_own_transactions
@@ -155,7 +156,9 @@ class HandlerStopper:
             reason, since = self._replacement
             may_drain = has_standby()
             should_wait = ends_by_itself() or self._running.process_has_long_attempts(since)
-            if may_drain or not should_wait or time.monotonic() - since > PATIENCE:
+            # In place of a supervisor, only `arm_exit` ends the wait: it allows for time limits.
+            is_overdue = time.monotonic() - since > PATIENCE and not restarts_itself()
+            if may_drain or not should_wait or is_overdue:
                 self._replacement = None
                 request_replacement(reason, urgent=not may_drain)
 
