@@ -203,6 +203,24 @@ def wire_name(cls: Any, name: str) -> str:
     return next((field.encode_name for field in fields if field.name == name), name)
 
 
+def has_default_value(event: object, name: str) -> bool:
+    """Return whether the field equals its default, or gets its default from a factory."""
+    cls: Any = type(event)
+    field = _optional_fields(cls).get(name)
+    if field is None:
+        return False
+    return callable(field.default_factory) or field.default == getattr(event, name)
+
+
+@cache
+def _optional_fields(cls: Any) -> dict[str, Any]:
+    if _is_model(cls):
+        described = cls.__pydantic_fields__.items()
+        return {name: field for name, field in described if not field.is_required()}
+    fields = getattr(msgspec.inspect.type_info(cls), "fields", ())
+    return {field.name: field for field in fields if not field.required}
+
+
 def plain(value: object) -> object:
     """Return the value as dicts, lists and simple values, for a comparison by content."""
     return msgspec.to_builtins(value, enc_hook=_plain_part)

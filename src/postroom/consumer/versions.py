@@ -20,6 +20,9 @@ from postroom.store import Writer
 FIRST_GAP_RETRY = timedelta(milliseconds=250)
 """The delay before the first retry of a message that waits for the previous version."""
 
+DEFAULT_VERSION = "x-postroom-default-version"
+"""The header that repeats a version which the producer has omitted, and a class's default gave."""
+
 _WAIT = re.compile(r", since (\S+)(?: \(([\d.]+) s of patience used by (\S+)\))?")
 _LOWEST, _HIGHEST = -(2**63), 2**63 - 1
 
@@ -139,12 +142,26 @@ class VersionTracker:
         rule = self._rule
         if rule is None or key is None or version is None:
             return True
+        if message.id in self._unmarked:
+            is_checked = isinstance(rule, IgnoreStale)
+            return not (is_checked and await self._has_newer(transaction, key, version))
+        if await self._advance(transaction, rule, key, version):
+            return True
+        # All messages that omit the version get the same default, so an equal one is not stale.
+        is_default = message.headers.get(DEFAULT_VERSION) == str(version)
+        return is_default and not await self._has_newer(transaction, key, version)
+
+    async def _has_newer(self, transaction: JoinedTransaction, key: str, version: int) -> bool:
+        if version == _HIGHEST:
+            return False
+        return bool(await transaction.run(self._store.passed(self._consumer, key, version + 1)))
+
+    async def _advance(
+        self, transaction: JoinedTransaction, rule: IgnoreStale | ParkGaps, key: str, version: int
+    ) -> bool:
         run = transaction.run
         advance = self._store.advance
         passed = self._store.passed
-        if message.id in self._unmarked:
-            newer = isinstance(rule, IgnoreStale) and version < _HIGHEST
-            return not (newer and await run(passed(self._consumer, key, version + 1)))
         if isinstance(rule, IgnoreStale):
             return await run(advance(self._consumer, key, version)) == 1
         # Accept a lower first version, as from a producer that counts from 0, unless it is late.

@@ -17,10 +17,11 @@ from postroom.codecs import flaw
 from postroom.codecs.custom import decode_key
 from postroom.codecs.decoding import TEXT_FIELDS, Body
 from postroom.codecs.foreign import envelope_types
-from postroom.codecs.serializers import field_value, wire_name
+from postroom.codecs.serializers import codec_of, field_value, has_default_value, wire_name
 from postroom.consumer.handlers import Registration
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Action
+from postroom.consumer.versions import DEFAULT_VERSION
 from postroom.errors import CodecUnavailable, Undecodable, UnknownType, printable
 from postroom.ids import FieldRule, Rule, every_delivery, native, own
 from postroom.message import (
@@ -185,7 +186,7 @@ class Rules:
         needs_key = declared.key is not None and (message.key is None or is_compared)
         if not needs_key and (declared.version is None or message.version is not None):
             return message
-        key, version = self._declared_values(message, registration, declared)
+        key, version, is_default = self._declared_values(message, registration, declared)
         if key is not None and message.key is not None and not has_rule:
             self._compare_keys(message, key, declared)
             if key != message.key:
@@ -194,12 +195,27 @@ class Rules:
         version = version if message.version is None else message.version
         if (key, version) == (message.key, message.version):
             return message
+        if is_default and None not in (key, version):
+            message = self._with_default_version(message, declared, str(version))
         return with_identity(message, message.type, key, version)
+
+    def _with_default_version(
+        self, message: Message, declared: MessageType, version: str
+    ) -> Message:
+        self.warn(
+            f"{declared.name} arrives without its field {declared.version!r}, so it has the "
+            f"default version {version}, and is skipped once its key has a higher one",
+            'to handle all such messages, make the default None; see "Declared keys and versions" '
+            "on the page Upgrading",
+        )
+        return message.with_headers({**message.headers, DEFAULT_VERSION: version})
 
     def _declared_values(
         self, message: Message, registration: Registration, declared: MessageType
-    ) -> tuple[str | None, int | None]:
+    ) -> tuple[str | None, int | None, bool]:
+        """Return the key, the version, and whether `versions` would check a field's default."""
         names = declared.key, declared.version
+        is_default = False
         try:
             event = registration.decode(message, self._max_bytes)
         except CodecUnavailable:
@@ -208,7 +224,16 @@ class Rules:
             key, version = (self._raw_field(message, registration.into, name) for name in names)
         else:
             key, version = (self._field(event, name) for name in names)
-        return key or None, _version(version)
+            if message.version is None and self._options.versions is not None:
+                is_default = self._is_omitted(message, event, declared.version)
+        return key or None, _version(version), is_default
+
+    def _is_omitted(self, message: Message, event: object, name: str | None) -> bool:
+        """A codec does not show what was omitted: Protobuf, for one, omits each 0."""
+        cls: Any = type(event)
+        if name is None or codec_of(cls) is not None or not has_default_value(event, name):
+            return False
+        return self._raw_field(message, cls, name) is None
 
     def _field(self, event: object, name: str | None) -> str | None:
         if name is None:
