@@ -395,6 +395,21 @@ async def test_a_rules_exception_follows_errors(simple, errors, failures, steps,
 
     assert simple.effects() == [("a", step) for step in steps]
     assert simple.count(events.DeadLettered) == dead
+    is_dropped = errors == {LookupError: "ignore"}
+    assert any("was dropped" in warning for warning in warnings(simple)) == is_dropped
+
+
+async def test_messages_that_a_rules_exception_drops_are_counted(simple):
+    options = RULES | {"ids": lambda _: {}["id"], "errors": {KeyError: "ignore"}}
+
+    await deliver(consumer_of(simple, **options), *(foreign("created", "a", n) for n in range(12)))
+
+    dropped = [warning for warning in warnings(simple) if "raised KeyError" in warning]
+    assert ["(1 so far)" in dropped[0], "(10 so far)" in dropped[1], len(dropped)] == [
+        True,
+        True,
+        2,
+    ]
 
 
 async def test_the_only_handler_of_a_topic_gets_no_other_type(simple):

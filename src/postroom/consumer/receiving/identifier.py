@@ -66,6 +66,7 @@ class Identifier:
         self._counts_every_version = isinstance(options.versions, ParkGaps)
         self._ignored_so_far: int | None = 0
         """None once a delivery was not ignored."""
+        self._ignored_failures = 0
         self.has_rules = self._reads_foreign_format or options.ids is not own
         self._expects_keys = options.key_from is not None or options.handlers.declares_keys
         self.is_active = self.has_rules or self._decodes_keys or self._handlers.has_declarations
@@ -173,6 +174,7 @@ class Identifier:
         if errors:
             identified.error = self._explained(errors[0], message)
             identified.has_placeholder_id = message_id is None
+            self._report_if_ignored(identified.error, message)
         elif self._options.versions or self._options.version_from:
             self._check_version(message)
         is_typed = not (errors and errors[0].lacks_type)
@@ -181,6 +183,21 @@ class Identifier:
         else:
             self._ignored_so_far = None
         return identified
+
+    def _report_if_ignored(self, error: UnidentifiedError, message: Message) -> None:
+        """An entry of `errors` that is meant for the handlers also drops what a rule fails on."""
+        cause = error.__cause__
+        is_unwanted = self._rules.is_ignored(message) or not message.payload
+        if error.action != "ignore" or cause is None or is_unwanted:
+            return
+        self._ignored_failures += 1
+        if str(self._ignored_failures).rstrip("0") == "1":  # 1, 10, 100 and so on
+            self._rules.warn(
+                f"a {message.type} was dropped, because a rule raised {type(cause).__name__}, "
+                f"which `errors` ignores ({self._ignored_failures} so far): {error.reason}",
+                'for a dead letter, let the rule return None; see "Errors of an id function" on '
+                "the page Upgrading",
+            )
 
     def _check_version(self, message: Message) -> None:
         rule = self._options.versions
