@@ -2,6 +2,8 @@
 
 import gc
 import weakref
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
 
 import pytest
 from sqlalchemy import create_engine, event, select, text
@@ -10,6 +12,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
 from postroom import Postroom
+from postroom._internal.combinations import warn_once
 from postroom.connections.commit_guard import guard_transaction
 from postroom.connections.idle import handler_pools
 from postroom.connections.sqlalchemy import begin_immediately
@@ -172,6 +175,24 @@ def test_a_row_of_a_session_on_another_engine_stays_readable(with_order):
         order = session.get(Order, "a")
 
     assert order.state == "placed"
+
+
+@pytest.mark.parametrize("work", ["insert", "add", "read", "commit"])
+def test_changes_that_are_left_in_a_thread_pool_get_a_warning(with_order, caplog, work):
+    warn_once.cache_clear()
+    session = Session(with_order)
+    jobs = {
+        "insert": lambda: session.execute(text(INSERT.replace("'a'", "'b'"))),
+        "add": lambda: session.add(Order("b")),
+        "read": lambda: session.get(Order, "a"),
+        "commit": lambda: (session.add(Order("b")), session.commit()),
+    }
+    with ThreadPoolExecutor(1) as pool, session:
+        with UsedSessions():
+            pool.submit(copy_context().run, jobs[work]).result()
+
+        assert ("in another thread had uncommitted" in caplog.text) == (work in ("insert", "add"))
+        assert (session.get(Order, "b") is None) == (work == "read")
 
 
 @pytest.mark.parametrize("server", SERVERS[-1:])

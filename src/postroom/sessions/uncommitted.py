@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 from sqlalchemy import Connection, Engine, event
@@ -23,6 +23,7 @@ from postroom.connections.call_scope import note_own_connection
 from postroom.connections.sqlalchemy import release_when_idle
 from postroom.connections.sqlalchemy_sessions import connections_of, joins_connection
 from postroom.route import type_title
+from postroom.sessions.expiry import FormerValues
 from postroom.sessions.pending import PendingMessages
 
 if TYPE_CHECKING:
@@ -43,14 +44,25 @@ _UNKNOWN = (
     "whether it had written anything"
 )
 _UNKNOWN_FIX = "end it with commit() or rollback()"
+_IN_THREAD = (
+    "its handler ended while a session in another thread had uncommitted changes, which are lost "
+    "unless that thread commits them"
+)
+_IN_THREAD_FIX = (
+    'commit in that thread, or use asyncio.to_thread or context.run_sync; see "Sessions in your '
+    'own thread pool" on the page Upgrading'
+)
 closed_after_run = WeakSet[Session]()
 """Scoped sessions that belong to one run."""
 _current = ContextVar["UsedSessions | None"]("postroom_used_sessions", default=None)
+_runs: set[int] = set()
+"""The `id` of each unfinished `UsedSessions`."""
 _users = WeakKeyDictionary[Session, set[int]]()
 """The `id` of each unfinished `UsedSessions` that has the session."""
 _used_outside = WeakSet[Session]()
 """Sessions that other code uses too, so that their changes may not be a handler's."""
 _writes = WeakKeyDictionary[Connection, "Writes"]()
+_former_values = WeakKeyDictionary[Session, FormerValues]()
 given_engines = WeakSet[Engine]()
 """The engines that applications were created with."""
 _sqlite_readers = WeakKeyDictionary[SessionTransaction, int]()
@@ -71,6 +83,17 @@ def thread_lock() -> threading.Lock:
     return _thread.busy
 
 
+class _Use(NamedTuple):
+    """Who has used a session last."""
+
+    worker: object
+    """A result of `current_worker`."""
+    thread_id: int
+    lock: "threading.Lock | None"
+    """That of `thread_lock`, if the thread has one."""
+    message_type: str | None
+
+
 class UsedSessions:
     """The sessions that one run of a handler has used, besides the one that Postroom commits."""
 
@@ -79,18 +102,17 @@ class UsedSessions:
         self.has_ended = False
         self.dropped_changes: set[str] = set()
         self._handler = running_task_or_thread()
-        self._last_users: dict[Session, tuple[object, threading.Lock | None]] = {}
-        """The result of `current_worker`, and the lock of its thread if it has one."""
+        self._last_users: dict[Session, _Use] = {}
 
     def __enter__(self) -> Self:
         """Collect the sessions that the block uses."""
         self._token = _current.set(self)
+        _runs.add(id(self))
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """End their transactions, and fail the attempt if that discards changes."""
-        self.has_ended = True
-        _current.reset(self._token)
+        self._end()
         if self._last_users:
             self._end_transactions(can_await=False)
         if kind is None and self.dropped_changes:
@@ -105,12 +127,16 @@ class UsedSessions:
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """See `__exit__`."""
-        self.has_ended = True
-        _current.reset(self._token)
+        self._end()
         if self._last_users:
             await greenlet_spawn(self._end_transactions, can_await=True)
         if kind is None and self.dropped_changes:
             _refuse(self.dropped_changes)
+
+    def _end(self) -> None:
+        self.has_ended = True
+        _runs.discard(id(self))
+        _current.reset(self._token)
 
     def add(self, session: Session) -> None:
         """Record that the running task or thread uses the session."""
@@ -119,7 +145,10 @@ class UsedSessions:
             return  # its transaction began before this block, and Postroom ends it
         if own is not None and own is not session and own.bind and own.bind is session.bind:
             warn_once(type_title(type_of_cause() or "a batch"), _SECOND_SESSION, _SECOND_FIX)
-        self._last_users[session] = current_worker(self._handler), _thread.busy
+        worker = current_worker(self._handler)
+        self._last_users[session] = _Use(
+            worker, threading.get_ident(), _thread.busy, type_of_cause()
+        )
         _users.setdefault(session, set()).add(id(self))
 
     def _end_transactions(self, *, can_await: bool) -> None:
@@ -127,18 +156,19 @@ class UsedSessions:
         readers = self._end_unshared(can_await=can_await)
         # This frees the sessions that no later run can reuse, whose objects must stay readable.
         self._last_users.clear()
-        for session, busy in readers.items():
-            _unless_busy(busy, _expire_for_reuse, session)
+        for session, expire in readers.items():
+            expire(session)
 
-    def _end_unshared(self, *, can_await: bool) -> "Mapping[Session, threading.Lock | None]":
-        """Return the sessions to expire, weakly, each with the lock of its thread."""
-        readers: WeakKeyDictionary[Session, threading.Lock | None] = WeakKeyDictionary()
-        for session, (user, lock) in list(self._last_users.items()):
+    def _end_unshared(self, *, can_await: bool) -> Mapping[Session, Callable[[Session], None]]:
+        """Return the sessions to expire, weakly, each with the function that does it."""
+        readers = WeakKeyDictionary[Session, Callable[[Session], None]]()
+        for session, (user, thread_id, lock, message_type) in list(self._last_users.items()):
             users = _users[session]
             users.discard(id(self))
             if users or session in _used_outside:
                 continue
             if not (user == self._handler or has_finished(user)):
+                _warn_if_left_in_thread(session, user, message_type)
                 continue
             changes = changes_in(session, is_final=True)
             if users or session in _used_outside:  # a pool's thread has used it meanwhile
@@ -149,8 +179,9 @@ class UsedSessions:
             busy = None if user == self._handler else lock
             # Only Postroom's own threads show whether they already run other work.
             is_in_executor = isinstance(user, WorkingThread) and lock is None
-            if _uses_given_engine(session) and not is_in_executor:
-                readers[session] = busy
+            if not is_in_executor:
+                expire = partial(_expire_for_reuse, thread_id, _uses_given_engine(session))
+                readers[session] = partial(_unless_busy, busy, expire)
             if changes:
                 with suppress(SQLAlchemyError):
                     session.rollback()
@@ -183,10 +214,30 @@ def _uses_given_engine(session: Session) -> bool:
     return any(_is_given(connection.engine) for connection in connections_of(session))
 
 
-def _expire_for_reuse(session: Session) -> None:
+def _expire_for_reuse(thread_id: int, is_given: bool, session: Session) -> None:
     """Expire its objects as a commit would, or the next run's queries would return old values."""
-    if session.expire_on_commit and not (session.in_transaction() or session in closed_after_run):
+    if not session.expire_on_commit or session.in_transaction() or session in closed_after_run:
+        return
+    if is_given:
         session.expire_all()
+    elif session.identity_map:
+        if session not in _former_values:
+            _former_values[session] = FormerValues(session, _is_only_run)
+        _former_values[session].expire(session, thread_id)
+
+
+def _is_only_run() -> bool:
+    return _runs == {id(_current.get())}
+
+
+def _warn_if_left_in_thread(session: Session, user: object, message_type: str | None) -> None:
+    """Only warn: a pool's thread outlives the handler, and may still commit."""
+    if not isinstance(user, threading.Thread):
+        return
+    # The thread may be using the session, so this sends no query, and may see it change.
+    with suppress(Exception):
+        if _has_tried_to_write(session) or _pending_changes(session):
+            warn_once(type_title(message_type or "a batch"), _IN_THREAD, _IN_THREAD_FIX)
 
 
 def current_worker(handler: object) -> object:
