@@ -405,7 +405,8 @@ async def _insert_unique(
             is_first = await claim(replace(message, type=qualified_type))
             # Earlier releases and handlers' contexts claim only the short type. So the first
             # module claims that too, with a marker that lets the other modules skip it.
-            if is_first and await claim(replace(message, type=f"{message.type}:per-module")):
+            marker = replace(message, type=f"{message.type}:per-module")
+            if is_first and (await claim(marker) or not unique.may_have_namesake):
                 is_first = await claim(message)
         if is_first:
             await joined.run(insert)

@@ -68,9 +68,8 @@ with transaction.atomic():
 
 from django.utils import timezone
 import shop.tasks
-import sys
-shop.tasks.cleanup.using(deliver_at=timezone.now(), unique=7).defer(timezone.now())
-assert "stock.tasks" not in sys.modules
+(call,) = shop.tasks.cleanup.using(deliver_at=timezone.now(), unique=7).defer(timezone.now())
+assert call.type == "postroom:tasks:shop.tasks.cleanup"
 import stock.tasks
 assert not shop.tasks.cleanup.using(unique=7).defer(timezone.now())
 stock.tasks.cleanup.using(unique=7).defer()
@@ -82,10 +81,14 @@ from asgiref.sync import sync_to_async
 from django.db import connections, transaction
 from django.test import TestCase
 from postroom._internal.derived_ids import is_derived
-from postroom.integrations.django import consumer, get_postroom, task
+from postroom.integrations.django import consumer, declared_tasks, get_postroom, task
 from postroom.integrations.django.testing import drain, eager, outbox_events
 from postroom.tasks.task import registration_of
 from shop.tasks import place, send
+
+def defer_from(module, value):
+    with patch.object(registration_of(last).rules, "module", module):
+        return len(last.using(unique=value).defer())
 
 class Tasks(TestCase):
     def test_calls_are_listed_by_task(self):
@@ -100,16 +103,22 @@ class Tasks(TestCase):
             print("sent nothing yet")
         send.defer(6)
 
-    def test_each_module_has_its_own_unique_windows(self):
-        def defer_from(module, value):
-            with patch.object(registration_of(last).rules, "module", module):
-                return len(last.using(unique=value).defer())
+    def test_a_moved_task_keeps_its_unique_windows(self):
+        assert [defer_from(module, 1) for module in ("a", "b", "a")] == [1, 0, 0]
 
+    def test_a_task_keeps_its_unique_windows_when_it_gets_a_namesake(self):
+        assert defer_from("a", 1) == 1
+        with patch.object(declared_tasks, "may_have_unknown_namesake", bool):
+            assert [defer_from(module, 1) for module in ("a", "b", "b")] == [0, 1, 0]
+
+    @patch.object(declared_tasks, "may_have_unknown_namesake", bool)
+    def test_each_module_has_its_own_unique_windows(self):
         assert [defer_from(module, 1) for module in ("a", "b", "a", "b")] == [1, 1, 0, 0]
         # A call without a module takes the same claim as earlier releases.
         assert [defer_from(module, 2) for module in ("a", None)] == [1, 0]
         assert [defer_from(module, 3) for module in (None, "a", "a")] == [1, 0, 0]
 
+    @patch.object(consumer, "is_consumer_in_task_module", lambda: False)
     def test_a_late_choice_of_the_tasks_database_is_a_warning(self):
         with patch.object(consumer._DefaultConsumer, "current", None):
             with self.assertLogs("postroom") as logs:

@@ -14,7 +14,7 @@ from postroom._internal.combinations import warn_once
 from postroom._internal.observers import Observers
 from postroom.consumer.scheduler import Scheduler
 from postroom.errors import SettingsError, UnknownType
-from postroom.operations import Operations
+from postroom.operations import Operations, Search, Selection
 from postroom.testing.harness import Harness
 from tests.support.waiting import until
 
@@ -45,9 +45,9 @@ def project(tmp_path, monkeypatch):
         for name in [name for name in sys.modules if name.partition(".")[0] in packages]:
             del sys.modules[name]
 
-    def start(*modules, options="", source=CLEANUP):
+    def start(*modules, options="", source=CLEANUP, url=f"sqlite:///{tmp_path}/shop.db"):
         unload()
-        support.app = Postroom.from_url(f"sqlite:///{tmp_path}/shop.db", broker="memory:")
+        support.app = Postroom.from_url(url, broker="memory:")
         support.app.consumer("tasks", broker=None, poll="20ms", lease="1s")
         for module in modules:
             packages.add(module.partition(".")[0])
@@ -194,6 +194,30 @@ def test_a_call_without_a_module_runs_only_if_one_task_has_its_name(project):
         run(project.start("invoicing.tasks", "postage.tasks")[0], call)
 
     assert project.ran == [("postage.tasks", 1)]
+
+
+async def test_a_functions_name_selects_its_calls_with_and_without_a_module(project, store_url):
+    async with project.start(url=store_url)[0] as app:
+        await app.store.migrate()
+    stored = []
+    for modules in (["postage.tasks"], ["postage.tasks", "invoicing.tasks"]):
+        app, *tasks = project.start(*modules, url=store_url)
+        other = app.task(name="other.cleanup")(lambda number: number)
+        with app.begin() as session:
+            stored += [task.using(delay="1h").defer(session, 1)[0] for task in tasks]
+            other.using(delay="1h").defer(session, 1)
+
+    async with app:
+        operations = Operations(app)
+        by_name = await operations.find(Search(type="cleanup"))
+        by_module = await operations.find(Search(type="invoicing.tasks.cleanup"))
+        discarded = await operations.discard_waiting(Selection(type="cleanup")).apply(actor="ann")
+        left = await app.store.find(Query(), limit=9)
+
+    assert {row.message.id for row in by_name.entries} == {call.id for call in stored}
+    assert [row.message.id for row in by_module.entries] == [stored[-1].id]
+    assert discarded.count == 3
+    assert {row.message.type for row in left} == {"postroom:tasks:other.cleanup"}
 
 
 def test_a_script_that_is_also_imported_is_told_where_to_declare_its_tasks(project):

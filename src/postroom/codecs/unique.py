@@ -32,6 +32,8 @@ class Unique:
     until_start: bool = False
     per_module: bool = False
     """Whether the tasks of different modules have their own windows, even under one type."""
+    may_have_namesake: bool = True
+    """If not, a claim from another module is this task's own, from before it moved."""
 
     def qualified_type(self, message: Message) -> str | None:
         """With `per_module`, return the type that a call would have beside a task of its name."""

@@ -1,8 +1,9 @@
 """Find the message type that an operator means by a task's name."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
+from postroom._internal.type_spellings import TypeSpellings
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
 from postroom.operations.selection import UNSTORABLE, Selection, known_consumers, query_of
@@ -22,7 +23,8 @@ async def with_task_type(sources: Sources, selection: Selection, *states: State)
 async def full_type(sources: Sources, query: Query, *, quick: bool = False) -> str | None:
     """Return the query's type or, if no row in its states has that, the task with this name.
 
-    With `quick`, only the newest sent rows count. Raises InvalidOperation if the tasks of several
+    A function's name also stands for the calls that have their module in their type. With `quick`,
+    only the newest sent rows count. Raises InvalidOperation if the tasks of several
     consumers have such rows.
     """
     name, route, states = query.type, query.route, query.states or tuple(State)
@@ -33,15 +35,41 @@ async def full_type(sources: Sources, query: Query, *, quick: bool = False) -> s
     types = []
     consumers = await _consumers(sources) if route is None else [consumer_of(route)]
     for consumer in sorted(each for each in consumers if each and ":" not in each):
-        task_type = local_type(consumer, name)
-        calls = Query(states=states, route=inbox_route(consumer), type=task_type)
-        if await _has_row(sources, calls, quick=quick):
-            types.append(task_type)
+        calls = Query(states=states, route=inbox_route(consumer))
+        spellings = [
+            task_type
+            for task_type in await _spellings(sources, consumer, name)
+            if await _has_row(sources, replace(calls, type=task_type), quick=quick)
+        ]
+        if spellings:
+            types.append(TypeSpellings.of(spellings) if len(spellings) > 1 else spellings[0])
     if len(types) > 1:
         raise InvalidOperation(
             f"several consumers have a task {name}", fix=f"give the type {' or '.join(types)}"
         )
     return types[0] if types else name
+
+
+async def _spellings(sources: Sources, consumer: str, name: str) -> list[str]:
+    """Return the task's type; unless a task has just that one, add those with a module."""
+    recorded = await sources.each(lambda database: database.abilities.workers())
+    modules_by_type: list[Mapping[str, str | None]] = [
+        {handler.type: handler.module for handler in worker.handlers}
+        for workers in recorded.values()
+        for worker in workers
+    ]
+    modules_by_type += [
+        {kind: task.module for kind, task in declared.handlers.tasks.items()}
+        for declared in sources.consumers
+    ]
+    short_type = local_type(consumer, name)
+    qualified_types = {
+        kind
+        for modules in modules_by_type
+        for kind, module in modules.items()
+        if short_type not in modules and kind == local_type(consumer, f"{module}.{name}")
+    }
+    return [short_type, *sorted(qualified_types)]
 
 
 async def _consumers(sources: Sources) -> Collection[str | None]:

@@ -15,11 +15,11 @@ from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths, databases, settings_of
 from postroom.integrations.django.declared_tasks import (
     declared_consumers,
-    import_task_modules,
     loaded_consumers,
 )
 from postroom.integrations.django.store_url import UnsupportedEngine
 from postroom.integrations.django.task_consumers import backend_consumers, celery_consumers
+from postroom.integrations.django.task_modules import import_task_modules
 from postroom.settings import Settings
 
 

@@ -11,6 +11,7 @@ from postroom.connections import django_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.options import Begin, ConsumerOptions
 from postroom.integrations.django.outbox import get_postroom, project_middleware
+from postroom.integrations.django.task_modules import is_consumer_in_task_module
 from postroom.store import Writer
 from postroom.tasks import DEFAULT_CONSUMER
 
@@ -78,7 +79,7 @@ def _configure_tasks(consumer: DjangoConsumer) -> None:
             "declare it in one module",
         )
         return
-    if consumer.using != DEFAULT_DB_ALIAS and apps.ready:
+    if consumer.using != DEFAULT_DB_ALIAS and apps.ready and not is_consumer_in_task_module():
         warn_once(
             f"consumer {DEFAULT_CONSUMER}",
             "a process that has not imported it stores its calls in the default database, where "

@@ -5,15 +5,11 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from importlib import import_module
-from importlib.util import find_spec
-from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, cast, overload
 
 from django.apps import apps
 from django.conf import settings
-from django.utils.module_loading import module_has_submodule
 from django.utils.timezone import get_default_timezone, make_aware
 
 from postroom._internal.durations import Duration
@@ -25,7 +21,14 @@ from postroom.errors import SettingsError
 from postroom.integrations.django.conf import consumer_paths
 from postroom.integrations.django.consumer import DjangoConsumer, default_task_consumer
 from postroom.integrations.django.outbox import put_task
-from postroom.message import Message
+from postroom.integrations.django.task_modules import (
+    import_related_modules,
+    import_task_modules,
+    may_have_unknown_namesake,
+    mentions_postroom,
+)
+from postroom.message import Message, message_type
+from postroom.route import task_name
 from postroom.schedule import Missed
 from postroom.tasks.annotations import CONTEXTS
 from postroom.tasks.declaring import DEFAULT_CONSUMER, Declarer, WithContext, require_same_database
@@ -62,6 +65,7 @@ class DjangoTask(BaseTask[P, R]):
 
         After a handler's context as the first argument, it commits with that handler's success.
         """
+        self._import_related_modules()
         try:
             if args and isinstance(args[0], CONTEXTS):
                 require_same_database(self.name, args[0], _current(self.consumer).store)
@@ -71,6 +75,13 @@ class DjangoTask(BaseTask[P, R]):
             self._hide_arguments(error)
             del args, kwargs
             raise
+
+    def _import_related_modules(self) -> None:
+        """Other apps can change the task's name and its database, also in a web process."""
+        if apps.models_ready:
+            rules = self._registration.rules
+            name = None if rules.module is None else rules.short_name
+            import_related_modules(name, find_consumer=self.consumer.name == DEFAULT_CONSUMER)
 
 
 class _Decorator(Protocol):
@@ -117,43 +128,14 @@ def periodic(
     return decorator
 
 
-def import_task_modules() -> dict[str, Exception]:
-    """Import the `tasks` module of each installed app; return the errors by module.
-
-    Raises SettingsError for a wrong declaration.
-    """
-    errors: dict[str, Exception] = {}
-    for config in apps.get_app_configs():
-        if config.label == "postroom" or not module_has_submodule(config.module, "tasks"):
-            continue
-        try:
-            import_module(f"{config.name}.tasks")
-        except SettingsError:
-            raise
-        except Exception as error:  # noqa: BLE001
-            # The module may belong to another task queue, which this process need not have.
-            errors[f"{config.name}.tasks"] = error
-    return errors
-
-
 def declared_consumers() -> list[Consumer]:
     """Import the tasks of the installed apps, and return the consumers that have any."""
     for module, error in import_task_modules().items():
         _log.error("cannot import %s, so its tasks do not run", module, exc_info=error)
         failed_apps.add(module.removesuffix(".tasks"))
-        if _mentions_postroom(module):
+        if mentions_postroom(module):
             broken_modules.add(module)
     return loaded_consumers()
-
-
-def _mentions_postroom(module: str) -> bool:
-    """Tell the project's tasks from those of another queue, without importing them."""
-    with suppress(OSError, ImportError, ValueError):
-        if (spec := find_spec(module)) is not None and spec.origin is not None:
-            source = Path(spec.origin)
-            files = source.parent.rglob("*.py") if spec.submodule_search_locations else [source]
-            return any(b"postroom" in file.read_bytes() for file in files)
-    return False
 
 
 def loaded_consumers() -> list[Consumer]:
@@ -188,10 +170,17 @@ def _put(consumer: DjangoConsumer, event: object, **options: Any) -> tuple[Messa
         if not settings.USE_TZ and isinstance(moment, datetime) and moment.tzinfo is None:
             options[option] = make_aware(moment, get_default_timezone())
     if unique := pop_unique(cast("PutOptions", options), 1):
-        # An app that this process has not imported may have a task with the same name.
-        options["unique"] = replace(unique, per_module=True)
+        is_ambiguous = _is_ambiguous(options["type"])
+        options["unique"] = replace(unique, per_module=True, may_have_namesake=is_ambiguous)
     fix = "give the task a consumer=DjangoConsumer(NAME, using=..., broker=None)"
     return put_task(event, _current(consumer).using, fix=fix, **options)
+
+
+def _is_ambiguous(call_class: type) -> bool:
+    """Return whether a task that this process has not imported may have the call's type."""
+    declared = message_type(call_class)
+    name = declared and task_name(declared.name)
+    return not (name and apps.models_ready) or may_have_unknown_namesake(name)
 
 
 _declarer = Declarer(DjangoTask, _consumer_for, _put, engine_is_async=lambda _: False)

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from postroom._internal.browsing import Browsable
 from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.type_spellings import matches_type
 from postroom.message import State
 from postroom.operations.dead.causes import cause_id
 from postroom.operations.dead.index import SEQ_MASK, SHIFT, DeadIndex, Kind, Marks
@@ -209,7 +210,7 @@ def _indexed(store: Browsable, marks: Marks, source: StoreSource) -> _Part:
         for kind in marks
         if query.route in {None, kind.route}
         and kind.route not in source.skipped
-        and query.type in {None, kind.type}
+        and matches_type(query.type, kind.type)
         and (within := _between(marks[kind], query.settled_from, query.settled_before))
     }
     return _Part(matching, load, source)

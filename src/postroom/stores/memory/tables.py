@@ -8,6 +8,7 @@ from itertools import islice
 from typing import assert_never
 
 from postroom._internal.clock import to_micros
+from postroom._internal.type_spellings import matches_type
 from postroom.abilities.failover import CommitsLostError, HandledOn, OtherServerError, ServerRecord
 from postroom.abilities.tasks import ScheduleRecord
 from postroom.abilities.workers import HandOver
@@ -333,7 +334,7 @@ def matches(entry: Entry, query: Query) -> bool:
         and (not query.ids or message.id in query.ids)
         and query.route in {None, entry.route}
         and query.key in {None, message.key}
-        and query.type in {None, message.type}
+        and matches_type(query.type, message.type)
         and query.topic in {None, message.topic}
         and _between(query.created_from, entry.created_at, query.created_before)
         and _between(query.settled_from, entry.settled_at, query.settled_before)

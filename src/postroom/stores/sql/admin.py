@@ -9,6 +9,7 @@ from postroom._internal.browsing import Participants
 from postroom._internal.clock import nearest_moment
 from postroom._internal.reserved_rows import worker_named_by
 from postroom._internal.store_extensions import IDLE_INTERVALS
+from postroom._internal.type_spellings import TypeSpellings
 from postroom.lane import LANES
 from postroom.message import Entry, State
 from postroom.store import InboxStatus, Query, RelayStatus, Stats, consumer_of
@@ -268,7 +269,14 @@ def filtered(
         hint = sql.get(f"index-{state}", hint)
     if query.ids or seqs:
         hint = ""
-    where = " and ".join(sql[f"where-{one}"] for one in conditions)
+    clauses = {condition: sql[f"where-{condition}"] for condition in conditions}
+    if isinstance(query.type, TypeSpellings):
+        types = {f"type_{number}": text for number, text in enumerate(query.type.spellings)}
+        alternatives = (clauses["type"].replace(":type", f":{field}") for field in types)
+        clauses["type"] = f"({' or '.join(alternatives)})"
+        del values["type"]
+        values |= types
+    where = " and ".join(clauses.values())
     return f"{sql[name]} {hint} where {where} {sql[page]}", values
 
 
