@@ -44,9 +44,6 @@ class Desk:
     async def replay(self, query: Query, *, limit: int = 1000, dry_run: bool = False) -> int:
         """Send matching dead rows again (sent or waiting ones if the query names that state)."""
         await self._refuse_running(query, {State.WAITING}.intersection(query.states))
-        if not dry_run:  # first, or a worker could make them dead again
-            for consumer, ids in (await self._maybe_cancelled(query, limit)).items():
-                await self._abilities.clear_cancellations(consumer, ids)
         count = await self._store.replay(query, limit=limit, actor=self._actor, dry_run=dry_run)
         return self._done("replay", count, dry_run=dry_run)
 
@@ -61,25 +58,12 @@ class Desk:
         if consumer_of(query.route or "") is None:
             states.discard(State.READY)
         await self._refuse_running(query, states)
-        cancelled = {} if dry_run else await self._maybe_cancelled(query, limit)
+        cancelled = {} if dry_run else await self._abilities.maybe_cancelled(query, limit)
         count = await self._store.discard(query, limit=limit, actor=self._actor, dry_run=dry_run)
         if query.states or count < limit:  # or rows in other states may have used up the limit
             for consumer, ids in cancelled.items():  # their inbox rows now keep them from running
                 await self._abilities.clear_cancellations(consumer, ids)
         return self._done("discard", count, dry_run=dry_run)
-
-    async def _maybe_cancelled(self, query: Query, limit: int) -> dict[str, list[str]]:
-        """Return the ids of the matching dead rows by consumer, unless none can be cancelled."""
-        named = consumer_of(query.route or "")
-        if query.route is not None and not (named and await self._abilities.cancelled(named)):
-            return {}
-        ids: dict[str, list[str]] = {}
-        for row in await self.find(
-            replace(query, states=query.states or [State.DEAD]), limit=limit
-        ):
-            if row.state is State.DEAD and (consumer := consumer_of(row.route)):
-                ids.setdefault(consumer, []).append(row.message.id)
-        return ids
 
     async def _refuse_running(self, query: Query, states: set[State]) -> None:
         if rows := await running_rows(self._store, replace(query, states=states)):

@@ -6,7 +6,8 @@ from datetime import timedelta
 
 import pytest
 
-from postroom import Outbox, Postroom, Settings, events
+from postroom import Outbox, Postroom, Query, Settings, events
+from postroom._internal.combinations import warn_once
 from postroom.operations import Operations, Selection
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import SERVERS, postgresql_billing
@@ -90,6 +91,38 @@ async def test_it_stays_cancelled_when_its_worker_ends_before_it_has_answered(se
 
         async with running(consumer, billing.broker):
             await check_runs_only_after_replay(billing, consumer, operations)
+
+
+async def test_the_stores_own_replay_ends_the_cancellation(server):
+    async with (
+        shop(server, {"mode": "direct"}) as (billing, consumer, operations),
+        running(consumer, billing.broker),
+    ):
+        message = await hang_on_first_order(billing)
+        await operations.cancel(message.id, actor="ann", timeout=PATIENT)
+        await until(lambda: billing.count(events.DeadLettered))
+        billing.invoke.release.set()
+
+        await billing.store.replay(Query(), limit=1, actor="ann", dry_run=True)
+        assert await billing.store.cancellations("billing")
+        await billing.store.replay(Query(), limit=1, actor="ann", dry_run=False)
+
+        await until(lambda: billing.effects() == [("ann", 0)])
+
+
+async def test_the_brokers_own_replay_gets_a_warning(server, caplog):
+    warn_once.cache_clear()
+    async with (
+        shop(server, {"mode": "broker"}) as (billing, consumer, operations),
+        running(consumer, billing.broker),
+    ):
+        message = await hang_on_first_order(billing)
+        await operations.cancel(message.id, actor="ann", timeout=PATIENT)
+        await until(lambda: billing.broker.replay_dead("billing"))
+        await until(lambda: billing.count(events.DeadLettered) == 2)
+
+        assert "use `postroom dead replay`" in caplog.text
+        assert billing.effects() == []
 
 
 async def test_it_can_be_cancelled_before_the_relay_has_published_it(server):

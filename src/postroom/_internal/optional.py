@@ -1,6 +1,7 @@
 """`Abilities`: a store's optional protocols, with the fallback or refusal where it lacks one."""
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
@@ -13,18 +14,21 @@ from postroom.abilities.tasks import RunsTasks, ScheduleRecord
 from postroom.abilities.workers import RecordsWorkers, Worker, fingerprint
 from postroom.errors import InvalidOperation, SchemaMismatch, StoreError, StoreUnavailable
 from postroom.lane import Pause
+from postroom.message import State
 from postroom.store import (
     AuditWriter,
     Failure,
     FailureLog,
     InboxLookup,
     Pausable,
+    Query,
     QuickStats,
     Retaining,
     Searchable,
     Stats,
     Store,
     Upgradable,
+    consumer_of,
 )
 
 
@@ -139,6 +143,23 @@ class Abilities:
         cancelled = (await self.cancelled(consumer)).keys() & map(fingerprint, message_ids)
         if cancelled and self.cancellations is not None:
             await self.cancellations.clear_cancellations(consumer, cancelled)
+
+    async def maybe_cancelled(self, query: Query, limit: int) -> dict[str, list[str]]:
+        """Return the ids of the matching dead rows by consumer, unless none can be cancelled."""
+        named = consumer_of(query.route or "")
+        if query.route is not None and not (named and await self.cancelled(named)):
+            return {}
+        ids: dict[str, list[str]] = {}
+        query = replace(query, states=query.states or [State.DEAD])
+        for row in await self.store.find(query, limit=limit):
+            if row.state is State.DEAD and (consumer := consumer_of(row.route)):
+                ids.setdefault(consumer, []).append(row.message.id)
+        return ids
+
+    async def clear_before_replay(self, query: Query, limit: int) -> None:
+        """Let the matching dead rows run; done later, a worker could make them dead again."""
+        for consumer, ids in (await self.maybe_cancelled(query, limit)).items():
+            await self.clear_cancellations(consumer, ids)
 
     # Refusals
 

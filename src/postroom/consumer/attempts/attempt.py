@@ -145,6 +145,7 @@ class Attempts:
         if outage := await self._cancellations.refresh(0 if is_doubtful else self._running.tick):
             return outage
         if cancellation := self._cancellations.of(message.id):
+            self._cancellations.warn_of_broker_replay()
             return await self._without_handler(attempt, cancellation)
         try:
             refusal = await self._crash_loops.take_turn(attempt)

@@ -11,6 +11,7 @@ import time
 from collections.abc import Mapping
 from contextlib import suppress
 
+from postroom._internal.combinations import warn_once
 from postroom._internal.optional import KeepsCancellations
 from postroom._internal.reserved_rows import all_workers, digest_of
 from postroom.abilities.workers import fingerprint
@@ -20,6 +21,15 @@ from postroom.consumer.failures import CancelledByRequest
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Unavailable
 from postroom.errors import StoreError, StoreUnavailable
+
+_STILL_CANCELLED = (
+    "a cancelled message has arrived, and becomes a dead letter without running, also after "
+    "`Broker.replay_dead` or a replay with the broker's own tool"
+)
+_STILL_CANCELLED_FIX = (
+    'to run it, use `postroom dead replay` or `Operations`; see "Cancellation" on the page '
+    "Upgrading"
+)
 
 
 class Cancellations:
@@ -45,6 +55,11 @@ class Cancellations:
         """Return the error of a cancelled message; handler threads call it too."""
         actor = self._actors.get(fingerprint(message_id)) if self._actors else None
         return None if actor is None else CancelledByRequest(message_id, actor)
+
+    def warn_of_broker_replay(self) -> None:
+        """A replay that only the broker knows of looks like any other delivery."""
+        if self._options.mode == "broker":
+            warn_once(f"consumer {self._options.name}", _STILL_CANCELLED, _STILL_CANCELLED_FIX)
 
     def in_flight(self) -> list[str]:
         """Return the fingerprints of the cancelled messages whose attempts have not ended."""

@@ -7,6 +7,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import Clock, SystemClock, span_micros, to_micros
+from postroom._internal.optional import Abilities
 from postroom._internal.reserved_rows import all_workers, bucket_key, retention_key
 from postroom._internal.store_extensions import ResumedLanes
 from postroom.abilities.debouncing import QueuedRow
@@ -391,6 +392,8 @@ class MemoryStore(MemoryWriter):
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many."""
+        if not dry_run:
+            await Abilities(self).clear_before_replay(query, limit)
         with self._mutex:
             rows = self._tables.matching(query, replay_of(query).states, limit)
             return len(rows) if dry_run else self._replay(query, rows, actor)

@@ -6,10 +6,11 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime, timedelta
 from functools import cached_property, partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
 from postroom._internal.clock import nearest_moment, span_micros, to_micros
+from postroom._internal.optional import Abilities
 from postroom._internal.reserved_rows import all_workers, bucket_key, is_consumer, retention_key
 from postroom.abilities.debouncing import QueuedRow
 from postroom.abilities.erasing import KeyRow, Subject, Trace
@@ -34,6 +35,7 @@ from postroom.store import (
     Kept,
     Query,
     Stats,
+    Store,
     inbox_route,
 )
 from postroom.stores import worker_records
@@ -350,6 +352,8 @@ class SqlStore(SqlWriter):
         A large replay uses several transactions, so that locks are held only briefly.
         """
         action, dialect = replay_of(query), self._dialect
+        if not dry_run:
+            await Abilities(cast("Store", self)).clear_before_replay(query, limit)
         if dry_run or limit <= _REPLAY_BATCH:
             return await self._apply(action, query, limit=limit, actor=actor, dry_run=dry_run)
         find = partial(admin.matching, action=action, query=query, limit=limit)
