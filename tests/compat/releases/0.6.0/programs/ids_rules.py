@@ -10,6 +10,7 @@ docs/guides/existing-system.md: "If an `ids` function returns `None`, the messag
 letter, even if the message has an id of its own."
 docs/guides/existing-system.md: "If a rule raises, the message becomes a dead letter, unless
 `errors` lists the exception's class or a base class"
+docs/guides/existing-system.md: "An entry for `Exception` does not apply to rules."
 docs/guides/existing-system.md: "`ids.every_delivery` disables deduplication, even for messages with
 ids."
 

@@ -2,6 +2,7 @@
 
 docs/reference/settings.md: "A message takes the first route whose `types` match. A catch-all
 `default` route comes last, unless you define one with that name."
+docs/reference/settings.md: "`types` | `["*"]` | message type names or patterns"
 docs/guides/one-database.md: "A put writes one row to each consumer's inbox, in your transaction"
 docs/guides/one-database.md: "The route's messages reach no broker, unless you add `publish`."
 
