@@ -133,6 +133,7 @@ nav:
       - reference/formats.md
       - reference/errors.md
       - reference/compatibility.md
+      - upgrading.md
   - For contributors:
       - explain/architecture.md
       - contributing/invariants.md
