@@ -11,7 +11,6 @@ import json
 import os
 import subprocess
 import sys
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 from unittest.mock import patch
@@ -221,10 +220,6 @@ async def neighbours(_tree):
     }
 
 
-def programs(tree, release_folder):
-    return {"programs.json": record_programs(release_folder, tree)}
-
-
 PARTS = {
     part.__name__: part
     for part in (
@@ -243,7 +238,6 @@ PARTS = {
         embedded,
         brokers,
         neighbours,
-        programs,
     )
 }
 
@@ -267,30 +261,44 @@ def without_paths(text, tree):
     return text
 
 
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("commit")
-    parser.add_argument("name")
-    parser.add_argument("parts", nargs="*", default=PARTS, help=f"of {', '.join(PARTS)}")
-    parser.add_argument("--tree", type=Path, help=argparse.SUPPRESS)
-    args = parser.parse_args()
-    if args.tree is None:
-        with TemporaryDirectory() as tree:
-            output_of("tar", "-xC", tree, input=output_of("git", "archive", args.commit))
-            again = [sys.executable, "-m", __spec__.name, *sys.argv[1:], "--tree", tree]
-            sys.exit(subprocess.call(again, env=os.environ | {"PYTHONPATH": f"{tree}/src"}))
-    assert Path(postroom.__file__).is_relative_to(args.tree), "not running the released code"
-    files = {"COMMIT": output_of("git", "rev-parse", f"{args.commit}^{{commit}}").decode()}
-    folder = RELEASES / args.name
-    parts = PARTS | {"programs": partial(programs, release_folder=folder)}
-    with patch("socket.gethostname", return_value="host"):  # heartbeats store it
-        for part in args.parts:
-            result = parts[part](args.tree)
-            files |= asyncio.run(result) if asyncio.iscoroutine(result) else result
+def write(folder, files, tree):
     folder.mkdir(parents=True, exist_ok=True)
     for name, content in files.items():
         text = content if isinstance(content, str) else to_json(content, 4) + "\n"
-        (folder / name).write_text(without_paths(text, args.tree), "utf-8")
+        (folder / name).write_text(without_paths(text, tree), "utf-8")
+
+
+def record_parts(args):
+    assert Path(postroom.__file__).is_relative_to(args.tree), "not running the released code"
+    files = {"COMMIT": output_of("git", "rev-parse", f"{args.commit}^{{commit}}").decode()}
+    with patch("socket.gethostname", return_value="host"):  # heartbeats store it
+        for part in args.parts:
+            result = PARTS[part](args.tree)
+            files |= asyncio.run(result) if asyncio.iscoroutine(result) else result
+    write(RELEASES / args.name, files, args.tree)
+
+
+def main():
+    all_parts = [*PARTS, "programs"]
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit")
+    parser.add_argument("name")
+    parser.add_argument("parts", nargs="*", default=all_parts, help=f"of {', '.join(all_parts)}")
+    parser.add_argument("--tree", type=Path, help=argparse.SUPPRESS)
+    args = parser.parse_args()
+    if args.tree is not None:
+        record_parts(args)
+        return
+    with TemporaryDirectory() as tree:
+        output_of("tar", "-xC", tree, input=output_of("git", "archive", args.commit))
+        if parts := [part for part in args.parts if part != "programs"]:
+            again = [sys.executable, "-m", __spec__.name, args.commit, args.name, *parts]
+            variables = os.environ | {"PYTHONPATH": f"{tree}/src"}
+            subprocess.run([*again, "--tree", tree], env=variables, check=True)
+        # From here, because an older release lacks names that this module imports.
+        if "programs" in args.parts:
+            folder = RELEASES / args.name
+            write(folder, {"programs.json": record_programs(folder, Path(tree))}, tree)
 
 
 if __name__ == "__main__":
