@@ -93,8 +93,9 @@ core-servers:
 	@.ci/servers core
 
 # Compiles the tests and what they import once; otherwise all workers do that at the same time.
+# Importing the modules is enough, so the options match no test.
 collect: $(DEV)
-	@[ -d tests/web/__pycache__ ] || $(BIN)/pytest --collect-only >/dev/null || true
+	@[ -d tests/web/__pycache__ ] || $(BIN)/pytest --collect-only -o python_functions=none -o python_classes=None >/dev/null || true
 
 core: $(DEV) core-servers ## Run the tests that tests/core.txt lists
 	@rm -rf $(PASSED)

@@ -15,7 +15,7 @@ from postroom.stores.sqlite import SqliteStore
 from tests.connections.kinds import MYSQL_KINDS, POSTGRESQL_KINDS, SQLITE_KINDS, Kind
 from tests.connections.mysql import mysql_place, on_servers
 from tests.connections.shops import Shop
-from tests.support.postgresql import sandbox
+from tests.support.postgresql import reused_sandbox
 from tests.support.servers import needed, postgresql_servers
 
 TABLE = "create table orders (id text primary key)"
@@ -121,7 +121,7 @@ async def shop(request: pytest.FixtureRequest) -> AsyncIterator[Shop]:
         async with _on_file(kind, request.getfixturevalue("path")) as shop:
             yield shop
         return
-    with mysql_place(server) if kind in MYSQL_KINDS else sandbox(server.url, TABLE) as made:
+    with mysql_place(server) if kind in MYSQL_KINDS else reused_sandbox(server.url, TABLE) as made:
         async with kind.connect(made, made.store) as shop:
             shop.watcher = Watcher(made.query)
             yield shop

@@ -29,7 +29,7 @@ from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
 from tests.connections.turns import counting
-from tests.support.postgresql import Sandbox, sandbox
+from tests.support.postgresql import Sandbox, reused_sandbox
 
 WRITE = "insert into orders (id) values ('a')"
 DRIVERS = ["psycopg", "psycopg2"]
@@ -53,7 +53,7 @@ kinds = pytest.mark.parametrize(
 @pytest.fixture(params=SERVERS[:1])
 def place(request: pytest.FixtureRequest) -> Any:
     """Return a schema of the test's own."""
-    with sandbox(request.param.url, TABLE) as made:
+    with reused_sandbox(request.param.url, TABLE) as made:
         yield made
 
 

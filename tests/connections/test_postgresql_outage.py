@@ -30,7 +30,7 @@ from postroom.lab.servers.proxy import Proxy
 from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
-from tests.support.postgresql import Sandbox, sandbox
+from tests.support.postgresql import Sandbox, reused_sandbox
 
 OUTAGES = [
     *("08000", "08006", "25006", "28000", "28P01", "3D000", "40001", "40P01", "53100", "53300"),
@@ -46,14 +46,14 @@ kinds = pytest.mark.parametrize(
 @pytest.fixture(params=SERVERS)
 def place(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """Return a schema of the test's own."""
-    with sandbox(request.param.url, TABLE) as made:
+    with reused_sandbox(request.param.url, TABLE) as made:
         yield made
 
 
 @pytest.fixture(params=SERVERS[:1])
 def one_place(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """Return a schema of the test's own, on one server."""
-    with sandbox(request.param.url, TABLE) as made:
+    with reused_sandbox(request.param.url, TABLE) as made:
         yield made
 
 

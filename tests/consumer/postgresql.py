@@ -21,7 +21,7 @@ from postroom.connections import (
 )
 from postroom.statement import Statement
 from tests.consumer.conftest import Billing
-from tests.support.postgresql import Sandbox, sandbox
+from tests.support.postgresql import Sandbox, reused_sandbox
 from tests.support.servers import Server, needed, postgresql_servers
 
 SERVERS: list[Any] = list(needed(postgresql_servers(), "PostgreSQL"))
@@ -179,7 +179,7 @@ BEGUN_ANEW = {"psycopg2": _psycopg2, "the pool of psycopg": _pool_itself}
 @asynccontextmanager
 async def postgresql_billing(kind: str, server: Server) -> AsyncIterator[PostgresqlBilling]:
     """Give a consumer with that client, in a schema of its own."""
-    with sandbox(server.url, *TABLES) as place:
+    with reused_sandbox(server.url, *TABLES) as place:
         async with AsyncExitStack() as stack:
             begin = await {**KINDS, **BEGUN_ANEW}[kind](place, stack)
             billing = PostgresqlBilling(kind, place, begin)

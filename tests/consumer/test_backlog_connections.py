@@ -23,7 +23,7 @@ from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept
 from tests.consumer.test_asyncpg_reset import CHANGE_SESSION, SESSION_STATE
 from tests.stores.pgbouncer import pooled
-from tests.support.postgresql import sandbox
+from tests.support.postgresql import reused_sandbox
 from tests.support.servers import needed, postgresql_servers
 from tests.support.waiting import until
 
@@ -169,7 +169,7 @@ def record_calls(monkeypatch, cls, name):
 
 @pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))
 def place(request):
-    with sandbox(request.param.url, *TABLES) as place:
+    with reused_sandbox(request.param.url, *TABLES) as place:
         yield place
 
 

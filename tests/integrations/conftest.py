@@ -20,7 +20,7 @@ from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.store import Writer
 from postroom.stores.sqlite import SqliteStore
 from tests.connections.mysql import mysql_place, on_servers
-from tests.support.postgresql import sandbox
+from tests.support.postgresql import reused_sandbox
 from tests.support.servers import needed, postgresql_servers
 
 TABLE = "create table orders (id text primary key, state text not null, version integer not null)"
@@ -154,7 +154,7 @@ def _on_sqlite(path: Path) -> Place:
 
 @contextmanager
 def _on_postgresql(url: str, sync: str, awaited: str) -> Iterator[Place]:
-    with sandbox(url, TABLE) as made:
+    with reused_sandbox(url, TABLE) as made:
         yield Place(
             "postgresql",
             made.store,

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from postroom import Message, SyncOutbox
 from postroom.integrations.sqlalchemy import SessionOutbox
 from tests.integrations.conftest import SERVERS, TABLE, Order
-from tests.support.postgresql import Sandbox, sandbox
+from tests.support.postgresql import Sandbox, reused_sandbox
 
 WRITERS, KEYS, ROUNDS = 8, 20, 40
 Put = Callable[[Any, Message], object]
@@ -30,7 +30,7 @@ class Changed(Exception):
 @pytest.fixture(params=SERVERS)
 def place(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """Return a schema with the orders that are contended for."""
-    with sandbox(request.param.url, TABLE) as made:
+    with reused_sandbox(request.param.url, TABLE) as made:
         made.query(
             "insert into orders select 'k' || n, 'placed', 0 from generate_series(1, %s) as n", KEYS
         )

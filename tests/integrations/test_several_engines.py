@@ -11,7 +11,7 @@ from postroom import Message, Outbox, SyncOutbox
 from postroom.errors import PutRefused
 from postroom.inbox import Inbox
 from postroom.integrations.sqlalchemy import SessionOutbox
-from tests.support.postgresql import sandbox
+from tests.support.postgresql import reused_sandbox
 from tests.support.servers import needed, postgresql_servers
 
 # SQLAlchemy warns of its own rollback when the second of two commits fails.
@@ -37,7 +37,7 @@ class Audit(Model):
 
 @pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))
 def shop(request, tmp_path):
-    with sandbox(
+    with reused_sandbox(
         request.param.url,
         "create table orders "
         "(id int primary key, parent int references orders deferrable initially deferred)",

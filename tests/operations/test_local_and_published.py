@@ -23,7 +23,7 @@ from postroom.testing.scripted import ScriptedBroker
 from tests.observe.monitored import monitored
 from tests.stores.mysql import fixtures as mysql
 from tests.support.mysql import database
-from tests.support.postgresql import sandbox
+from tests.support.postgresql import reused_sandbox
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.support.waiting import until
 
@@ -95,7 +95,7 @@ async def service(request, tmp_path):
             await store.close()
             yield Service(store, sqlite3_transactions(tmp_path / "shop.db"))
         else:
-            made = stack.enter_context(sandbox(request.param.url))
+            made = stack.enter_context(reused_sandbox(request.param.url))
 
             @contextmanager
             def begin():

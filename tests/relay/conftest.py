@@ -24,7 +24,7 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
 from tests.stores.postgresql.fixtures import unhurried
-from tests.support.postgresql import sandbox
+from tests.support.postgresql import reused_sandbox
 from tests.support.servers import needed, postgresql_servers
 
 OPTIONS = RelayOptions(batch=100)
@@ -132,7 +132,7 @@ def on_sqlite(clock: ManualClock, path: Path) -> Iterator[Stage]:
 @contextmanager
 def on_postgresql(clock: ManualClock, url: str) -> Iterator[Stage]:
     """Stand on a schema of its own."""
-    with sandbox(url) as place, psycopg.connect(url, autocommit=True) as connection:
+    with reused_sandbox(url) as place, psycopg.connect(url, autocommit=True) as connection:
 
         @contextmanager
         def begin() -> Iterator[Any]:

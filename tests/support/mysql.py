@@ -48,8 +48,9 @@ def database(url: str, options: str = "") -> Iterator[str]:
 
 @contextmanager
 def _cursor(url: str) -> Iterator[Any]:
+    # A TLS handshake takes several times as long as a statement.
     with (
-        pymysql.connect(**connect_arguments(url), autocommit=True) as connection,
+        pymysql.connect(**connect_arguments(url), autocommit=True, ssl_disabled=True) as connection,
         connection.cursor() as cursor,
     ):
         yield cursor

@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 from dataclasses import fields
+from itertools import chain
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,9 @@ from tests.sweep.planted import BUGS, SOURCE
 from tests.sweep.simulate import shrink
 from tests.sweep.test_sweep import DATABASES
 
-FIXED_SEEDS = range(1, 45, 11)
+FIXED_SEEDS = (range(1, 12), range(12, 17), range(34, 45))
+FURTHER_SEEDS = range(17, 34)
+"""They run in `make soak`, and add no action to those of the fixed seeds."""
 SHRUNK_BUGS = (
     "relay-deletes-before-publishing",
     "relay-publishes-newest-first",
@@ -66,11 +69,15 @@ def run(module, *arguments, code=0, **environment):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("seed", FIXED_SEEDS)
-def test_fixed_seeds(seed):
-    output = run("simulate", f"--seed={seed}", f"--count={FIXED_SEEDS.step}")
+@pytest.mark.parametrize(
+    "seeds",
+    [*FIXED_SEEDS, pytest.param(FURTHER_SEEDS, marks=pytest.mark.soak)],
+    ids=lambda seeds: f"{seeds[0]}-{seeds[-1]}",
+)
+def test_fixed_seeds(seeds):
+    output = run("simulate", f"--seed={seeds.start}", f"--count={len(seeds)}")
 
-    assert output.startswith(f"{FIXED_SEEDS.step} histories, 0 failed")
+    assert output.startswith(f"{len(seeds)} histories, 0 failed")
 
 
 @pytest.mark.slow
@@ -178,9 +185,11 @@ def test_the_generator_uses_every_action_and_value():
 
 
 def test_the_fixed_seeds_use_every_feature():
-    plans = [history.generate(seed)[0] for seed in range(1, FIXED_SEEDS.stop)]
+    plans, histories = zip(*map(history.generate, chain(*FIXED_SEEDS)), strict=True)
     tasks = [plan.tasks for plan in plans if plan.tasks]
+    actions = {step.action for steps in histories for step in steps}
 
+    assert actions >= {step.action for seed in FURTHER_SEEDS for step in history.generate(seed)[1]}
     assert any(plan.unique and plan.sensitive and plan.tasks for plan in plans)
     assert any(plan.foreign and plan.tasks for plan in plans)
     assert any(plan.foreign and plan.has_codec for plan in plans)

@@ -210,6 +210,7 @@ def test_a_hook_that_a_failover_repeats_has_the_same_idempotency_key(tmp_path, m
     assert keys[0] == keys[1]
 
 
+@pytest.mark.soak_except("sqlite")
 async def test_a_call_that_dies_again_runs_its_hook_again_with_another_key(app_on_each):
     shop = Shop(app_on_each)
     shop.order()
@@ -265,6 +266,7 @@ async def erase(app, key="ada@example.com", **options):
         return await Operations(app).erase(key, **options).apply(actor="test")
 
 
+@pytest.mark.soak_except("sqlite", "both")
 @pytest.mark.parametrize("link", ["both", "key", "call"])
 async def test_an_erasure_reaches_the_hook_and_its_failures(app_on_each, link):
     shop = Shop(app_on_each)

@@ -56,6 +56,7 @@ async def test_calls_that_became_due_without_a_worker_keep_their_order(app):
     assert effects == [0, 1, 2, 3, 4, 5]
 
 
+@pytest.mark.soak_except("sqlite")
 async def test_calls_that_became_due_in_a_pause_keep_their_order(app):
     effects, defer = declare(app)
     consumer = replace(app.consumers[0], lease=timedelta(seconds=3))

@@ -149,6 +149,7 @@ def effects(app):
         return session.execute(text("select count(*) from effect")).scalar()
 
 
+@pytest.mark.soak_except("sqlite", "transaction")
 @pytest.mark.parametrize(
     "kind", [{"transaction": True}, {}, {"is_async": True}], ids=["transaction", "sync", "async"]
 )
@@ -191,6 +192,7 @@ async def test_the_last_heartbeat_has_the_counts_and_the_last_attempts(jobs):
     assert outcomes == {fingerprint(failed): "failed", fingerprint(done): "succeeded"}
 
 
+@pytest.mark.soak_except("sqlite", ("postgresql", "transaction"), "succeeds-transaction")
 @pytest.mark.parametrize("transaction", [False, True], ids=["call", "transaction"])
 @pytest.mark.parametrize("fails", [False, True], ids=["succeeds", "fails"])
 async def test_a_long_call_holds_only_its_key_during_a_deploy(jobs, transaction, fails):

@@ -101,7 +101,7 @@ def open_reports(clock):
     return opened
 
 
-@pytest.mark.soak_except("sqlite", "postgresql")
+@pytest.mark.soak_except("sqlite", ("postgresql", "skip"))
 @pytest.mark.parametrize(("missed", "runs"), [("skip", 0), ("latest", 1)])
 async def test_stored_ticks_are_judged_when_they_start_but_a_replay_runs(store_url, missed, runs):
     app = Postroom.from_url(engine_url(store_url), settings=Settings(broker="memory:"))

@@ -4,6 +4,7 @@ It runs as a process of its own, because the .NET runtime starts threads and can
 """
 
 import json
+import os
 import sys
 from functools import cache
 
@@ -48,3 +49,4 @@ if __name__ == "__main__":
         messages = [f"line {error.Line}: {error.Message}" for error in errors]
         sys.stdout.write(json.dumps([messages, None if messages else _tree(script)]) + "\n")
         sys.stdout.flush()
+    os._exit(0)  # pythonnet's shutdown takes over a second

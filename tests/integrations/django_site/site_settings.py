@@ -1,11 +1,14 @@
 """The settings of the test site; `test_django.py` passes the variable parts as JSON."""
 
+import gc
 import json
 import os
 import sys
 from pathlib import Path
 
 import django
+
+gc.set_threshold(20_000)  # as in tests/conftest.py
 
 given = json.loads(os.environ["SITE_SETTINGS"])
 if given.pop("psycopg2", False):

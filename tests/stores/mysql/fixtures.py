@@ -38,7 +38,7 @@ _TABLES = (
 
 
 def script(url, sql):
-    arguments = connect_arguments(url)
+    arguments = connect_arguments(url) | {"ssl_disabled": True}  # the handshake is slow
     with (
         pymysql.connect(**arguments, autocommit=True, client_flag=MULTI_STATEMENTS) as connection,
         connection.cursor() as cursor,
