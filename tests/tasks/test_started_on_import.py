@@ -19,6 +19,7 @@ pytestmark = [on_linux, pytest.mark.soak, pytest.mark.timeout(300)]
 
 HEAD = """
 import atexit, fcntl, multiprocessing, os, signal, socket, subprocess, threading, time
+from concurrent import futures
 from postroom import Postroom, RetryPolicy, worker_lifespan
 
 def note(name, value=None):
@@ -74,7 +75,8 @@ EFFECTS = {
     "port": "server = socket.create_server(('127.0.0.1', 0))",
     "flock": "lock = open('lock', 'w'); fcntl.flock(lock, fcntl.LOCK_EX)",
     "lockf": "lock = open('lock', 'w'); fcntl.lockf(lock, fcntl.LOCK_EX)",
-    "signal": "signal.signal(signal.SIGHUP, print)",
+    "alarm": "signal.signal(signal.SIGALRM, print); signal.alarm(600)",
+    "busy pool": "pool = futures.ThreadPoolExecutor(); pool.submit(threading.Event().wait, 600)",
     "program": "atexit.register(subprocess.Popen(['sleep', '600']).kill)",
     "process": "multiprocessing.Process(target=time.sleep, args=(600,), daemon=True).start()",
 }
@@ -90,6 +92,8 @@ sentry_sdk.get_client().monitor.is_healthy()
 spans = BatchSpanProcessor(ConsoleSpanExporter())
 logging.handlers.QueueListener(queue.Queue()).start()
 signal.signal(signal.SIGTERM, print)
+pool = futures.ThreadPoolExecutor()
+pool.submit(int).result()
 subprocess.run(["true"])
 pair = socket.socketpair()
 with app.begin() as session:
@@ -160,6 +164,15 @@ async def test_what_serves_only_its_own_process_keeps_the_supervisor():
         (worker,) = await until(lambda: pids("workers"))
 
     assert worker != str(process.pid)
+
+
+@pytest.mark.usefixtures("producer")
+async def test_the_supervisor_forwards_a_signal_that_the_application_handles():
+    with running("signal.signal(signal.SIGHUP, lambda *_: note('reloads'))") as process:
+        (worker,) = await until(lambda: pids("workers"))
+        await until(lambda: process.send_signal(signal.SIGHUP) or pids("reloads"))
+
+    assert set(pids("reloads")) == {worker} != {str(process.pid)}
 
 
 @pytest.mark.parametrize("effect", ["port", "flock", "blocks the exit"])

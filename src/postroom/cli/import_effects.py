@@ -17,15 +17,15 @@ from subprocess import Popen
 from typing import Any
 
 from postroom._internal.children import kill_forked_children
+from postroom._internal.frames import module_of, thread_frames
 from postroom._internal.handler_work import kill_with_descendants
 
 _ONE_PER_PROCESS = {
     *("postroom", "logging", "psycopg_pool", "aiosqlite", "pymongo"),
     *("sentry_sdk", "opentelemetry", "ddtrace", "newrelic"),
 }
-"""The packages whose threads and signal handlers serve only their own process."""
-_REPLACED_HANDLERS = {signal.SIGTERM, signal.SIGINT}
-"""A worker installs its own."""
+"""The packages whose threads serve only their own process."""
+_IDLE_POOL_THREAD = "concurrent.futures.thread", "_worker"
 _FILE_LOCK = re.compile(r"(?m)^lock:.* WRITE \S+ \S+ 0 ")
 """From the file's start, unlike the locks of SQLite."""
 
@@ -38,7 +38,7 @@ class ImportEffects:
         self._programs = _running_programs()
         self.descriptions = [
             *(f"the thread {thread.name!r}" for thread in _own_threads()),
-            *(f"a handler for {kind.name}" for kind in _handled_signals()),
+            *(["a timer for SIGALRM"] if _has_alarm() else []),
             *(f"the child process {program.pid}" for program in self._programs),
             *(f"a socket at {address!r}" for address in _bound_addresses()),
             *(f"a lock on {path}" for path in _locked_files(_descriptors() - self._inherited)),
@@ -66,12 +66,21 @@ def _is_per_process(function: object) -> bool:
 
 def _own_threads() -> list[threading.Thread]:
     others = set(threading.enumerate()) - {threading.main_thread(), threading.current_thread()}
-    return [one for one in others if not _is_per_process(getattr(one, "_target", None) or one)]
+    return [
+        thread
+        for thread in others
+        if not (_is_per_process(getattr(thread, "_target", None) or thread) or _is_idle(thread))
+    ]
 
 
-def _handled_signals() -> list[signal.Signals]:
-    handlers = {kind: signal.getsignal(kind) for kind in set(signal.Signals) - _REPLACED_HANDLERS}
-    return [kind for kind, one in handlers.items() if callable(one) and not _is_per_process(one)]
+def _is_idle(thread: threading.Thread) -> bool:
+    """Return whether it is a `ThreadPoolExecutor`'s thread that waits for work."""
+    innermost = thread_frames(thread.ident or 0)[:1]
+    return [(module_of(frame), frame.f_code.co_name) for frame in innermost] == [_IDLE_POOL_THREAD]
+
+
+def _has_alarm() -> bool:
+    return sys.platform != "win32" and signal.getitimer(signal.ITIMER_REAL)[0] > 0
 
 
 def _instances(cls: type) -> list[Any]:

@@ -5,6 +5,7 @@ import logging
 import math
 import os
 import signal
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -85,11 +86,21 @@ class Supervisor:
 
     async def run(self, count: int, on_restart: Callable[[], None]) -> None:
         """Run that many workers; raises CommandFailed if they cannot start or stop."""
+        if self._launcher.is_implicit and sys.platform != "win32":
+            for kind in (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
+                if callable(signal.getsignal(kind)):
+                    signal.signal(kind, self._forward)
         async with task_group() as group:
             for number in range(1, count + 1):
                 group.create_task(self._keep_running(number, group, on_restart))
         if self._failures:
             raise self._failures[0]
+
+    def _forward(self, number: int, _frame: object) -> None:
+        """The application's signal handler belongs in the process that runs its messages."""
+        for worker in self._workers.values():
+            if worker.last_report is not None:  # until then, the signal could end it
+                worker.send_signal(number)
 
     def reports(self) -> Mapping[str, Report]:
         """Return the health of the workers, by name."""

@@ -177,17 +177,20 @@ class WorkerProcess:
         if sys.platform == "win32":
             self.process.kill()
         else:
-            self._signal(signal.SIGKILL)
+            self.send_signal(signal.SIGKILL)
 
     def _terminate(self) -> None:
         if sys.platform != "win32":
-            self._signal(signal.SIGTERM)
+            self.send_signal(signal.SIGTERM)
         elif not self._requests.is_closing():
             self._requests.write(b"\n")  # there, SIGTERM from another process cannot be handled
 
-    def _signal(self, number: int) -> None:
+    def send_signal(self, number: int) -> None:
+        """Do nothing if it has ended."""
         if self.process.returncode is None:
-            with suppress(ProcessLookupError):  # `send_signal` may reap it before asyncio does
+            with suppress(
+                ProcessLookupError
+            ):  # `Process.send_signal` may reap it before asyncio does
                 os.kill(self.process.pid, number)
 
     async def stop(self, timeout: float | None) -> None:
@@ -197,7 +200,7 @@ class WorkerProcess:
         if self.is_replaced.is_set() or not is_stopping:
             self._terminate()
         if sys.platform != "win32":
-            self._signal(signal.SIGCONT)
+            self.send_signal(signal.SIGCONT)
         await wait_at_most(self.process.wait(), timeout)
 
 
