@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from sqlalchemy import ForeignKey, create_engine, event, select
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, relationship
+from sqlalchemy.orm import DeclarativeBase, Mapped, Session, load_only, mapped_column, relationship
 from sqlalchemy.orm.exc import DetachedInstanceError
 
 from postroom._internal.combinations import warn_once
@@ -140,6 +140,16 @@ async def test_an_async_session_loads_when_awaited_and_otherwise_has_its_values(
             in_next_run = values_of(account)
 
         assert in_next_run == values_of(account) == (150, [1, 9])
+    await async_engine.dispose()
+
+
+async def test_an_object_without_all_its_columns_is_readable_without_await(engine):
+    async_engine = create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
+    async with AsyncSession(async_engine) as session:
+        async with UsedSessions():
+            card = await session.get(Card, 1, options=[load_only(Card.id)])
+
+        assert card.id == 1
     await async_engine.dispose()
 
 

@@ -43,6 +43,7 @@ def other_app(tmp_path, monkeypatch):
         ({"tasks.py": CONSUMER.format("\n    name='tasks'")}, True),
         ({"tasks.py": "from . import workers", "workers.py": CONSUMER.format("NAME")}, True),
         ({"tasks.py": CONSUMER.format('\n    "mail"')}, False),
+        ({"tasks.py": "import celery\ndef cleanup(): ..."}, False),
         ({"tasks.py": "# postroom\ndef cleanup_mail(): cleanup.defer()"}, False),
         ({"tasks.py": "", "models.py": "def cleanup(): ...", "tests/cases.py": TASK}, False),
     ],

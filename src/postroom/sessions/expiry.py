@@ -129,7 +129,8 @@ def _restored_rows(query: ORMExecuteState, state: InstanceState[Any]) -> list[ob
     """Return what the query would load; None if the object has not had that attribute."""
     if query.is_column_load:
         is_complete = all(column.key in state.dict for column in state.mapper.column_attrs)
-        return [state.object] if is_complete else None
+        # Without `await`, a query fails even for the columns that are there.
+        return [state.object] if is_complete or async_session(query.session) else None
     relationship: Any = query.loader_strategy_path[-1] if query.loader_strategy_path else None
     if relationship is None or relationship.key not in state.dict:
         return None

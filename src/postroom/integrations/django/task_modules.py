@@ -22,6 +22,7 @@ from postroom.errors import SettingsError
 _NAMES = re.compile(r"""\bdef\s+(\w+)|\bname\s*=\s*["']([^"']+)""")
 _TASK_CONSUMER = re.compile(r"""DjangoConsumer\((?!\s*(?:name\s*=\s*)?["'](?!tasks["']))""")
 """Any consumer whose name is not evidently another."""
+_OTHER_QUEUE = re.compile(r"celery|dramatiq|huey|django_rq|procrastinate|django[._]tasks")
 _SKIPPED_FOLDERS = {"migrations", "node_modules", "site-packages", "tests"}
 
 
@@ -115,6 +116,8 @@ def _sources(config: AppConfig) -> list[_Source]:
             text = file.read_text("utf-8", "replace")
             if parts[0] == "tasks" or "postroom" in text:
                 module = ".".join([config.name, *parts]).removesuffix(".__init__")
-                names = frozenset(function or given for function, given in _NAMES.findall(text))
+                is_foreign = "postroom" not in text and _OTHER_QUEUE.search(text)
+                matches = [] if is_foreign else _NAMES.findall(text)
+                names = frozenset(function or given for function, given in matches)
                 sources.append(_Source(module, names, bool(_TASK_CONSUMER.search(text))))
     return sources
