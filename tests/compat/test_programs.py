@@ -20,7 +20,7 @@ def case_of(program):
     return pytest.param(program, id=f"{program.release.name}-{program.name}", marks=marks)
 
 
-@pytest.mark.parametrize("program", map(case_of, all_programs()))
+@pytest.mark.parametrize("program", [case_of(program) for program in all_programs()])
 def test_a_program_gives_its_output(program, tmp_path):
     failure = program.failure(tmp_path)
 
@@ -48,7 +48,7 @@ def private_names(source, public):
             case ast.Import():
                 yield from (each.name for each in node.names if each.name.startswith("postroom."))
             case ast.Attribute(attr=name) if name.startswith("_") and not name.endswith("__"):
-                if name != "_exit":  # of `os`
+                if name not in {"_exit", "_replace"}:  # of `os` and of named tuples
                     yield name
 
 

@@ -203,9 +203,10 @@ async def test_a_functions_name_selects_its_calls_with_and_without_a_module(proj
     for modules in (["postage.tasks"], ["postage.tasks", "invoicing.tasks"]):
         app, *tasks = project.start(*modules, url=store_url)
         other = app.task(name="other.cleanup")(lambda number: number)
-        with app.begin() as session:
-            stored += [task.using(delay="1h").defer(session, 1)[0] for task in tasks]
-            other.using(delay="1h").defer(session, 1)
+        async with app:  # its end closes the engine's connections
+            with app.begin() as session:
+                stored += [task.using(delay="1h").defer(session, 1)[0] for task in tasks]
+                other.using(delay="1h").defer(session, 1)
 
     async with app:
         operations = Operations(app)
