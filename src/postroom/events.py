@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
+from typing import Literal
 
 from postroom.lane import Lane
 from postroom.message import Entry, Message
@@ -328,6 +329,24 @@ class Duplicate(Event):
     message: Message
     stale: bool = False
     """True if it is not a duplicate, but its key had already reached this version or higher."""
+
+
+SkipReason = Literal["duplicate", "stale", "ignored", "expired"]
+"""Why a delivery ended without an effect."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Skipped(Event):
+    """A delivery or a stored message ended without an effect, and is not retried.
+
+    It comes in addition to the message's `Duplicate`, `Committed`, `Stored` or `DeadLettered`.
+    """
+
+    consumer: str
+    reason: SkipReason
+    type: str
+    message_id: str | None = None
+    """None for a duplicate among several messages that were stored together."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

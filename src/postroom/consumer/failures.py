@@ -31,7 +31,7 @@ from postroom.errors import (
     UnknownType,
     printable,
 )
-from postroom.events import DeadLettered, HandlerFailed, Stored, Warned
+from postroom.events import DeadLettered, HandlerFailed, Skipped, SkipReason, Stored, Warned
 from postroom.message import Message, is_sensitive
 from postroom.outcome import Dead, Retry
 from postroom.retry import RetryAfter, RetryPolicy
@@ -285,6 +285,11 @@ def retry_event(
 def dead_event(consumer: str, message: Message, error: BaseException) -> DeadLettered:
     """Return the event for a message that was dead-lettered because of this error."""
     return DeadLettered(consumer=consumer, message=message, error=reason_of(error), exception=error)
+
+
+def skip_event(consumer: str, message: Message, reason: SkipReason) -> Skipped:
+    """Return the event for a message that has ended without an effect."""
+    return Skipped(consumer=consumer, reason=reason, type=message.type, message_id=message.id)
 
 
 def warning(consumer: str, problem: str, fix: str) -> Warned:

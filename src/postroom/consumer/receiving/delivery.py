@@ -24,6 +24,7 @@ from postroom.consumer.failures import (
     reason_of,
     reason_without_sql,
     retry_event,
+    skip_event,
     warning,
 )
 from postroom.consumer.options import ConsumerOptions
@@ -263,7 +264,7 @@ class DeliveryProcessor:
             return False
         try:
             rows = [Kept(self._consumer, message_to_store(delivery)) for delivery in deliveries]
-            await self._database.store_messages(rows)
+            await self._database.store_deliveries(rows)
         except Exception:
             return False  # the single-message path reports the error
         for delivery in deliveries:
@@ -485,7 +486,7 @@ class StoreFirstWriter:
         try:
             rows = [stored_row(self._options, delivery) for delivery in new]
             if rows:
-                await self._database.store_messages(rows)
+                await self._database.store_deliveries(rows)
         except Exception as error:
             if outage(error) is not None:
                 raise
@@ -497,6 +498,10 @@ class StoreFirstWriter:
             elif await acks.send(first, first.reject(reason_without_sql(error))):
                 acks.observers.emit(dead_event(self._options.name, first.message, error))
             return
+        for index in known:
+            acks.observers.emit(
+                skip_event(self._options.name, deliveries[index].message, "duplicate")
+            )
         for delivery in deliveries:
             acks.observers.emit(stored_event(self._options.name, delivery))
         # Afterwards, so that a slow ack does not delay the events of rows that are committed.

@@ -4,11 +4,13 @@ import asyncio
 import math
 import os
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from typing import TypeVar, cast
 
+from postroom import events
 from postroom._internal.derived_ids import RowCheck
 from postroom._internal.observers import Observers
 from postroom._internal.reserved_rows import probe_id
@@ -121,6 +123,10 @@ _GUARD_CHECKS = {"release", "is-marked"}
 """The statements of `CommitGuard.require`."""
 
 
+class _MixedDuplicatesError(Exception):
+    """Rolls back messages of several types, of which only some were new."""
+
+
 class ConsumerDatabase:
     """The database that a consumer's `begin` opens."""
 
@@ -203,11 +209,11 @@ class ConsumerDatabase:
 
         return await self._write(work)
 
-    async def _write(self, work: Work[int]) -> int:
-        async def fenced(transaction: Transaction) -> int:
-            count = await self.locks.track(work(transaction))
+    async def _write(self, work: Work[T]) -> T:
+        async def fenced(transaction: Transaction) -> T:
+            result = await self.locks.track(work(transaction))
             await self.fence.require(transaction.joined)
-            return count
+            return result
 
         try:
             async with self.own_connection:
@@ -222,16 +228,68 @@ class ConsumerDatabase:
         An error other than an outage is caused by the messages: the database rejected their values
         twice, and accepted those of a probe in between.
         """
+        return await self._try_twice(lambda: self.write(self._options.store.keep(rows)))
+
+    async def store_deliveries(self, rows: Sequence[Kept], *, after: Sequence[Kept] = ()) -> None:
+        """Store messages like `store_messages`, and emit `Skipped` for each that is not new.
+
+        The rows of `after` are stored first, in the same transaction, and are never reported.
+        """
+        for kind in await self._try_twice(lambda: self._store_deliveries(rows, after)):
+            message_id = rows[0].message.id if len(rows) == 1 else None
+            event = events.Skipped(
+                consumer=self._options.name, reason="duplicate", type=kind, message_id=message_id
+            )
+            self._observers.emit(event)
+
+    async def _store_deliveries(self, rows: Sequence[Kept], after: Sequence[Kept]) -> list[str]:
+        """Return the type of each duplicate.
+
+        A statement returns only a count. If that leaves the types open, a transaction that is
+        rolled back stores them type by type; committing that would change their order.
+        """
+        keep = self._options.store.keep
+        types: list[str] | None = None
+
+        async def store(transaction: Transaction) -> list[str]:
+            if after:
+                await transaction.joined.run(keep(after))
+            missing = len(rows) - await transaction.joined.run(keep(rows))
+            if types is not None or not missing:
+                return types or []
+            kinds = [row.message.type for row in rows]
+            if missing < len(rows) and len(set(kinds)) > 1:
+                raise _MixedDuplicatesError
+            return kinds[:missing]
+
+        async def find_types(transaction: Transaction) -> list[str]:
+            by_type: defaultdict[str, list[Kept]] = defaultdict(list)
+            for row in rows:
+                by_type[row.message.type].append(row)
+            if after:
+                await transaction.joined.run(keep(after))
+            kinds = []
+            for kind, group in by_type.items():
+                kinds += [kind] * (len(group) - await transaction.joined.run(keep(group)))
+            return kinds
+
+        with suppress(_MixedDuplicatesError):
+            return await self._write(store)
+        async with self.own_connection:
+            types = await self.executor.dry_run(lambda each: self.locks.track(find_types(each)))
+        return await self._write(store)
+
+    async def _try_twice(self, store: Callable[[], Awaitable[T]]) -> T:
         try:
-            return await self._store(rows)
+            return await self._try_store(store)
         except Exception as error:
             self._failed["keep"] = time.monotonic()
             await self.raise_if_outage(error)
-        return await self._store(rows)
+        return await self._try_store(store)
 
-    async def _store(self, rows: Sequence[Kept]) -> int:
+    async def _try_store(self, store: Callable[[], Awaitable[T]]) -> T:
         try:
-            return await self.write(self._options.store.keep(rows))
+            return await store()
         except Exception as error:
             if outage(error) is None and not caused_by_data(error):
                 raise StoreUnavailable(
